@@ -25,9 +25,11 @@ class LruCache(Generic[K, V]):
         large: LruCache[K, V] | None = None,
     ) -> None:
         """
+        Make an empty LRU cache.
+
         :param bytes_max: limit for the size of all entries together.
         :param size: returns about how many bytes an entry takes.
-        :param large: takes the entries that are too large for this cache.
+        :param large: another cache, for the entries that are too large for this one.
         """
         self._half = bytes_max // 2
         self._size, self._large = size, large
@@ -36,7 +38,8 @@ class LruCache(Generic[K, V]):
     def clear(self) -> None:
         self._young: dict[K, tuple[V, int]] = {}
         self._old: dict[K, tuple[V, int]] = {}
-        """The entries from before the last swap, each value with its size in bytes."""
+        """The older half of the LRU cache, which is dropped when the newer half is
+        full: each value with its size in bytes."""
         self._bytes = 0
         if self._large is not None:
             self._large.clear()

@@ -248,7 +248,10 @@ class PayloadCodec:
         return (body + _sign(self._macs[0], body)).decode("ascii")
 
     def _content(self, token: str, prefix: bytes) -> bytes | None:
-        """Return the content of a token; None if it was not issued with this prefix."""
+        """
+        Verify the signed token of a causal payload or feed checkpoint, and return its
+        content; None if this cluster has not issued it with the format ``prefix``.
+        """
         if not token.isascii():
             return None
         text = token.encode("ascii")

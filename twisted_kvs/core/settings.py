@@ -21,11 +21,15 @@ EVICTION_POLICIES = (
 LARGE_BYTES = 2 * MIB
 """Above this size, a value or a message takes a noticeable time to copy and to send."""
 LARGE_BYTES_PER_S = 4 * MIB
-"""The lowest rate between nodes at which large values arrive within their limits."""
+"""The lowest transfer rate between nodes, in bytes per second, that time limits allow
+for: the limit for a large message grows by its size divided by this rate."""
 
 
 def transfer_s(size: int) -> float:
-    """Return what the size of a request or a message adds to its time limits (R13)."""
+    """
+    Return the seconds by which the time limits for a request or message of ``size``
+    bytes are extended, so that it can be transferred; 0 unless it is large (R13).
+    """
     return size / LARGE_BYTES_PER_S if size > LARGE_BYTES else 0.0
 
 
@@ -71,7 +75,8 @@ class Settings:
     """How long a conditional Redis command waits for a new primary.  A silent primary
     must be believed dead first, and a second member may have fallen silent later."""
     answer_reserve_s: float = 0.1
-    """Reserved at the end of every deadline for the node's own answer."""
+    """The time reserved at the end of a client request's deadline for this node to send
+    its answer."""
     connect_s: float = 0.15
     """Time limit for connecting to a peer on behalf of a client."""
     write_try_s: tuple[float, ...] = (0.4, 0.3)
@@ -82,7 +87,8 @@ class Settings:
     """A forwarded read without an answer after this time is also sent to the next
     replica."""
     long_read_s: float = 10.0
-    """Time limit for forwarded Redis commands that read too much for a normal try."""
+    """Time limit for forwarded Redis reads whose results are too large for the normal
+    time limit."""
     causal_read_s: float = 0.5
     """How long a read waits for writes that the client's causal payload names and this
     node lacks."""
@@ -99,7 +105,8 @@ class Settings:
     """How long a PUT waits for writes that its causal payload names, to tell 201
     (created) from 200 (replaced)."""
     write_copies: int = 2
-    """2: the answer to a write waits for one other replica; 1: it does not."""
+    """How many replicas should have a write before it is answered.  2: the answer waits
+    for one other replica; 1: it does not."""
     push_ack_s: float = 0.05
     """How long the answer to a write waits for one other replica to acknowledge it."""
     ask_tried_s: float = 0.15
@@ -159,7 +166,8 @@ class Settings:
     """The sender drops a multi-part delta if the next part is not requested within this
     time."""
     push_interval_s: float = 0.015
-    """The time between two pushes to a replica for which no client waits."""
+    """The minimum time between two batches of new writes that are pushed to one
+    replica, unless a client waits for their acknowledgement."""
     push_batch_versions_max: int = 500
     push_batch_bytes_max: int = 1 * MIB
     push_queue_versions_max: int = 5000
@@ -212,10 +220,11 @@ class Settings:
     data_bytes_max: int | None = None
     """The cap: limit for the bytes of this node's keys and values; None: no limit."""
     eviction_policy: str = NO_EVICTION
-    """Which keys are evicted at the cap; one of ``EVICTION_POLICIES``."""
+    """Which keys are evicted when the node's data reaches its size limit, like Redis's
+    ``maxmemory-policy``; one of ``EVICTION_POLICIES``."""
     tombstone_bytes_min: int = 64 * MIB
-    """While compaction is blocked, a node with a cap refuses writes if its tombstones
-    take more than the cap, and more than this."""
+    """While compaction is blocked, a node with a data size limit refuses writes if its
+    tombstones take more bytes than both that limit and this minimum."""
 
     spread: bool = False
     """Whether replicas forward requests to each other, so that all handle equally
@@ -277,7 +286,7 @@ class Settings:
 
     @property
     def evicts(self) -> bool:
-        """Whether the node has a cap, and evicts keys to stay below it."""
+        """Whether the node has a data size limit, and evicts keys to stay below it."""
         return self.data_bytes_max is not None and self.eviction_policy != NO_EVICTION
 
     @property

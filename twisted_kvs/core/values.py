@@ -58,7 +58,8 @@ Value: TypeAlias = Annotated[
     bytes, msgspec.Meta(min_length=1, max_length=STORED_BYTES_MAX)
 ]
 Converted: TypeAlias = Sequence[tuple[bytes, bytes]]
-"""Arguments of commands, each with the result of ``to_stored`` for it."""
+"""Large arguments of Redis commands that were encoded in advance: pairs of an argument
+and its stored form (``to_stored``)."""
 
 
 class Binary(NamedTuple):
@@ -157,7 +158,10 @@ def to_stored(content: bytes, bytes_max: int) -> bytes:
 
 
 def write_stored(content: bytes, stored: BinaryIO, step_bytes: int) -> Iterator[None]:
-    """Fill a buffer with the result of ``to_stored``, a piece with each step."""
+    """
+    Write the stored form of a large value, as ``to_stored`` returns it, into a buffer.
+    Yields after every ``step_bytes`` of content, so that the caller can pause.
+    """
     starts = range(0, len(content), step_bytes)
     decode = codecs.getincrementaldecoder("utf-8")().decode
     stored.write(b'"')
@@ -199,7 +203,10 @@ def is_binary(value: bytes) -> bool:
 
 
 def content_view(value: bytes) -> memoryview:
-    """Return what ``from_stored`` does for an intact value; binary is not copied."""
+    """
+    Return a stored value, neither damaged nor a CRDT, as the bytes that clients get.
+    Unlike ``from_stored``, this does not copy binary content.
+    """
     if is_binary(value):
         return memoryview(value)[value.index(_BINARY, 1) + 1 :]
     return memoryview(from_stored(value))

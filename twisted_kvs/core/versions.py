@@ -49,8 +49,8 @@ SEAL_TS = -1
 than that of any client's write, so a seal loses against every concurrent one."""
 
 SAMPLE_STEP = 1021
-"""The distance of the sampled bytes of a large value; a prime, so that it does not
-match the size of the value's records."""
+"""The checksum of a large value covers only every n-th byte, and this is n: a prime, so
+that it does not match the size of records within the value."""
 
 _evicted = attrgetter("evicted")
 _new_hash = hashlib.blake2b(digest_size=8).copy
@@ -96,8 +96,9 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
     an expiry only if it replaces writes that its node had not received: it may be kept
     until then (R28)."""
     evicted: Evicted = ()
-    """For the tombstone of an eviction: the versions in whose place it competes with
-    concurrent writes (R45)."""
+    """For a tombstone that an eviction has written: the ids and timestamps of the
+    evicted versions.  Against concurrent writes, the tombstone ranks just below these
+    (R45)."""
     sampled: bool = False
     """Whether ``version_hash`` covers only samples of this version's large value."""
 
@@ -195,14 +196,19 @@ def winner(siblings: Antichain) -> Version | None:
 
 
 def has_eviction(versions: Sequence[Version]) -> bool:
-    """Return whether any version is a tombstone that names evicted ones (R45)."""
+    """
+    Return whether any version is the tombstone of an eviction that lists the versions
+    which it has evicted (R45).
+    """
     return any(map(_evicted, versions))
 
 
 def stands_for(version: Version, siblings: Antichain) -> Evicted:
     """
-    Return the versions that a key would have in place of a sibling without evictions:
-    the sibling itself, or what it has evicted and no other sibling has replaced (R45).
+    Return the ids and timestamps of the versions that a sibling represents in
+    last-writer-wins.  An ordinary version represents itself, and compaction's tombstone
+    (a seal) nothing.  The tombstone of an eviction represents the versions that it has
+    evicted and that no other sibling has replaced (R45).
     """
     if not version.evicted:
         return () if version.is_seal else ((*version.dot, version.ts),)
@@ -217,8 +223,9 @@ def stands_for(version: Version, siblings: Antichain) -> Evicted:
 
 def effective_ts(version: Version, siblings: Antichain) -> int:
     """
-    Return the timestamp with which a sibling competes.  That of an eviction is 1 µs
-    below the versions that it stands for, or that of a seal if none is left (R45).
+    Return the timestamp by which a sibling ranks in last-writer-wins: normally its own.
+    The tombstone of an eviction ranks 1 µs below the newest version that it has
+    evicted, or lowest of all if other siblings have replaced all of these (R45).
     """
     if not version.evicted:
         return version.ts

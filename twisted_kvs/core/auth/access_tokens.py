@@ -111,7 +111,7 @@ class _Claims(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     prefix: str
     exp: float
     iat: float = 0.0
-    """When the token was issued; many libraries add it."""
+    """The JWT claim for when an access token was issued; many libraries add it."""
 
 
 _read_header = msgspec.json.Decoder(_Header).decode

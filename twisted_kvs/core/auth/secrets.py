@@ -19,7 +19,8 @@ from .secret_lines import ESCAPE_ADVICE, secret_lines
 DEFAULT_SECRET = b"twisted-kvs default secret: stops accidents, not attackers"
 """The publicly known secret of a cluster whose operator has set none."""
 DEFAULT_LINE = "default"
-"""A line in a secret file that stands for ``DEFAULT_SECRET``."""
+"""The line in the cluster's secret file that stands for the publicly known default
+secret."""
 FINGERPRINT_BYTES = 16
 MARK_BYTES = 8
 

@@ -27,7 +27,8 @@ from twisted_kvs.core.causality import Name
 
 _NEVER = -math.inf
 _ROUNDING_S = 1e-6
-"""Tolerance for rounding errors in sums and differences of moments."""
+"""Tolerance, in seconds, for floating-point errors when the failure detector adds and
+subtracts clock readings."""
 
 
 class _Evidence:
@@ -71,7 +72,8 @@ class Liveness:
         self._watched: dict[Name, _Evidence] = {}
         self._alive: frozenset[Name] = frozenset([me])
         self._alive_since = math.inf
-        """When ``_alive`` was computed; infinite if it has to be computed again."""
+        """The monotonic time at which the cached set of live members was computed;
+        infinite if it has to be computed again."""
         self._alive_until = _NEVER
         """The time until which the cached set of live members holds, unless new
         evidence arrives."""
@@ -154,7 +156,10 @@ class Liveness:
         return self._alive
 
     def presumes_any(self, names: Collection[Name]) -> bool:
-        """Whether one of these members has given no sign of life since ``watch``."""
+        """
+        Return whether any member in ``names`` is only presumed alive: it has given no
+        sign of life since the failure detector began to watch it.
+        """
         for name in names:
             evidence = self._watched.get(name)
             if evidence and evidence.direct < evidence.presumed > evidence.relayed:

@@ -13,13 +13,16 @@ from dataclasses import dataclass
 
 WINDOW_S = 5.0
 WINDOW_ANSWERS = 4
-"""A window of measurements ends only when it has this many answers, so that one slow
-answer after a pause is not taken for distance."""
+"""The minimum number of a peer's answers in one window of round-trip measurements, so
+that one slow answer after a pause is not taken for network distance."""
 
 
 @dataclass(slots=True)
 class RoundTrip:
-    """The shortest time that a peer's answers took, in this window and the last."""
+    """
+    Estimates the round-trip time to one peer, as the shortest time that its answers
+    took in the current window of measurements and the one before.
+    """
 
     seconds: float | None = None
     """The estimated round-trip time; None until the peer has answered a few times."""
@@ -28,7 +31,10 @@ class RoundTrip:
     _window_ends: float = -math.inf
 
     def may_exceed(self, limit_s: float) -> bool:
-        """Whether the first answers, too few for an estimate, all took longer."""
+        """
+        Return whether a peer seems far before its round-trip time can be estimated: it
+        has answered too few times, and each answer took longer than ``limit_s``.
+        """
         return self.seconds is None and limit_s < self._shortest_s < math.inf
 
     def add(self, took_s: float, now: float, *, lag_s: float = 0.0) -> None:

@@ -55,7 +55,10 @@ class View:
     """
 
     def __init__(self, entries: Mapping[Name, Member] | None = None) -> None:
-        """Make a view of these entries; without any for a node that serves alone."""
+        """
+        Make a view (membership list) from entries by node name; without entries for a
+        node that serves alone.
+        """
         given = entries or {}
         # Sorted, so that equal views are encoded and hashed equally.
         self._entries = {name: given[name] for name in sorted(given)}
@@ -271,8 +274,9 @@ class ViewRecord(msgspec.Struct, frozen=True, kw_only=True):
     of the program that created the store. 0 once the node has heard of a member that
     uses an older one (R29)."""
     after_move: bool = False
-    """Whether members were moved, or K was raised, while this node had not caught up,
-    and it has not served since.  It then waits for the data of all members (R16)."""
+    """Whether members were reordered in the view, or the replication factor K was
+    raised, while this node had not caught up, and the node has not served since.  It
+    then waits for the data of all members (R16)."""
 
 
 NO_MEMBERSHIP = ViewRecord()

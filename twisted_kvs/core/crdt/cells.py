@@ -81,8 +81,8 @@ class Cell(msgspec.Struct, array_like=True, gc=False):
     content; the latest first."""
     shares: dict[bytes, WriterShare] = {}
     cleared: int = 0
-    """The stamp of the last removal of the item's increments; only grows.  In a merge
-    it tells which sibling has the later removal."""
+    """The timestamp of the last removal of a CRDT item's increments; only grows.  In a
+    merge it tells which sibling has the later removal."""
 
     def amount(self) -> Number | None:
         """Return the sum of the increments that were not removed, if there are any."""

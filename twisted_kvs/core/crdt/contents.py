@@ -45,7 +45,8 @@ class ValueKind(enum.Enum):
         """The name of the type as Redis ``TYPE`` reports it: a counter is a string."""
         self.is_string = self.type == "string"
         self.is_sequence = byte in b"lx"
-        """Whether values of this kind are ordered, and may have rows (R42)."""
+        """Whether this kind of value is a list or a stream, whose elements are ordered
+        and may be stored under separate internal keys (rows, R42)."""
 
 
 class Content(msgspec.Struct, gc=False):

@@ -19,7 +19,8 @@ from .state import State
 DECODED_BYTES_MAX = 32 * 2**20
 """Limit for the memory of decoded values: at least 50,000 short fields or members."""
 _VALUE_BYTES, _ITEM_BYTES = 1500, 250
-"""About how much memory a decoded value and each item take, beside their bytes."""
+"""Estimated memory overhead, in bytes, of one decoded CRDT and of each of its fields or
+members; counts against the cache's limit."""
 
 
 class Decoded(Struct, gc=False):
@@ -28,7 +29,8 @@ class Decoded(Struct, gc=False):
     value: bytes
     content: Content
     ranking: Ranking | None = None
-    """The order of a sorted set, once a command has needed it."""
+    """The members of a sorted set in the order of their scores; None until a command
+    has needed that order."""
 
 
 class DecodedValues:
@@ -55,7 +57,10 @@ class DecodedValues:
     def take(
         self, key: str, value: bytes | None
     ) -> tuple[State | None, Ranking | None]:
-        """Remove the decoded form of a key's value, and return it for changes."""
+        """
+        Take the decoded form of a key's value out of the cache, so that the caller may
+        change it; return None twice if it is not cached.
+        """
         found = self._entries.pop((key, State))
         if found is None or found.value != value:
             return None, None

@@ -24,7 +24,8 @@ REMOVED_MAX = 50_000
 """Limit for the removed items whose increments a CRDT must still remember, because not
 every member has confirmed their removal."""
 _MOVES_MAX = 500
-"""If more members of a sorted set change at once, sorting them all again is faster."""
+"""Limit for the members of a sorted set that one change moves one by one in the cached
+order by score.  For more, sorting all members again is faster."""
 
 
 class Draft:
@@ -43,10 +44,11 @@ class Draft:
         """
         self.state = state
         self.ranking: Ranking | None = None
-        """The order of a sorted set, once a command has needed it."""
+        """The members of a sorted set in the order of their scores; None until a
+        command has needed that order."""
         self.changed = False
         self.only_renewed = True
-        """Whether nothing but the time to live has changed."""
+        """Whether the changes to this CRDT so far affect nothing but its TTL."""
         self._tick, self._writer, self._wall_us = tick, writer, wall_us
         self._before = len(state.items), state.history.size
         self._counted = False
@@ -70,7 +72,10 @@ class Draft:
         return self._stamp()
 
     def new_tag(self) -> bytes:
-        """Return the tag for a change that the caller makes to the state's items."""
+        """
+        Return a new tag (timestamp and writer id) for a change that the caller makes
+        directly to the CRDT's items.
+        """
         return make_tag(self._change(), self._writer)
 
     def _rerank(self, scores: Mapping[bytes, bytes | None]) -> None:
@@ -109,7 +114,10 @@ class Draft:
         self.add(name, amount, cell)
 
     def add(self, name: bytes, amount: Number, cell: Cell | None = None) -> None:
-        """Increment a numeric or absent item; the caller may have its ``cell``."""
+        """
+        Add ``amount`` to a CRDT item (counter, hash field or score) that is numeric or
+        absent.  The caller may pass the item's decoded merge metadata as ``cell``.
+        """
         cell = cell or self.state.cell(name)
         cell.add(amount, self._change(), self._writer)
         if self.ranking is not None:
@@ -129,7 +137,9 @@ class Draft:
         self.state.history.lifetime = Lifetime(tag, expires)
 
     def replace(self, content: Content | None, expires: int) -> None:
-        """Replace the whole value; None deletes."""
+        """
+        Replace the whole content and the expiry of a CRDT; None deletes the value.
+        """
         seen = self.state.history.seen
         if PLAIN in seen and make_tag(seen[PLAIN], PLAIN) in self.state.marks.get(
             ONLY, b""

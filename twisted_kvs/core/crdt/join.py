@@ -76,10 +76,12 @@ def join_values(siblings: Sequence[Dated]) -> Joined:
 
 def spare_stale_pushes(states: list[State]) -> None:
     """
-    Prepare the siblings of a list for a merge that loses no push of a stale node (R42).
+    Prepare the concurrent versions (siblings) of a list for a merge that loses no
+    element pushed at a stale node (R42).
 
-    Beside a sibling that has missed a garbage collection, a horizon does not prove that
-    an unlisted writer was seen.  So its elements stay, even if they were popped before.
+    A CRDT normally takes the changes of old writers that it no longer lists for seen,
+    and so for removed.  That is unproven if a sibling has missed a garbage collection.
+    So the elements of such writers stay, even if they were popped before.
     """
     horizon = max([state.history.horizon for state in states], default=0)
     for one, other in permutations(states, 2):
@@ -217,14 +219,16 @@ def _join_cells(
     lead: int,
 ) -> Iterator[Cell]:
     """
-    Merge pairs of cells, the items with increments or concurrent writes.  Take the
-    writers' totals (shares) from the sibling with the later removal, and add those that
-    it has not seen.
+    Merge, pair by pair, the items of two CRDT siblings that have increments or
+    concurrent writes (cells).  Take each writer's running total from the sibling with
+    the later removal, and add the totals that this sibling has not seen.
 
-    Siblings may have folded different writers.  Each one has seen all that the other
-    has folded, so nothing is counted twice or left out.
+    Garbage collection may have combined the totals of different old writers in the two
+    siblings.  Each has seen all that the other has combined, so nothing is counted
+    twice or left out.
 
-    :param lead: from ``_lead``; the removals of the sibling behind are never later.
+    :param lead: which sibling is ahead in garbage collection, from ``_lead``; the
+        removals of the sibling behind are never later.
     """
     for cell, rest in zip(own, theirs, strict=True):
         history, rest_history = one, other
@@ -261,8 +265,9 @@ def _join_cells(
 
 def _store(joined: State, cells: Iterable[tuple[bytes, Cell]], other: State) -> None:
     """
-    Write merged cells into ``joined``, without keeping its size up to date.  A cell
-    that equals a sibling's reuses that sibling's visible value.
+    Write merged CRDT items (cells) into the merge result ``joined``, without keeping
+    its size up to date.  An item that equals a sibling's reuses that sibling's visible
+    value.
     """
     items, marks, removed = joined.items, joined.marks, joined.history.removed
     kind, has_one_item = joined.kind, joined.kind.is_string

@@ -20,26 +20,33 @@ from .contents import Items
 from .state import State
 
 LANE = b"l"
-"""The first byte of a lane's name, which is also its name among the items of a CRDT.
-The writer's id, the end of the list and the number of elements per row follow."""
+"""The first byte of the name of a lane: the log of the elements that one process has
+pushed to one end of a list or stream.  The writer's id, the end of the list and the
+number of elements per stored row follow.  The lane has this name among the CRDT's
+items, too."""
 LANE_MARK = bytes(TAG_BYTES)
-"""Takes the place of a lane's tag: lanes merge by their runs."""
+"""The all-zero placeholder for the tag (timestamp and writer) of a CRDT item that
+describes a log of list elements (a lane).  Such items merge by their ranges of element
+numbers, not by tags."""
 ENDLESS = 2**64
-"""Above the number of every element."""
+"""A number above that of every list or stream element; ends an open range of element
+numbers."""
 _PER_ROW = (64, 64), (256, 16), (1280, 4)
-"""Elements of up to so many bytes share a row by so many; larger ones have their own.
-A push rewrites its row, so rows stay near one page of the disk."""
+"""How many list elements are stored together under one internal key (a row): pairs of
+the largest element size in bytes and the elements per row.  A larger element has its
+own row.  A push rewrites its row, so rows stay near one page of the disk."""
 
 Runs: TypeAlias = list[int]
-"""Ranges of element numbers, ascending, as a flat list: start, stop, start, and so
-on."""
+"""The numbers of the list elements that were not removed, as ascending ranges in a flat
+list: start, stop, start, and so on."""
 
 
 class Lane(msgspec.Struct, array_like=True, gc=False):
     """What the value of a list or stream stores about one log of elements."""
 
     edge: bytes
-    """The position of the last pushed element; the next one must lie beyond it."""
+    """The position in the list of the element that was last pushed to this log (lane);
+    the next one must lie beyond it."""
     runs: Runs
 
 
@@ -49,39 +56,58 @@ unpack_lane = msgspec.msgpack.Decoder(Lane).decode
 
 @lru_cache(maxsize=256)
 def lane_name(writer: bytes, size: int, *, left: bool) -> bytes:
-    """Return the lane to which a process appends an element of ``size`` bytes."""
+    """
+    Return the name of the log (lane) to which a process appends a list or stream
+    element of ``size`` bytes.
+    """
     count = next((count for most, count in _PER_ROW if size <= most), 1)
     return LANE + writer + bytes((left, count))
 
 
 def writer_of_lane(name: bytes) -> bytes:
-    """Return the id of the only process that appends to a lane."""
+    """
+    Return the id of the only process that appends to a lane (log of list elements).
+    """
     return name[1:-2]
 
 
 def grows_left(name: bytes) -> bool:
-    """Return whether higher numbers of a lane come earlier in the list."""
+    """
+    Return whether a lane (log of list elements) holds pushes to the left end, so that
+    its higher numbers come earlier in the list.
+    """
     return bool(name[-2])
 
 
 def row_numbers(name: bytes, number: int) -> range:
-    """Return the numbers of a lane that share a row with ``number``."""
+    """
+    Return the numbers of the elements in a lane (log of list elements) that are stored
+    under the same internal key (row) as element ``number``.
+    """
     start = number - number % name[-1]
     return range(start, start + name[-1])
 
 
 def row_name(name: bytes, number: int) -> str:
-    """Return the end of the key of the row that holds an element of a lane."""
+    """
+    Return the suffix of the internal key (row) that stores element ``number`` of a lane
+    (log of list elements).
+    """
     return f"{name.hex()}{number - number % name[-1]:016x}"
 
 
 def parse_row_name(text: str) -> tuple[bytes, int]:
-    """Return the lane and the first number of a row, given the end of its key."""
+    """
+    Parse the suffix of an internal key that stores list elements (a row): return the
+    name of their log (lane), and the row's first element number.
+    """
     return bytes.fromhex(text[:-16]), int(text[-16:], 16)
 
 
 def lanes_of(items: Items) -> dict[bytes, Lane]:
-    """Decode the lanes among the items of a list or stream."""
+    """
+    Decode the items of a list or stream that describe its logs of elements (lanes).
+    """
     return {n: unpack_lane(packed) for n, packed in items.items() if n[:1] == LANE}
 
 
@@ -99,8 +125,8 @@ def overlaps(runs: Runs, numbers: range) -> bool:
 
 def join_lanes(states: list[State]) -> dict[bytes, Lane]:
     """
-    Merge the lanes of a key's siblings: an element stays unless a sibling has seen it
-    and lacks it.
+    Merge the logs of elements (lanes) of a list's or stream's siblings: an element
+    stays unless a sibling has seen it and lacks it.
     """
     owned = [lanes_of(one.items) if one.kind.is_sequence else {} for one in states]
     joined = {}

@@ -23,13 +23,19 @@ _MIDDLE = 2**63
 
 
 def outermost(positions: Iterable[bytes]) -> int:
-    """Return the greatest distance of list positions from the middle."""
+    """
+    Return how far the outermost of some list elements' positions (sort keys) lies from
+    the middle, where a list starts; 0 if there are none.
+    """
     places = [abs(int.from_bytes(one[:STAMP_BYTES]) - _MIDDLE) for one in positions]
     return max(places, default=0)
 
 
 def at_distance(distance: int, tag: bytes, *, left: bool) -> bytes:
-    """Return the position for a push, so far to the left or right of the middle."""
+    """
+    Return the position (sort key) for an element that is pushed to a list: ``distance``
+    to the left or right of the middle, made unique by ``tag``.
+    """
     return (_MIDDLE + (-distance if left else distance)).to_bytes(STAMP_BYTES) + tag
 
 

@@ -103,7 +103,8 @@ class History(msgspec.Struct, array_like=True, gc=False):
 
     def unseen(self, lane: bytes) -> int:
         """
-        Return the number of the first element of a lane that is new to this value.
+        Return the number of the first element that this list or stream has not seen yet
+        in one writer's log of elements (a lane).
         """
         return self.lanes.get(lane, self.horizon + 1)
 

@@ -42,8 +42,9 @@ from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import Antichain, Version, has_eviction, winner
 
 RANGE_VALUE_BYTES_MAX = 1024
-"""Only rows with a value up to this size lose their causal past in bulk.  That rewrites
-each row, so this limits the bytes that one range rewrites."""
+"""Limit for the size of a value, in bytes, whose causal past compaction drops in bulk,
+by one database update for a range of versions.  The update rewrites each database row,
+so this limits the bytes that it rewrites."""
 
 
 def stable(
@@ -99,8 +100,9 @@ def forget_stable(
 def is_in_doubt(siblings: Antichain) -> bool:
     """
     Return whether replicas may disagree on the winner of a key: an eviction came so
-    late that a sibling had lost its causal past here, but maybe not elsewhere.  Each
-    replica at which the eviction wins then seals the key (R45).
+    late that compaction had dropped a sibling's causal past here, but maybe not
+    elsewhere.  Each replica at which the eviction wins then overwrites the key with a
+    final tombstone (a seal, R45).
     """
     return has_eviction(siblings) and not all(version.past for version in siblings)
 

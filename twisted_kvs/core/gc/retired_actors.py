@@ -78,6 +78,9 @@ class Retired:
         self, generations: Mapping[str, Generation] | None = None, head: str = NOTHING
     ) -> None:
         """
+        Make a record of retired actors (writer identities of ended processes) from
+        their named sets, the generations.
+
         :param generations: by name, parents before their children.
         :param head: the name of the current generation, which includes all others.
         """

@@ -43,7 +43,8 @@ MESSAGE_BYTES_MAX = 2 * VALUE_BYTES_MAX + 4 * 2**20
 """Limit for one peer message, packed and unpacked.  Parts of deltas (R7) and batches of
 pushes (R8) have one large value at most, the reply to a Redis command two."""
 READS_SENT_MAX = 50_000
-"""Limit for the reads of keys that one message reports (R45)."""
+"""Limit for the keys whose last read time one message reports to a peer, for LRU
+eviction (R45)."""
 AWAITED_MAX = 1024
 RequestIds: TypeAlias = Annotated[list[str], msgspec.Meta(max_length=AWAITED_MAX)]
 
@@ -84,7 +85,10 @@ class Cap(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @classmethod
     def of(cls, settings: Settings) -> Cap | None:
-        """Return the cap of a node with these settings; None if it has none."""
+        """
+        Return the data size limit and eviction policy in a node's settings; None if the
+        node has no limit.
+        """
         size = settings.data_bytes_max
         return cls(size, settings.eviction_policy) if size else None
 
@@ -98,12 +102,17 @@ class Bypass(msgspec.Struct, frozen=True, kw_only=True):
 
     members: list[Name]
     had: WireVector
-    """The writes of these members that the replica had before."""
+    """The version vector of the absent members' writes that the replica had when its
+    compaction stopped waiting for them."""
     until_us: Natural
-    """The wall clock at the last pass without them."""
+    """The wall-clock time of the last compaction pass that did not wait for the absent
+    members.  Their late writes with timestamps up to this are evicted."""
 
     def writes_in(self, vv: VersionVector) -> VersionVector:
-        """Return the entries of a version vector that belong to these members."""
+        """
+        Return the entries of a version vector that belong to the absent members for
+        which compaction has not waited.
+        """
         return {a: n for a, n in vv.items() if actor_name(a) in self.members}
 
 
@@ -164,13 +173,16 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     site: SiteName = ""
     """The name of the sender's site; empty if it has none (R39)."""
     cap: Cap | None = None
-    """The sender's cap on its data, to detect differing settings; None: it has none."""
+    """The sender's data size limit and eviction policy, to detect differing settings;
+    None: it has no limit."""
     bypass: Bypass | None = None
     """The members for which the sender's compaction has not waited (R45)."""
     lag_ms: Natural = 0
-    """The sender's event loop lag, so that its load is not taken for distance (R40)."""
+    """The sender's event loop lag in milliseconds, so that the receiver does not
+    mistake slow answers under load for network distance (R40)."""
     doubled: tuple[Name, ...] = ()
-    """The members under whose names the sender hears two processes (R28)."""
+    """The members under whose address the sender has lately got messages from two
+    different processes (R28)."""
 
 
 class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
@@ -248,7 +260,8 @@ class Hello(PeerMessage, frozen=True, tag="Hello"):
     site: SiteName = ""
     """The site whose primary the sender wants to become; empty: the cluster (R39)."""
     fetches: bool = False
-    """Whether the sender wants its site's turn to fetch from another site (R41)."""
+    """Whether the sender asks to be the one node of its site that now pulls a large
+    batch of missing writes from another site, which saves bandwidth (R41)."""
     blocks: bool = False
     """Whether a long transaction or script is about to block the sender (R30)."""
     reads: Annotated[
@@ -370,17 +383,22 @@ class Push(PeerMessage, frozen=True, kw_only=True, tag="Push"):
 
 
 class PreloadedPush(Push, frozen=True, kw_only=True, tag="PreloadedPush"):
-    """A push without the large values that the receiver has got by ``Preload``."""
+    """
+    Replicates new writes to another replica, but leaves out the large values that were
+    sent to it in advance (``Preload``).
+    """
 
     tickets: dict[Natural, Natural] = {}
-    """For the index of each version without its value, the ticket of that value."""
+    """For each pushed version whose large value was sent in advance, by its index in
+    the push: the random number (ticket) that names this value."""
 
 
 class Preload(PeerMessage, frozen=True, tag="Preload"):
     """Sends a piece of a large value to a replica, before the value is written (R8)."""
 
     ticket: Natural
-    """A random number that names the value."""
+    """A random number that names the large value that is sent in advance; the later
+    push of the write refers to the value by it."""
     key: str
     length: Annotated[int, msgspec.Meta(ge=1, le=STORED_BYTES_MAX)]
     position: Natural
@@ -388,7 +406,10 @@ class Preload(PeerMessage, frozen=True, tag="Preload"):
 
 
 class PreloadAnswer(PeerMessage, frozen=True, tag="PreloadAnswer"):
-    """Acknowledges a piece of a large value; promises nothing."""
+    """
+    Acknowledges a piece of a large value that was sent to a replica ahead of its write;
+    does not promise that the replica keeps the piece.
+    """
 
 
 class PushAnswer(PeerMessage, frozen=True, tag="PushAnswer"):
@@ -475,30 +496,41 @@ class SubscriberCounts(PeerMessage, frozen=True, tag="SubscriberCounts"):
 
 
 class Served(PeerMessage, frozen=True, tag="Served"):
-    """Carries the outcomes of blocked commands from the primary to their node (R44)."""
+    """
+    Carries the outcomes of blocking Redis commands, such as BLPOP, from the primary to
+    the node at which their clients wait (R44).
+    """
 
     outcomes: list[tuple[Ticket, bytes]]
     vector: WireVector
-    """The version vector of what these commands have read and written."""
+    """The version vector of what the served blocking commands have read and written."""
     lamport: Natural
 
 
 class ServedAnswer(PeerMessage, frozen=True, tag="ServedAnswer"):
-    """Acknowledges the outcomes of blocked commands."""
+    """Acknowledges the outcomes of blocking commands, such as BLPOP, to the primary."""
 
     boot_id: int
-    """The process that has got them; another one may run under the same name."""
+    """The boot id of the process that has got the outcomes of blocking commands;
+    another process may run under the same node name."""
 
 
 class AskReceipts(PeerMessage, frozen=True, tag="AskReceipts"):
-    """Asks a node which of its clients' pops it may still confirm (R43)."""
+    """
+    The primary asks a node which list pops of its clients it may still confirm as
+    delivered.  The primary undoes other unconfirmed pops (R43).
+    """
 
     ages_s: dict[str, float]
-    """For the key of each receipt, how long the primary has known it."""
+    """For each unconfirmed pop, by the key of the record that holds its elements (the
+    receipt): for how many seconds the primary has known that record."""
 
 
 class HeldReceipts(PeerMessage, frozen=True, tag="HeldReceipts"):
-    """Names the receipts whose pops the primary must not undo yet."""
+    """
+    A node's answer to the primary: the records (receipts) of the list pops that the
+    node may still confirm as delivered, and that the primary must not undo yet.
+    """
 
     keys: list[str]
 

@@ -202,7 +202,8 @@ class WatchOptions(
     """Whether the feed also has what only a backup needs: losing siblings, and the keys
     of all Redis databases."""
     hidden: bool = True
-    """Whether ``all`` includes the losing siblings; False: only the other databases."""
+    """Whether a change feed for a backup (``all``) includes the losing siblings; if
+    False, it adds only the keys of the other Redis databases."""
     may_reset: bool = False
     """Whether the feed restarts from scratch if this node lacks writes that the reader
     has received; if False, the node refuses the request."""
@@ -249,13 +250,17 @@ class Wait(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     ticket: Ticket
     waited_s: Annotated[float, msgspec.Meta(ge=0)]
-    """How long the client has waited; a new primary orders the clients by this."""
+    """How long the client of a blocking command, such as BLPOP, has waited; a new
+    primary orders the waiting clients by this."""
     lease_s: Annotated[float, msgspec.Meta(ge=0, le=3600)]
-    """The primary drops the command if it is not sent again within this time."""
+    """The lease of a blocking command, such as BLPOP: the primary drops the command if
+    the client's node does not send it again within this time."""
     again: bool = False
-    """Whether the command has blocked before; it then ignores keys of another type."""
+    """Whether a blocking command, such as BLPOP, has already waited; it then ignores
+    keys of another type instead of failing with WRONGTYPE."""
     last: bool = False
-    """Whether the client waits no longer, and only asks if it has been served."""
+    """Whether the client of a blocking command, such as BLPOP, waits no longer, so that
+    this request only asks if the command has been served."""
 
 
 class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -274,12 +279,14 @@ class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
     token: AccessToken | None = None
     """The client's access token, already verified by the node that the client uses."""
     whole: bool = False
-    """Whether the first failing command aborts the step, so that nothing is written."""
+    """Whether the first failing command aborts the whole transaction, so that nothing
+    is written."""
     divisible: bool = False
     """Whether the client's node can run this command or script in parts, if it is too
     large for one turn of the event loop.  Nodes of protocol version 5 ignore this."""
     wait: Wait | None = None
-    """Set if the step is one blocking command whose client waits."""
+    """What the primary needs to keep the client waiting, if this is a single blocking
+    command, such as BLPOP; otherwise None."""
 
 
 class RequestOptions(
@@ -341,20 +348,22 @@ class RequestOptions(
     """The replicas that a request meant for the primary has bypassed, because they have
     just failed."""
     patient: bool = False
-    """For a read: whether the sender waits long enough for many megabytes."""
+    """For a forwarded read: whether the forwarding node uses a time limit that is long
+    enough for an answer of many megabytes."""
     repeats_after_s: Annotated[float, msgspec.Meta(ge=0)] | None = None
     """For retried Redis commands: how long ago a replica got them and did not answer;
     None on the first try.  A retry runs only commands that cannot count twice (R33).
     From protocol version 6 on."""
     fetch_s: Annotated[float, msgspec.Meta(ge=0)] | None = None
-    """For a forwarded Redis command that has used most of its second: how long the
-    replica may still wait for missing writes.  From protocol version 6 on."""
+    """For a forwarded Redis command that is close to its one-second deadline: how long
+    the replica may still wait for missing writes.  From protocol version 6 on."""
     site: SiteName = ""
     """The site whose primary runs the request; empty: the primary of the cluster (R39).
     From protocol version 6 on."""
     origin: Name | None = None
-    """For Redis commands that may pop: the client's node, which confirms the pops
-    (R43).  From protocol version 6 on."""
+    """For Redis commands that may pop list elements: the client's node, which confirms
+    that the elements were delivered, or else they are put back (R43).  From protocol
+    version 6 on."""
 
 
 NO_OPTIONS = RequestOptions()
@@ -385,7 +394,7 @@ class Executed(msgspec.Struct, frozen=True, array_like=True, gc=False):
     @property
     def last(self) -> Dot:
         """
-        The dot (write id) of the request's last version.  Only for STEPS, which has one
-        status for each version.
+        The dot (write id) of the request's last version.  Valid only for a request of
+        Redis commands (STEPS), which has one status for each version.
         """
         return self.first[0], self.first[1] + len(self.statuses) - 1

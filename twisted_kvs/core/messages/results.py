@@ -143,8 +143,9 @@ class Replied(_Result, frozen=True, kw_only=True, tag="Replied"):
     """The result of read-only Redis commands (R30)."""
 
     replies: list[bytes]
-    """The packed outcome of each step (command or transaction) that has run; see
-    ``commands/steps.py``.  Empty, for any read: the values are large, so ask again with
+    """The packed outcome of each Redis command or transaction that has run; see
+    ``commands/steps.py``.  An empty list, in answer to any forwarded read, means that
+    the values are too large for the normal time limit: ask again with
     ``RequestOptions.patient``."""
 
 

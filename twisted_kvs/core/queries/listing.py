@@ -159,12 +159,18 @@ def _folder(key: str, selection: Selection) -> str:
 
 
 def answer_bytes(key: str, siblings: Antichain, *, values: bool) -> int:
-    """Return the most bytes that a key takes in an answer."""
+    """
+    Return an upper bound for the bytes that a key takes in a response that lists keys,
+    with its value if ``values`` is set.
+    """
     return _name_bytes(key) + (_value_bytes(siblings) if values else 0)
 
 
 def _name_bytes(key: str) -> int:
-    """Return the most bytes that a key takes in an answer, without its value."""
+    """
+    Return an upper bound for the bytes that a key's name and metadata take in a
+    response that lists keys.
+    """
     return _STATE_BYTES + _CODE_POINT_BYTES * len(key)
 
 

@@ -180,7 +180,10 @@ class AppliedState:
             self._commits.state_changed()
 
     def set_bypass(self, bypass: Bypass | None) -> None:
-        """Store without which members compaction has gone on (R45)."""
+        """
+        Record, with the next commit, the absent members for which compaction has
+        stopped waiting (R45).
+        """
         self.bypass = bypass
         self._commits.state_changed()
 

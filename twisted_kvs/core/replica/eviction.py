@@ -18,7 +18,8 @@ from twisted_kvs.core.versions import SEAL_TS, Evicted, Version, has_crdt, stand
 from .replica import Replica
 
 _Removal: TypeAlias = tuple[tuple[str, bytes | None, int], int, Evicted]
-"""A write that removes a value, its timestamp, and the versions that it names."""
+"""A planned eviction of one key: the write that removes the value, the timestamp for
+that write, and the ids and timestamps of the versions that it evicts."""
 
 
 def evict(
@@ -43,7 +44,10 @@ def evict(
 
 
 def seal_rows(replica: Replica, keys: list[str]) -> None:
-    """Remove unused rows of lists (R42), also while the replica lacks writes."""
+    """
+    Delete unused internal keys that held list elements (rows).  This works even while
+    the replica lacks writes that it has heard of (R42).
+    """
     _remove(replica, [((key, None, 0), SEAL_TS, ()) for key in keys])
 
 
@@ -76,5 +80,8 @@ def _removal(
 
 
 def is_eviction(shown: Version, removal: Version) -> bool:
-    """Whether the removal of a value that had not expired is an eviction."""
+    """
+    Return whether the version ``removal``, which removed the unexpired value ``shown``,
+    is an eviction and not a client's delete.
+    """
     return removal.is_seal or removal.ts == shown.ts - 1

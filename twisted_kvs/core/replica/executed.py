@@ -31,17 +31,23 @@ SENT_MAX = 10_000
 """Limit for the records of executed requests that one delta carries, counted in writes;
 1 to 2 MB.  The newest requests are sent."""
 KEPT_BYTES_MAX = 256
-"""A reply of a Redis command or transaction up to this size is remembered as long as
-its request.  Any other is a *long reply*."""
+"""Size limit for a reply of a Redis command or transaction that is remembered for
+retries as long as its request is.  A larger one is a *long reply*, and may be forgotten
+sooner."""
 LONG_BYTES_MAX = 256 * 1024
-"""Limit for the long replies that are remembered of one request."""
+"""Limit for the total bytes of long Redis replies (above ``KEPT_BYTES_MAX``) that a
+node remembers of one request, to answer a retry of it."""
 ALL_LONG_BYTES_MAX = 2**20
-"""Limit for the long replies that a node remembers, and so for those in one message.
-The newest are kept: a failover repeats only the last requests of the old primary."""
+"""Limit for the total bytes of long Redis replies (above ``KEPT_BYTES_MAX``) that a
+node remembers to answer retries, and so for those in one message.  The newest are kept:
+a failover repeats only the last requests of the old primary."""
 
 
 def shortened(replies: list[bytes], long_bytes_max: int = 0) -> list[bytes]:
-    """Return replies, with empty ones for the long replies that exceed a total size."""
+    """
+    Return the Redis replies to remember for a retry: short ones as they are, and long
+    ones while they fit into ``long_bytes_max`` in total; the others become empty.
+    """
     kept = []
     for reply in replies:
         if len(reply) > KEPT_BYTES_MAX:
@@ -83,8 +89,8 @@ class ExecutedRequests:
         """Two queues of (time to forget, request): one for ids of clients, one for ids
         of forwarding nodes."""
         self._long: deque[tuple[int, list[bytes]]] = deque()
-        """The replies of the requests that have long ones, with their size; the oldest
-        first."""
+        """The Redis replies remembered for retries, of those requests that have long
+        replies (above ``KEPT_BYTES_MAX``), with their size; the oldest first."""
         self._long_bytes = 0
         self.elsewhere: VersionVector = EMPTY
         """A version vector that covers the writes of the requests which this node has

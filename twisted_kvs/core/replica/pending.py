@@ -41,7 +41,8 @@ from .reader import Change, VersionReader
 
 CACHE_BYTES_MAX = 16 * 2**20
 LARGE_CACHE_BYTES_MAX = 34 * 2**20
-"""Room for two values of the largest size: to read one from the store takes 25 ms."""
+"""Limit for the bytes in the cache of large values.  It has room for two values of the
+largest size, because reading one from the store takes 25 ms."""
 _KEY_BYTES = 150
 _VERSION_BYTES = 330
 _ACTOR_BYTES = 80
@@ -49,7 +50,7 @@ _ACTOR_BYTES = 80
 version without its value, and of one entry in a causal past."""
 _SEARCHED_AT_ONCE = 500
 KeyFilter: TypeAlias = Callable[[list[str]], list[str]]
-"""A function that returns those of some keys that a search wants."""
+"""A filter for a key search: takes a list of keys, and returns the matching ones."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +129,11 @@ class PendingSiblings:
                 self._recent.put(key, siblings)
 
     def reading_ahead(self, keys: list[str]) -> Callable[[str], Antichain]:
-        """Return ``applied`` for a caller that will ask for ``keys`` in their order."""
+        """
+        Return a function that looks up a key's siblings, including changes that are not
+        durable yet.  It prefetches in batches, for a caller that will ask for ``keys``
+        in their order.
+        """
         starts = range(0, len(keys), _SEARCHED_AT_ONCE)
         pages = {keys[at]: keys[at : at + _SEARCHED_AT_ONCE] for at in starts}
 
@@ -168,7 +173,10 @@ class PendingSiblings:
             yield from self._without_large_values(key)
 
     def _without_large_values(self, key: str) -> Antichain:
-        """Return the durable siblings of a prepared key; values may be ``UNREAD``."""
+        """
+        Return the durable siblings of a key after a prefetch (``prepare``).  If the key
+        is not cached, its values are not loaded: ``UNREAD`` takes their place.
+        """
         if self.is_in_memory(key):
             return self.durable(key)
         found, siblings = next(self._reader.listed(key, values=False), (key, ()))
@@ -241,7 +249,11 @@ class PendingSiblings:
         return partial(_around_rows, listed)
 
     def _listed_step(self, *, applied: bool) -> int:
-        """Return which of the steps of a pending key a listing shows."""
+        """
+        Return the index of the state that a key listing shows, among the states of a
+        key with commits in flight: the newest (-1) if ``applied``, else the durable one
+        (0).
+        """
         if applied and (self._validations or self._forgotten is not None):
             raise Overloaded("this node is storing many writes of others; try again")
         return -1 if applied else 0
@@ -438,7 +450,10 @@ class PendingSiblings:
 def _around_rows(
     listed: Callable[[str], Iterator[tuple[str, Antichain]]], first: str
 ) -> Iterator[tuple[str, Antichain]]:
-    """List keys from ``first`` on, and jump over the internal ones that follow it."""
+    """
+    List keys from ``first`` on, skipping the internal keys (parts of long lists, and
+    records of pops) unless the listing starts at one of them.
+    """
 
     def jumping() -> Iterator[tuple[str, Antichain]]:
         for found in listed(first):

@@ -512,7 +512,10 @@ class Replica(AppliedState):
         return Compacted(commit=self.last_commit, changed=changed, seals=seals)
 
     def seal(self, keys: list[str]) -> None:
-        """Remove unused rows (R42), by seals; only while ``may_seal``."""
+        """
+        Delete unused internal keys that held list elements (rows, R42), by writing
+        final tombstones (seals).  Call only while ``may_seal`` is true.
+        """
         self.put_together(
             [(key, None, 0) for key in keys],
             Payload(EMPTY, 0),
@@ -584,7 +587,8 @@ class Replica(AppliedState):
 
 def _self_contained(siblings: Antichain) -> list[Version]:
     """
-    Return the siblings that show all earlier writes of their key.  A list does not: its
-    rows may be among the missing writes (R42).
+    Return the siblings whose value alone reflects all earlier writes of their key: all
+    but lists and streams, whose elements are stored under separate internal keys (rows)
+    that this node may not have received yet (R42).
     """
     return [one for one in siblings if not kind_of(one.value or b"").is_sequence]

@@ -50,7 +50,8 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     and that ``vv`` covers all the same: for each actor, the last counter before them
     (R28)."""
     bypass: Bypass | None = None
-    """The members whose writes may have lost against tombstones that are gone (R45)."""
+    """The absent members for which compaction has stopped waiting, so that their writes
+    may have lost against tombstones that are gone; None if there are none (R45)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
