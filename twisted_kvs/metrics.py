@@ -33,6 +33,8 @@ class Histogram:
 
     def __init__(self, bounds: Sequence[float]) -> None:
         """
+        Create a histogram with empty buckets.
+
         :param bounds: upper bounds of the buckets, ascending; one more bucket takes
             everything above them.
         """
@@ -150,7 +152,8 @@ class Outcome(StrEnum):
     EQUAL = "equal"
     """The exchange found that both nodes had the same data and membership view."""
     EXCHANGED = "exchanged"
-    """Each node received the writes that it lacked, or pulls them later if large."""
+    """The gossip exchange gave each of the two nodes the writes that it lacked; large
+    ones are pulled later."""
     REFUSED = "refused"
     UNREACHABLE = "unreachable"
     TIMED_OUT = "timed_out"

@@ -61,7 +61,10 @@ class SlotRange(NamedTuple):
 
     @property
     def lineage(self) -> list[int]:
-        """The labels of this slot range and of all that it may have been split from."""
+        """
+        The labels (identifying numbers) of this slot range and of all larger ranges
+        from which it may have been split.
+        """
         return [self.label >> n for n in range(self.label.bit_length())]
 
     @property

@@ -36,7 +36,7 @@ def sent(client: Client, name: str) -> str | bytes:
 
 
 def name_fields(client: Client, name: str) -> dict[str, Value]:
-    """Return the fields that name a key in JSON."""
+    """Return the JSON fields that identify a key: name and, with ``--db``, database."""
     return encode_key(sent(client, name), client.db)
 
 

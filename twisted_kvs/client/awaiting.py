@@ -103,7 +103,7 @@ class AsyncWatchStream:
         connect: Callable[[NodeAddress, float], Awaitable[StreamConnection]],
     ) -> None:
         """
-        Begin without a connection; the feed's first ``Listen`` step opens one.
+        Prepare to run a change feed; its first ``Listen`` step opens the connection.
 
         :param carry_out: performs all steps other than ``Listen`` and ``Receive``.
         :param connect: raises OSError if there is no connection in time.

@@ -32,16 +32,18 @@ LOAD_S = 60.0
 """Timeout for each send of a bulk load, and for its answer.  An overloaded node may
 retry one batch for 30 s."""
 PAGE_S = 15.0
-"""How long an export waits for a node's part of a list, which may have 8 MiB."""
+"""How many more seconds than usual an export waits for a node to send one page of a
+long list or stream, since a page may have 8 MiB."""
 RESET = b'{"type":"reset"}'
 POSTPONED_MAX = 5000
-"""An export reads long lists last, since the feed names a busy one again and again.  It
-remembers about so many of them."""
+"""The approximate limit for the long lists and streams whose reading an export
+postpones.  It reads them last, since the change feed reports a busy one again and
+again."""
 _LINES = "Content-Type: application/x-ndjson"
 
 
 class _KeyLine(NamedTuple):
-    """A line of the feed about one key."""
+    """One line of the change feed, with the state of one key, as an export keeps it."""
 
     name: tuple[int, str]
     """The key's database and name."""
@@ -109,14 +111,17 @@ def export(
 
 
 class _Pages:
-    """Makes a backup of the feed's pages, with the elements of long lists added."""
+    """
+    Turns the pages of the change feed into the lines of a backup, and fetches the
+    elements of long lists and streams, which the feed leaves out.
+    """
 
     def __init__(self, client: Client, prefix: str) -> None:
         self._client, self._prefix = client, prefix
         self._postponed: dict[tuple[int, str], _KeyLine] = {}
 
     def pieces(self, changes: Changes) -> Iterator[bytes]:
-        """Yield the lines for one page of the feed, in pieces."""
+        """Yield the backup's lines for one page of the change feed, in chunks."""
         lines, postponed = [], self._postponed
         if changes.reset:
             lines.append(RESET)
@@ -221,7 +226,10 @@ def _send(
     connection: BlockingConnection, request: bytes, pieces: Iterable[bytes]
 ) -> None:
     def send(data: bytes) -> bool:
-        """Send bytes; return False if the node has answered early, or is gone."""
+        """
+        Send a chunk of a bulk load; return False if the node has answered early, or the
+        connection has failed.
+        """
         with suppress(OSError):
             if not connection.is_answered():
                 connection.send(data, LOAD_S)

@@ -92,7 +92,8 @@ class _BaseClient(Generic[_Connection, _Semaphore]):
     @property
     def stale(self) -> bool:
         """
-        Whether any answer was stale: a value, that there is none, a list of keys.
+        Whether any answer in this session was stale, that is, may have lacked writes
+        that the session should see.  Values, "not found" and lists of keys all count.
 
         It stays true.  To learn it about some calls only, make them in a session of
         their own: ``session(kvs.payload)``.

@@ -35,8 +35,9 @@ class _Writes(Generic[_T]):
 
     def __init__(self, commit: Callable[[list[Write]], _T]) -> None:
         self.written: Results = ()
-        """After the block: the result of each write, in order; None if there was
-        nothing to delete, or only a condition to check."""
+        """The result of each write of the batch, in order, once its ``with`` block has
+        ended.  An item is None if there was nothing to delete, or only a condition to
+        check."""
         self._commit = commit
         self._writes: list[Write] = []
 

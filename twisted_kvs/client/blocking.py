@@ -510,7 +510,7 @@ class WatchStream:
         connect: Callable[[NodeAddress, float], BlockingConnection],
     ) -> None:
         """
-        Begin without a connection; the feed's first ``Listen`` step opens one.
+        Prepare to run a change feed; its first ``Listen`` step opens the connection.
 
         :param carry_out: performs all steps other than ``Listen`` and ``Receive``.
         """
@@ -528,7 +528,10 @@ class WatchStream:
         return run(steps, self._carry_out)
 
     def stop(self) -> None:
-        """Make ``run`` raise ``Stopped`` after its next read, within 10 s."""
+        """
+        Stop the change feed from another thread: ``run`` raises ``Stopped`` after its
+        next read, within 10 s.
+        """
         self._stopped = True
 
     def close(self) -> None:

@@ -186,7 +186,10 @@ def ask(
 
 
 def _converted(session: Session, write: Write) -> Write:
-    """Return a write with the types that nodes expect."""
+    """
+    Return one write of a batch with its key, ETag and TTL converted to the JSON fields
+    and types that nodes expect.
+    """
     others = {name: one for name, one in write.items() if name != "key"}
     fields = encode_key(session.name("key", write["key"]), session.db) | others
     if "if_match" in write:

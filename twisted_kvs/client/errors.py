@@ -30,7 +30,10 @@ class BadAnswer(KVSError):
 
 
 class NoNode(NoNodeReached, BadAnswer):
-    """Another program answers, such as a gateway.  Nothing was changed."""
+    """
+    The server at a node's address is another program, such as a gateway.  The request
+    has changed nothing.
+    """
 
     code = "no_node"
     status = 502

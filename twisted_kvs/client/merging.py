@@ -24,7 +24,8 @@ Words: TypeAlias = Sequence[Word]
 """A command of Redis with its arguments."""
 
 _POPS = {"LPOP", "RPOP", "LMPOP", "BLPOP", "BRPOP", "BLMPOP"}
-"""These commands are safe to retry: the elements of an unanswered try return."""
+"""The Redis pop commands, which the client may retry: if a reply is lost, the server
+puts the popped elements back into the list."""
 
 
 def run(

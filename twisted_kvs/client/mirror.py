@@ -36,7 +36,7 @@ class Mirror(Mapping[str, Value]):
         wall: Callable[[], float] = time.time,  # noqa: TID251  # tests pass their own
     ) -> None:
         """
-        Begin empty; a client fills it.
+        Create an empty mirror (local copy) of a prefix; a client fills it.
 
         :param now: returns monotonic seconds.
         :param close: stops the client from carrying out the steps of ``update``.
@@ -54,15 +54,17 @@ class Mirror(Mapping[str, Value]):
         """When a node last confirmed that the mirror is up to date, from which its age
         is computed; None until the first time."""
         self.stale = False
-        """Whether the node may lack writes that the session should see."""
+        """Whether the node that feeds this mirror may lack writes that the client's
+        session should see."""
         self.error: KVSError | None = None
-        """Why the nodes refuse to continue, such as an expired access token; None while
-        they do not.  The mirror tries again every few seconds."""
+        """The error with which the nodes refuse to update this mirror, such as an
+        expired access token; None while they do not.  The mirror tries again every few
+        seconds."""
 
     @property
     def age_s(self) -> float:
         """
-        For how many seconds no node has confirmed the content.
+        The seconds since a node last confirmed that this mirror is up to date.
 
         Nodes do so after each change, and at least every 10 s.
         """
@@ -70,7 +72,7 @@ class Mirror(Mapping[str, Value]):
         return self._now() - self._confirmed
 
     def copy(self) -> dict[str, Value]:
-        """Return the values of all keys at one moment."""
+        """Return a snapshot of the mirror: the values of all its keys at one moment."""
         with self._lock:
             found = list(self._found.items())
         return {key: one.value for key, one in found if self._is_shown(one)}
@@ -100,11 +102,11 @@ class Mirror(Mapping[str, Value]):
         return len(self.copy())
 
     def items(self) -> ItemsView[str, Value]:
-        """Return the keys and values at one moment."""
+        """Return the keys and values of a snapshot of the mirror."""
         return self.copy().items()
 
     def values(self) -> ValuesView[Value]:
-        """Return the values at one moment."""
+        """Return the values of a snapshot of the mirror."""
         return self.copy().values()
 
     def __repr__(self) -> str:
@@ -112,7 +114,8 @@ class Mirror(Mapping[str, Value]):
 
     def update(self) -> StreamSteps[None]:
         """
-        Wait until a node shows something new, or confirms the content.
+        Update the mirror once: wait until the change feed delivers a complete set of
+        changes or confirms that there are none, and apply them.
 
         :raises KVSError: if the nodes refuse, and the mirror has no content yet.
         """

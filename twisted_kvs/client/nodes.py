@@ -35,7 +35,7 @@ class NodeAddress(NamedTuple):
     host: str
     port: int
     address: str
-    """IP address; empty if the name has not been looked up."""
+    """The node's IP address; empty if its host name has not been resolved yet."""
 
     @property
     def tls(self) -> bool:
@@ -140,7 +140,10 @@ class Nodes:
         return self._lost.get(node, since) > since
 
     def look_up_again(self) -> None:
-        """Forget the addresses of names: none answers, so they may have changed."""
+        """
+        Forget the IP addresses to which the nodes' host names were resolved.  This is
+        for when no node answers, since the addresses may have changed.
+        """
         if any(not node.address for node in self._given):
             self._order = self._given
             self._lost = {}

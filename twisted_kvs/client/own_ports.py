@@ -20,7 +20,8 @@ PROBE_S = 0.25
 """Timeout for probing the port of a group; behind a firewall, one call takes this much
 longer."""
 AVOID_S = 30.0
-"""After a failure, no port of the machine is probed for so long."""
+"""For how many seconds a client probes no group (shard) port of a machine after a probe
+or a request to one has failed; it uses the public port meanwhile."""
 _GROUPS = {str(count): count for count in COUNTS}
 _PORT_MAX = 65535
 
@@ -41,8 +42,9 @@ class OwnPorts:
         self._name = url.partition("//")[2].lower()
         port = self._name.rpartition(":")[2]
         self._port = int(port) if port.isdecimal() else _PORT_MAX
-        """The public port.  The highest port, which rules out group ports, if the URL
-        has a path or no port, as one of ``KVSClient`` may."""
+        """The machine's public port, from which the ports of its groups are computed.
+        If the URL has a path or no port, as one of ``KVSClient`` may, this is the
+        highest port number, which leaves no room for group ports."""
         self._share = SlotRange()
         self._reached: set[int] = set()
         self._avoided_until = float("-inf")
@@ -58,7 +60,10 @@ class OwnPorts:
         return self._port + SlotRange(group, groups).port_offset
 
     def is_reached(self, port: int) -> bool:
-        """Whether a port has answered a probe, and none has failed since."""
+        """
+        Whether the port of a group (shard) is usable: it has answered a probe, and no
+        group port of the machine has failed since.
+        """
         return port in self._reached
 
     def begin_probe(self, now: float) -> bool:

@@ -9,7 +9,8 @@ from typing import Any, Generic, Protocol, TypeVar
 from .nodes import NodeAddress
 
 IDLE_S = 30.0
-"""Connections are kept this long without a request; nodes keep them longer."""
+"""For how many seconds a client may reuse an idle connection.  Nodes keep idle
+connections open for longer."""
 CLOSED = "the connection was closed before the end of the answer"
 LATE = "no answer in time"
 VERIFY_FAILED = "certificate verify failed"

@@ -43,7 +43,10 @@ class Found(NamedTuple):
     # No field: programs may unpack or compare the eight that were released.
     @property
     def length(self) -> int | None:
-        """The length of a list or stream; only ``read`` gets a long one's value."""
+        """
+        The number of elements if the value is a list or stream, else None.  Listings
+        and watches return a long one without its value; ``read`` fetches it.
+        """
         return getattr(self, "elements", None)
 
 
@@ -121,9 +124,11 @@ class Changes(NamedTuple):
     keys: dict[str, Found | None]
     """The present state of each changed key; None if it is deleted."""
     reset: bool
-    """Whether ``keys`` begins to list everything: discard your copy first."""
+    """Whether the change feed starts over and lists all keys again, beginning with this
+    batch; discard your local copy before you apply it."""
     live: bool
-    """Whether your copy now equals what the node shows; otherwise more follows soon."""
+    """Whether your local copy, after this batch of changes, equals what the node shows;
+    otherwise more changes follow soon."""
     checkpoint: str
     """The position in the feed; a watch can resume from it at any node."""
     stale: bool
@@ -136,7 +141,8 @@ class Loaded(NamedTuple):
     lines: int
     written: int
     skipped: int
-    """Lines that changed nothing, such as deletions of absent keys."""
+    """The number of lines of a bulk load that changed nothing, such as deletions of
+    absent keys."""
 
 
 Results: TypeAlias = tuple[Written | None, ...]
@@ -210,7 +216,7 @@ def kind_of(fields: Mapping[str, Value]) -> str:
 
 
 def encode_key(name: str | bytes, db: int | None) -> dict[str, Value]:
-    """Return the fields that name a key."""
+    """Return the JSON fields that identify a key in a request: name and database."""
     fields: dict[str, Value] = {} if db is None else {"db": db}
     if isinstance(name, str):
         return fields | {"key": name}
@@ -221,7 +227,10 @@ def encode_key(name: str | bytes, db: int | None) -> dict[str, Value]:
 
 
 def decode_found(fields: dict[str, Value], *, stale: bool = False) -> Found | None:
-    """Return the state of a key in a list or in the feed; None if it has no value."""
+    """
+    Decode a key's JSON fields, from a listing or the change feed, into a ``Found``;
+    None if the key has no value.
+    """
     if fields.get("deleted"):
         return None
     return with_length(
@@ -254,12 +263,18 @@ def decode_key(fields: dict[str, Value]) -> str:
 
 
 def lacks_elements(fields: Mapping[str, Value]) -> bool:
-    """Return whether the state of a key has less than all of its list or stream."""
+    """
+    Return whether a key's JSON fields hold fewer elements than its list or stream has,
+    so that the client must fetch them separately.
+    """
     return "length" in fields and int(fields["length"]) > len(fields["value"])
 
 
 def decode_value(fields: Mapping[str, Value]) -> Value:
-    """Return the value in the state of a key; None if it is deleted, or not whole."""
+    """
+    Decode the value in a key's JSON fields; None if the key is deleted, or if the
+    fields lack elements of its list or stream.
+    """
     if lacks_elements(fields):
         return None
     if "base64" in fields:
@@ -275,14 +290,21 @@ def decode_value(fields: Mapping[str, Value]) -> Value:
 
 
 def words_of(value: Value, kind: str) -> Iterator[Value]:
-    """List the names or elements of a collection; of a stream, fields and values."""
+    """
+    Iterate over the strings of a collection value: the field names of a hash, the
+    members of a set or sorted set, the elements of a list, or the fields and values of
+    a stream's entries.
+    """
     if kind == "stream":
         return (word for _, words in value for word in words)
     return iter(value)
 
 
 def map_items(value: Value, kind: str, convert: Callable[[Value], Value]) -> Value:
-    """Convert all names and contents of a collection."""
+    """
+    Apply ``convert`` to each member, element, field name and field value of a
+    collection; scores and stream ids stay as they are.
+    """
     if kind == "stream":
         return [[name, [*map(convert, words)]] for name, words in value]
     if kind in {"set", "list"}:

@@ -50,7 +50,8 @@ from .results import (
 
 TIMEOUT_S = 3.0
 CALLS_MAX = 16
-"""How many calls of a session are in progress at once; others wait."""
+"""The most calls of one client session that may be in progress at once; further calls
+wait."""
 ANSWER_S = 1.25
 """Timeout for the first byte of an answer, after which the client tries the next node.
 Nodes answer within a second."""
@@ -80,11 +81,15 @@ _BY_STATUS = {kind.status: kind for kind in reversed(_KINDS)}
 """The error class for an answer without a code, by HTTP status; of several classes, the
 first and most general one."""
 DONE_NOTHING = (RequestTimedOut, Removed, Overloaded, errors.NotServing)
-"""Errors after which the request was not executed, and another node is worth a try."""
+"""The errors with which a node says that it has not executed a request, so that the
+client may safely retry it at another node."""
 
 
 class Resolve(NamedTuple):
-    """Look up a host name; the outcome is its IP addresses, none if it is unknown."""
+    """
+    An I/O step that tells the client to resolve a host name.  Its result is the IP
+    addresses, none if the name is unknown.
+    """
 
     host: str
     port: int
@@ -92,7 +97,10 @@ class Resolve(NamedTuple):
 
 
 class Send(NamedTuple):
-    """Send a request; the outcome is the response, or why there is none."""
+    """
+    An I/O step that tells the client to send an HTTP request to a node.  Its result is
+    the response, or why there is none.
+    """
 
     node: NodeAddress
     request: bytes
@@ -132,7 +140,8 @@ class NodeAnswer(NamedTuple):
     covers: tuple[str, ...]
     """The session's causal payloads that the payload of this answer replaces."""
     worth: tuple[bool, str, int]
-    """Ranks stale answers: the latest value is best, or else the longest list."""
+    """The sort key by which a read chooses among stale answers of several nodes:
+    success before an error, then the latest value, then the longest body."""
 
     @property
     def stale(self) -> bool:
@@ -148,12 +157,15 @@ class Call(NamedTuple):
     body: bytes | None = None
     """A JSON body that is sent as it is, without the causal payload."""
     members: bytes | None = None
-    """A JSON body without its braces; the causal payload is added to it."""
+    """The fields of the request's JSON body, encoded without the enclosing braces, so
+    that the causal payload can be added as another field."""
     headers: tuple[str, ...] = ()
     plain: bool = False
-    """Whether the answer may lack the field ``result``."""
+    """Whether the client accepts a JSON answer without the field ``result``, by which
+    it otherwise recognizes a node of this store."""
     prefix: Text = ""
-    """A prefix of the request's keys; the reads that join causal payloads list it."""
+    """A prefix of the request's keys.  If the session has too many causal payloads for
+    one request, it first merges them by a short listing of this prefix."""
     key: Text = ""
     """The key that routes the request to a group (shard); empty: any group."""
     reads: bool = False
@@ -161,7 +173,8 @@ class Call(NamedTuple):
     once: bool = False
     """Whether the request must not be retried once it may have been executed."""
     extra_s: float = 0.0
-    """Further time that each node gets for its answer."""
+    """Seconds that are added to the usual timeout for each node's answer to this
+    request."""
 
     @property
     def changes(self) -> bool:
@@ -218,7 +231,7 @@ class Session:
         self._payloads = tuple(filter(None, payload.split(",")))
         self._lock = Lock()
         self.stale = False
-        """Whether any answer was stale, also one that there is no value."""
+        """Whether any answer in this session was stale, including a "not found"."""
 
     @property
     def payload(self) -> str:
@@ -340,7 +353,10 @@ class Session:
     def _try(
         self, call: Call, node: NodeAddress, until: float
     ) -> Steps[NodeAnswer | KVSError]:
-        """Ask one node; return an error if another node is worth a try."""
+        """
+        Send a call to one node; return its answer, or an error if the client should try
+        another node.
+        """
         if not node.address:
             return NoNodeReached("unknown host, or no answer from the name server")
         held = payloads = self._payloads

@@ -77,7 +77,10 @@ class Requests(Protocol):
 
 @dataclass(frozen=True, init=False, eq=False)
 class Found(results.Found):  # type: ignore[misc]  # mypy forbids what works
-    """What a read found; ``dataclasses.asdict`` returns these four fields."""
+    """
+    The result of a read with ``KVSClient``; ``dataclasses.asdict`` returns its
+    ``value``, ``node_id``, ``timestamp`` and ``stale``.
+    """
 
     value: Value
     node_id: int
@@ -110,7 +113,7 @@ class ViewChanged:
     """The result of adding a node to the cluster, or removing one."""
 
     number_of_nodes: int
-    """Members that are alive."""
+    """The number of live members of the cluster after the change."""
     node_id: int | None
     """Number of the node that was added; None for a removal."""
 
@@ -241,7 +244,10 @@ class KVSClient:
         return written
 
     async def _in_order(self, call: Callable[[Session], Steps[_T]]) -> _T:
-        """Make a call after all earlier ones, and keep the payload."""
+        """
+        Run a call after all earlier calls of this client have ended, and keep the
+        causal payload of its answer.
+        """
         async with self._order:
             session = self._session.fresh(self.payload)
             try:
@@ -318,7 +324,10 @@ def _not_found(key: str) -> NotFound:
 
 
 def _cause(error: BaseException) -> BaseException:
-    """Return what Twisted has wrapped, as it does with all failures of requests."""
+    """
+    Return the original error inside the wrappers in which Twisted's HTTP client reports
+    a failed request.
+    """
     for failure in getattr(error, "reasons", ()):
         return _cause(failure.value)
     return error

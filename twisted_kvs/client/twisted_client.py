@@ -341,7 +341,7 @@ class _Addresses:
         self._found: list[str] = []
 
     def resolutionBegan(self, resolutionInProgress: IHostResolution) -> None:
-        """Wait for addresses."""
+        """Do nothing when a DNS lookup begins; the addresses arrive in later calls."""
 
     def addressResolved(self, address: IAddress) -> None:
         """Collect one resolved IP address."""

@@ -54,13 +54,17 @@ checkpoint before it answers."""
 SILENT_S = 25.0
 """Nodes send a checkpoint every 10 s; a stream that is silent for longer is broken."""
 PAUSE_S, PAUSE_MAX_S = 0.1, 10.0
-"""Longest pause before the next try; doubles when all nodes have failed."""
+"""The first and the highest limit, in seconds, of the random backoff before a change
+feed reconnects.  The limit doubles each time all nodes have failed."""
 
 _T = TypeVar("_T")
 
 
 class Listen(NamedTuple):
-    """Close the stream, connect to a node and send a request; the outcome is None."""
+    """
+    An I/O step that tells the client to close the change feed's connection, connect to
+    a node and send a request.  Its result is None on success.
+    """
 
     node: NodeAddress
     request: bytes
@@ -68,7 +72,10 @@ class Listen(NamedTuple):
 
 
 class Receive(NamedTuple):
-    """Wait for bytes of the stream; the outcome is empty at its end."""
+    """
+    An I/O step that tells the client to wait for the next bytes of the change feed.
+    Its result is empty at the end of the stream.
+    """
 
     limit_s: float
 
@@ -120,7 +127,7 @@ class ChangeFeed:
         """The node that sends the current stream; None while there is no stream."""
         self._response = Response()
         self._rest = b""
-        """The line that is not complete yet."""
+        """The received start of a line of the change feed whose end has not arrived."""
         self._keys: dict[str, Found | None] = {}
         self._reset = False
         """Whether the node has restarted the feed since the last checkpoint, so that
@@ -169,7 +176,7 @@ class ChangeFeed:
         return changes
 
     def _listen(self, node: NodeAddress) -> StreamSteps[None]:
-        """Begin a stream after the last checkpoint."""
+        """Request the change feed from a node, starting after the last checkpoint."""
         if not node.address:
             raise NoNodeReached("unknown host, or no answer from the name server")
         session = self._session
@@ -199,7 +206,10 @@ class ChangeFeed:
         self._node = node
 
     def _receive(self, limit_s: float) -> StreamSteps[bool]:
-        """Read a piece; return whether it completes an answer that is no stream."""
+        """
+        Receive and process the next bytes of the change feed's HTTP response.  Return
+        True if they complete a response that is no feed, such as an error.
+        """
         response = self._response
         piece = yield Receive(limit_s)
         if isinstance(piece, NoResponse):

@@ -24,8 +24,8 @@ from .runtime import Runtime
 from .sites import Sites
 
 LEAVERS_MAX = 8
-"""At most this many removed members are asked for writes of which they may have the
-only copy."""
+"""The most removed members that this node still asks for writes, in case they have the
+only copy of one."""
 RESTART_LOGGED_S = 10.0
 """Restarts of one peer are logged at most this often."""
 
@@ -60,9 +60,12 @@ class Peer:
     restarted_at: float = -math.inf
     """When this node noticed the peer's last restart."""
     former: tuple[int, float] = (0, 0.0)
-    """The boot id of the peer's previous process, and when another first followed."""
+    """The boot id (random process id) of the peer's previous process, and when this
+    node first heard from its successor.  It serves to detect two processes that run
+    under one node name."""
     doubled_at: float = -math.inf
-    """When the previous process last showed that it runs beside its successor."""
+    """When the peer's previous process last sent a message long after its successor had
+    appeared, which shows that two processes run under one node name."""
     skip_until: float = 0.0
     """Backoff after a failure: clients' requests avoid the peer until this time, in
     monotonic seconds."""
@@ -73,10 +76,12 @@ class Peer:
     """When messages to the peer began to fail, after its last answer; None if none
     has."""
     blocked_until: float = 0.0
-    """Until when a long step that the peer has announced may block it (R30)."""
+    """Until when the peer may be busy with a long transaction or script that it has
+    announced, so that its silence is not taken for a failure (R30)."""
     silent: bool = False
-    """Whether a request has waited in vain for the peer as the primary, since the peer
-    last answered (R30)."""
+    """Whether this peer, as the primary, has left a request unanswered for too long,
+    and has answered nothing since.  Unconditional commands then do not wait for it
+    (R30)."""
     unreachable: bool = False
     """Whether, since its last answer, the peer has refused a connection, or messages to
     it have failed for ``dead_after_s``.  This node then leaves it out of the failover
@@ -206,7 +211,10 @@ class Members:
         return self._replicas
 
     def _site_replicas(self, live: list[Name]) -> tuple[Name, ...]:
-        """Return the live members that are replicas only for the sake of their site."""
+        """
+        Return the live members that are extra replicas: each is one only because its
+        site has none of the first K live members.
+        """
         extra = self.sites.extra_replicas(live, self.k)
         if self.me in extra and not self._replica.holds_all:
             # A proxy that has just started must not copy all data only because it has
@@ -223,13 +231,19 @@ class Members:
             self._replicas_of = ()
 
     def use_sites(self, enabled: bool) -> None:
-        """Use or ignore the names of sites, which may change the replicas."""
+        """
+        Turn the use of the members' sites (``KVS_SITE``) on or off, which may change
+        the replicas.  Sites are off while the protocol version is too old for them.
+        """
         if self.sites.enabled != enabled:
             self.sites.enable(enabled)
             self._replicas_of = ()
 
     def longest_delay_s(self) -> float:
-        """Return what a round trip to the farthest live member adds to a time limit."""
+        """
+        Return the seconds to add to a timeout for one round trip to the farthest live
+        member; 0 if all are near.
+        """
         return self.sites.longest_delay_s(self.alive())
 
     @property
@@ -397,7 +411,10 @@ class Members:
         return restarted
 
     def _detect_double(self, peer: Peer, boot_id: int) -> None:
-        """Mark a peer as running twice if its old process goes on sending."""
+        """
+        Record that two processes run under a peer's name, if the one from before its
+        restart goes on sending.
+        """
         former, ended_at = peer.former
         is_late = peer.heard_at - ended_at > self._runtime.settings.dead_after_s
         if former not in (boot_id, peer.boot_id):
@@ -406,7 +423,10 @@ class Members:
             peer.doubled_at = peer.heard_at
 
     def doubled(self) -> tuple[Name, ...]:
-        """Return the peers under whose names two processes have lately sent."""
+        """
+        Return the peers under whose name two different processes have recently sent
+        messages.
+        """
         since = self._runtime.now() - self._runtime.settings.lost_after_s
         return tuple(sorted(n for n in self.peers if self.peer(n).doubled_at > since))
 
@@ -430,7 +450,10 @@ class Members:
         self.peer(name).blocked_until = runtime.now() + runtime.settings.dead_after_s
 
     def is_blocked(self, name: Name) -> bool:
-        """Whether a long step that a peer has announced explains its silence."""
+        """
+        Whether a reachable peer may still be busy with a long transaction or script
+        that it has announced, which would explain its silence.
+        """
         return self.peer(name).blocked_until > self._runtime.now() and self.reaches(
             name
         )

@@ -17,7 +17,8 @@ from twisted_kvs.core.cluster.round_trip import RoundTrip
 from .runtime import Runtime
 
 ROUND_TRIP_MAX_S = 0.3
-"""Time limits grow with the round trip to a peer up to this one."""
+"""The most seconds that each round trip to a distant peer adds to a timeout, however
+long the measured round trip is."""
 CONNECT_TRIPS = 2
 """Round trips until a new connection can be used: one for TCP, one for TLS."""
 ANSWER_TRIPS = CONNECT_TRIPS + 1
@@ -34,16 +35,20 @@ class Sites:
         self.enable(False)
 
     def enable(self, enabled: bool) -> None:
-        """Use or ignore the names of sites; release 0.3.0 knows none (R29)."""
+        """
+        Turn the use of sites (``KVS_SITE``) on or off; they are off while a member may
+        run release 0.3.0, which has no sites (R29).
+        """
         settings = self._runtime.settings
         self.enabled = enabled
         self.own = settings.site if enabled else ""
         """The site whose primary orders the commands of this node's Redis clients."""
         self.deciding = "" if settings.redis_local else self.own
-        """The site whose primary runs their conditional commands and scripts."""
+        """The site whose primary runs the conditional commands and scripts of this
+        node's Redis clients; empty: the primary of the whole cluster."""
         self.is_solitary = settings.redis_local and not self.own
-        """Whether this node is a site of its own, whose commands are in one order
-        without a primary: it has ``KVS_REDIS_LOCAL`` and no site."""
+        """Whether this node has ``KVS_REDIS_LOCAL`` and no site.  It then acts as a
+        site of its own, and orders its Redis clients' commands without a primary."""
 
     def of(self, name: Name) -> str | None:
         """Return a node's ``KVS_SITE``, which may be empty; None if it is unknown."""
@@ -82,7 +87,7 @@ class Sites:
         """
         Whether a node is at another site, so that clients must not wait for it.
 
-        A node that is a site of its own has no names to go by, and goes by distance.
+        With ``KVS_REDIS_LOCAL`` and no site name, the round-trip time decides instead.
         """
         return self.is_far(name) if self.is_solitary else not self.is_local(name)
 
@@ -100,21 +105,31 @@ class Sites:
         return self._round_trips[peer].seconds or 0.0
 
     def is_far(self, peer: Name) -> bool:
-        """Whether the round trip to a peer is too long to confirm a write (R3)."""
+        """
+        Whether the round trip to a peer takes longer than a write waits for a replica
+        to acknowledge its copy (R3).
+        """
         return self.round_trip_s(peer) > self._runtime.settings.push_ack_s
 
     def may_be_far(self, peer: Name) -> bool:
-        """Whether a peer seems far, but has not answered often enough to tell."""
+        """
+        Whether the round trip to a peer seems longer than a write waits for an
+        acknowledgement, but there are too few measurements to be sure.
+        """
         return self._round_trips[peer].may_exceed(self._runtime.settings.push_ack_s)
 
     def is_distant(self, peer: Name) -> bool:
-        """Whether a peer is far or at another site, so that others are asked first."""
+        """
+        Whether a peer has a long round trip or is at another site, so that this node
+        asks other peers first.
+        """
         return self.is_far(peer) or self.is_remote(peer)
 
     def delay_s(self, peer: Name) -> float:
         """
-        Return what each round trip to a peer adds to a time limit: nothing unless the
-        peer is far, because the limits in ``Settings`` have room for that.
+        Return the seconds to add to a timeout for each round trip to a peer.  That is 0
+        unless the peer is far away, because the timeouts in ``Settings`` allow for
+        short round trips.
         """
         if not self.is_far(peer):
             return 0.0
@@ -122,8 +137,8 @@ class Sites:
 
     def longest_delay_s(self, peers: Iterable[Name]) -> float:
         """
-        Return the longest ``delay_s`` of some peers; another site counts as far until
-        its round trip is measured.
+        Return the seconds to add to a timeout for one round trip to the farthest of
+        some peers.  A peer at another site gets the maximum until it is measured.
         """
         delays = [
             ROUND_TRIP_MAX_S

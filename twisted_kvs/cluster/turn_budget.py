@@ -15,7 +15,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 TURN_BUDGET_S = 0.03
-"""Long enough for a pipeline of 500 commands, which should share one commit."""
+"""The seconds that clients' commands may take in one turn of the reactor (event loop).
+It is long enough for a pipeline of 500 commands, which should share one commit."""
 REST_SHARE, REST_MAX_S = 0.1, 0.01
 """After a reactor turn that took over twice its budget, commands pause for this share
 of the turn's duration, up to the maximum.  An answer to a peer needs several turns,
@@ -37,7 +38,8 @@ class TurnBudget:
         budget runs."""
         self._queue: deque[Callable[[], object]] = deque()
         self._held: list[Callable[[], object]] | None = None
-        """The work that was enqueued since ``hold``; None if work may begin."""
+        """The clients' work that was enqueued while ``hold`` pauses all such work; None
+        if it is not paused."""
         self._lag_s = self._lag_until = 0.0
 
     @property
@@ -69,11 +71,14 @@ class TurnBudget:
         (self._queue if self._held is None else self._held).append(work)
 
     def hold(self) -> None:
-        """Let no work begin until ``release``; work enqueued meanwhile is first."""
+        """
+        Pause clients' commands: none begins until ``release``.  Work that is enqueued
+        meanwhile then runs before the work that was already waiting.
+        """
         self._held = []
 
     def release(self) -> None:
-        """Let work begin again after ``hold``."""
+        """Let clients' commands begin again after ``hold`` has paused them."""
         self._queue.extendleft(reversed(self._held or ()))
         self._held = None
         if self._began is None:

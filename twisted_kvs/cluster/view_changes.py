@@ -216,9 +216,11 @@ class ViewChanges:
 
 def _missed_removal(old: View, new: View, name: Name) -> bool:
     """
-    Whether a member was removed and added again between two of its views.
+    Whether a member was removed from the cluster and added again between an old and a
+    new membership view.
 
-    That takes two changes.  A move takes one, from a view that all members have.
+    That raises the change number of its entry twice.  Reordering the member raises it
+    once, from a view that all members have.
     """
     return name in old.members and all(
         new.entries[name].n > entry.n + 1 for entry in old.entries.values()

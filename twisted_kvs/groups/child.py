@@ -38,14 +38,18 @@ HURRY = signal.SIGUSR2
 """The signal that stops a child without a drain.  A second SIGTERM does not: an init
 system may send one to all processes, and the launcher sends its own."""
 BLOCKED = signal.SIGINT, signal.SIGUSR1, signal.SIGHUP
-"""A child starts with these signals blocked.  The first two stay so: they are for the
-launcher, though a terminal sends Ctrl-C to all processes."""
+"""The signals that are blocked when a group's child process starts.  SIGINT and SIGUSR1
+stay blocked: they are for the launcher (the parent), though a terminal sends Ctrl-C to
+all processes."""
 
 _CLOSED: Procedure[None, None] = Procedure("closed", None, None, limit_s=ANSWER_S + 0.1)
 
 
 class GroupProcess(NamedTuple):
-    """What a group's node needs beyond a usual one: its links and the public port."""
+    """
+    What a node needs in addition if it runs as one group (shard) of a machine: the
+    connections to the other groups' processes, and the shared public port.
+    """
 
     links: Links
     listen: Callable[[Factory], IService]
@@ -60,7 +64,11 @@ class SharedPort(Service):
         self._port: Any = None
 
     def privilegedStartService(self) -> None:
-        """:raises BadConfiguration: if the port cannot be opened."""
+        """
+        Start to listen on the public HTTP port that all groups share.
+
+        :raises BadConfiguration: if the port cannot be opened.
+        """
         with self._http.listen(self._http.ports[0], shared=True) as listening:
             listening.setblocking(False)
             self._port = self._reactor.adoptStreamPort(

@@ -26,7 +26,11 @@ class MachineDirectory(Service):
     """
 
     def __init__(self, machine: Configuration, *, given: str) -> None:
-        """:param given: the setting that chose the directory, and its value."""
+        """
+        Prepare the service for a machine's data directory; nothing is locked yet.
+
+        :param given: the setting that chose the directory, and its value.
+        """
         self._machine, self._given = machine, given
         self._lock = ExitStack()
 
@@ -48,7 +52,11 @@ class MachineDirectory(Service):
                 check(root, machine.groups, name=machine.me, secrets=machine.secrets)
 
     def startService(self) -> None:
-        """:raises StartFailed: with one line, if the directory cannot be split."""
+        """
+        Lock the machine's data directory, and split it into more groups if needed.
+
+        :raises StartFailed: with one line, if the directory cannot be split.
+        """
         super().startService()
         try:
             self._lock = self._prepare()
@@ -58,12 +66,18 @@ class MachineDirectory(Service):
             raise StartFailed("kvs: interrupted; nothing is lost") from None
 
     def stopService(self) -> None:
-        """Release the lock; each group holds its own until it has ended."""
+        """
+        Release the lock of the machine's data directory.  Each group's process holds
+        the lock of its own directory until it has ended.
+        """
         super().stopService()
         self._lock.close()
 
     def _check_site(self) -> None:
-        """Refuse an unconfirmed change of site: a new site has its own primary."""
+        """
+        Refuse to start if the data directory belongs to another site than ``KVS_SITE``,
+        unless ``KVS_OLD_SITE`` confirms the move: each site has its own primary.
+        """
         machine, site = self._machine, self._machine.settings.site
         if machine.directory is None:
             return

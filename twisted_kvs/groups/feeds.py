@@ -33,7 +33,8 @@ from .links import CALL_S, Links, Procedure, gather
 from .parts import CHECKPOINT, GroupParts
 
 PAGE_S = CHECKPOINT_S + 2 * CATCH_UP_S + CALL_S
-"""Time limit for the next page of a group's change feed; a serving group keeps it."""
+"""The timeout, in seconds, for fetching the next page of the change feed from a group's
+process.  A group that is serving always answers within it."""
 
 
 class Opening(NamedTuple):
@@ -121,7 +122,11 @@ class MergedFeed:
         tokens: Sequence[str],
         ends: bool,
     ) -> None:
-        """:raises KVSError: if a causal payload is invalid, or has too many groups."""
+        """
+        Prepare to merge the change feeds of all groups (shards) for one client.
+
+        :raises KVSError: if a causal payload is invalid, or has too many groups.
+        """
         self._links, self._parts = links, parts
         self._watch_options, self._ends = watch_options, ends
         self._groups = range(links.slot_range.groups)
@@ -133,7 +138,10 @@ class MergedFeed:
         self._resets = False
 
     async def begin(self) -> None:
-        """Read the first page of each group; raise a ``KVSError`` if one has none."""
+        """
+        Open the change feed of each group (shard) and read its first page; raise a
+        ``KVSError`` if a group delivers none.
+        """
         since, prefix = self._watch_options.since, self._watch_options.prefix
         places = dict.fromkeys(self._groups, since)
         if since not in ("", NOW):

@@ -38,9 +38,11 @@ from .child import BLOCKED, HURRY, LINK_FD
 from .layout import GroupLayout
 
 KILL_S = STOP_S + 0.3
-"""A child that still runs this long after its drain is taken to hang, and killed."""
+"""Seconds after the end of the shutdown's drain period at which the launcher kills a
+group's child process that still runs, because it seems to hang."""
 LINE_BYTES_MAX = MIB
-"""A longer line of a child is logged in pieces."""
+"""The most bytes of an unfinished output line of a child process that the launcher
+buffers; a longer line is logged in pieces."""
 _PROGRAM = "from twisted_kvs.tap import run_group; run_group()"
 _SPARE_FILES = 32
 
@@ -69,14 +71,22 @@ class GroupChild(ProcessProtocol):
     transport: Any
 
     def __init__(self, layout: GroupLayout, on_end: Callable[[int, int], None]) -> None:
-        """:param on_end: takes the group, and the status or the negative signal."""
+        """
+        Prepare to supervise the child process of one group (shard).
+
+        :param on_end: called when the process has ended, with the group's number and
+            the exit status or the negated signal number.
+        """
         self._layout, self._on_end = layout, on_end
         self._begun: dict[int, bytes] = {}
         self.group = layout.slot_range.number
         self.ended: Deferred[None] = Deferred()
 
     def connectionMade(self) -> None:
-        """Hand over the configuration; the pipe stays open while the launcher runs."""
+        """
+        Send the child process its configuration on standard input; that pipe stays open
+        while the launcher runs.
+        """
         self.transport.write(pickle.dumps(self._layout))
 
     def childDataReceived(self, childFD: int, data: bytes) -> None:
@@ -89,7 +99,7 @@ class GroupChild(ProcessProtocol):
             emit_json(line.decode(errors="replace"), self.group)
 
     def childConnectionLost(self, childFD: int) -> None:
-        """Log a last line that has no line break."""
+        """Log the last output line of a child process, if it had no line break."""
         self.childDataReceived(childFD, b"\n")
 
     def processEnded(self, reason: Failure) -> None:
@@ -115,7 +125,11 @@ class Launcher(Service):
         start_lines: Sequence[str],
         warnings: Sequence[str],
     ) -> None:
-        """:param start_lines: logged at the start, before the warnings."""
+        """
+        Prepare to run a child process for each group (shard); none starts yet.
+
+        :param start_lines: logged at the start, before the warnings.
+        """
         self._reactor, self._layouts = reactor, layouts
         self._start_lines, self._warnings = start_lines, warnings
         self._children: list[GroupChild] = []

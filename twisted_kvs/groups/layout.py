@@ -182,7 +182,10 @@ def _above(name: Name, offset: int) -> Name:
 
 
 def _divided(settings: Settings, groups: int) -> Settings:
-    """Let the groups share the cap, and the default memory for request bodies."""
+    """
+    Return the settings for one group (shard): the machine's limit for stored data, and
+    its default memory for request bodies, are divided among the groups.
+    """
     if settings.data_bytes_max:
         settings = replace(settings, data_bytes_max=settings.data_bytes_max // groups)
     usual = Settings().body_bytes_in_flight_max

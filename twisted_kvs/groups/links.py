@@ -35,12 +35,16 @@ from twisted_kvs.core.settings import MIB
 from twisted_kvs.slots import SlotRange
 
 LATE_S = 1.0
-"""After this time the client of a call may have given up, and written elsewhere."""
+"""A group's process refuses a call from another group that has waited this many
+seconds: the client may have given up by then, and written at another node."""
 CALL_S = 2.5
-"""The usual limit of a call: ``LATE_S``, and the second in which a node answers."""
+"""The default timeout, in seconds, of a call between group processes.  It covers the
+longest wait before the call begins (``LATE_S``), and the second in which a node
+answers."""
 SWEEP_S = 0.25
 UNSENT_BYTES_MAX = 64 * MIB
-"""If the other process has left this much unread, calls in both directions fail."""
+"""Limit for the bytes queued for another group's process that is not reading them.
+Above it, calls to and from that process fail."""
 
 _A = TypeVar("_A")
 _R = TypeVar("_R")
@@ -54,7 +58,11 @@ class Procedure(Generic[_A, _R]):
     def __init__(
         self, name: str, argument: Any, result: Any, *, limit_s: float = CALL_S
     ) -> None:
-        """:param limit_s: after this time the call fails with ``Unanswered``."""
+        """
+        Define a remote procedure that one group's process can call in another.
+
+        :param limit_s: after this time the call fails with ``Unanswered``.
+        """
         self.name, self.limit_s = name, limit_s
         self.decode_argument = msgspec.msgpack.Decoder(argument).decode
         self.decode_result = msgspec.msgpack.Decoder(result).decode
@@ -62,12 +70,14 @@ class Procedure(Generic[_A, _R]):
 
 class _Frame(msgspec.Struct, array_like=True, gc=False):
     number: int
-    """The number of the call; negated in its answer, and 0 if the call needs no
-    answer."""
+    """The id of a remote call between group processes; negated in its answer, and 0 if
+    the call needs no answer."""
     name: str
-    """The name of the procedure; in an answer the code of an error, or empty."""
+    """In a call between group processes, the name of the procedure; in an answer, the
+    error code, or empty on success."""
     sent: float
-    """When the frame was sent; all processes of a machine have the same clock."""
+    """When this call or answer was sent to the other group's process, to detect calls
+    that have waited too long.  All processes of a machine have the same clock."""
     content: msgspec.Raw
 
 
@@ -106,7 +116,8 @@ class Link(Protocol):
 
     def connectionMade(self) -> None:
         """
-        Send a first frame list, which tells the other process that this one serves.
+        Send a first, possibly empty list of calls, which tells the other group's
+        process that this one is ready for calls.
         """
         self.transport.registerProducer(self, True)
         self._flush()
@@ -237,7 +248,8 @@ class Links:
             for group in range(slot_range.groups)
             if group != slot_range.number
         }
-        """The link to each other group; connect them once all procedures are served."""
+        """The RPC connection to each other group's process, by group number.  Connect
+        them only after all procedures are registered with ``serve``."""
 
     def serve(
         self, procedure: Procedure[_A, _R], function: Callable[[_A], _R | Awaitable[_R]]

@@ -85,7 +85,11 @@ class AllGroups:
         tokens: Sequence[str],
         client_left: Callable[[], bool] = bool,
     ) -> None:
-        """:raises KVSError: if a causal payload is invalid, or has too many groups."""
+        """
+        Split a client's causal payloads by group, for one listing or bulk load.
+
+        :raises KVSError: if a causal payload is invalid, or has too many groups.
+        """
         self._links, self._parts, self._client_left = links, parts, client_left
         self._tokens = parts.cut(tokens)
         self.stale = False

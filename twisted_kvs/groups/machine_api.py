@@ -31,8 +31,9 @@ from .router import OfMachine
 
 _OK = 200
 _BRIEF: Procedure[Relayed, Answer] = Procedure(HTTP.name, Relayed, Answer, limit_s=0.7)
-"""The HTTP relay with a short time limit, for reports.  Clients give up on a node after
-a second, and would not learn which group is silent."""
+"""The remote procedure that relays a request for a report, such as the status, to
+another group's process.  Its timeout is short: clients give up on a node after a
+second, and would not learn which group is silent."""
 _Merge: TypeAlias = Callable[[list[Answer]], Answer]
 _Operation: TypeAlias = Callable[[HttpRequest], Deferred[Answer]]
 

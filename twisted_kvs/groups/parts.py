@@ -38,7 +38,11 @@ class GroupParts:
     def __init__(
         self, slot_range: SlotRange, secrets: Secrets, own: PayloadCodec
     ) -> None:
-        """:param own: the codec of this group."""
+        """
+        Prepare to split and join causal payloads in the process of one group (shard).
+
+        :param own: the codec for this group's causal payloads.
+        """
         self._slot_range, self._own = slot_range, own
         self._label, self._around_own = (
             f".{slot_range.label}",

@@ -69,7 +69,8 @@ class LinkedGroups(NamedTuple):
 
 def make_ports(node: NodeApi, site: Site, links: Links) -> tuple[Site, Site]:
     """
-    Return the sites for the port of the group and for the public port.
+    Return the HTTP server factories for this group's own port and for the machine's
+    public port.
 
     :param site: has the routes of this group, with ``LinkedGroups``.
     """

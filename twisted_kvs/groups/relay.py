@@ -34,13 +34,13 @@ class Relayed(NamedTuple):
 
     @classmethod
     def of(cls, request: HttpRequest) -> Relayed:
-        """Return the parts of a request that another process needs."""
+        """Return the parts of an HTTP request that are relayed to another group."""
         return cls(
             request.method, request.path, request.query, request.headers, request.body
         )
 
     def request(self) -> HttpRequest:
-        """Return the request for the routes of this process."""
+        """Rebuild the relayed HTTP request, so that this process can route it."""
         method, path, query, headers, body = self
         return HttpRequest(method, path, query, headers, len(body), body)
 
@@ -49,13 +49,17 @@ HTTP: Procedure[Relayed, Answer] = Procedure("http", Relayed, Answer)
 LONG_HTTP: Procedure[Relayed, Answer] = Procedure(
     "long http", Relayed, Answer, limit_s=CALL_S + Settings().long_read_s
 )
-"""The HTTP relay with a longer time limit, for large values."""
+"""The remote procedure that relays an HTTP request with a large body to another group's
+process; it has a longer timeout than the usual one."""
 COMMANDS: Procedure[tuple[int, Relayed], tuple[Answer, bool]] = Procedure(
     "commands", tuple[int, Relayed], tuple[Answer, bool], limit_s=LONG_HTTP.limit_s
 )
-"""The HTTP relay for commands, with a ticket; also returns whether they have popped."""
+"""The remote procedure that relays an HTTP request with Redis commands to another
+group's process, with a unique number (ticket) for it.  It returns the answer, and
+whether the commands have popped list elements, which ``SENT`` must then confirm."""
 SENT: Procedure[tuple[int, bool], None] = Procedure("sent", tuple[int, bool], None)
-"""Says whether the answer for a ticket has left the machine (R43)."""
+"""The one-way call that tells a group whether the answer to relayed Redis commands was
+sent to the client.  The group then confirms or undoes their list pops (R43)."""
 
 
 def relay(

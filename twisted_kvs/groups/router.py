@@ -29,7 +29,11 @@ class GroupRouter:
     """Routes an HTTP request to this group, to the group of its key, or to all."""
 
     def __init__(self, links: Links, match: Match, of_machine: OfMachine) -> None:
-        """:param match: finds the routes of this group."""
+        """
+        Prepare to route HTTP requests among the groups (shards) of a machine.
+
+        :param match: finds the routes of this group.
+        """
         self._slot_range, self._match, self._of_machine = (
             links.slot_range,
             match,

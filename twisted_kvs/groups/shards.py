@@ -33,7 +33,8 @@ SUBSCRIBERS: Procedure[CountSubscribers, dict[bytes, int]] = Procedure(
     "subscribers", CountSubscribers, dict[bytes, int]
 )
 MARGIN_S = 0.2
-"""How much longer a process waits for another group than that waits for its peers."""
+"""Seconds added to the timeout of a call to another group's process, beyond the time
+for which that process may itself wait for its peers on other machines."""
 ADDRESSES_MAX = 16
 """Cache size for the shard list that Redis Cluster clients get: it is kept for each
 local address at which clients connect, up to this many."""
@@ -51,8 +52,8 @@ class LinkedShards(Shards):
         super().__init__(node, master, session)
         self._links, self.slot_range = links, links.slot_range
         self._skipped_until = dict.fromkeys(links.by_group, 0.0)
-        """For each silent group, until when no client waits for it, unless it
-        answers."""
+        """For each group whose process has timed out, the time until which Redis
+        clients do not wait for it; an answer from that process ends this early."""
         self._described: LruCache[Address, tuple[float, list[Shard]]] = LruCache(
             ADDRESSES_MAX, size=lambda *_: 1
         )
@@ -93,7 +94,10 @@ class LinkedShards(Shards):
         return {name: _above(own[name], distance) for name in others or own}
 
     def publish(self, channel: bytes, text: bytes) -> Awaitable[int]:
-        """Let each group carry the message to its subscribers at all machines."""
+        """
+        Publish a pub/sub message in every group (shard), each of which delivers it to
+        its subscribers on all machines; return the total count of receivers.
+        """
         # Publish in this group first, so that after an error no subscriber has the
         # message.
         here = super().publish(channel, text)
@@ -106,7 +110,7 @@ class LinkedShards(Shards):
         return add_up()
 
     async def count(self, question: CountSubscribers) -> Counter[bytes]:
-        """Add up the subscribers of all groups that answer."""
+        """Count the pub/sub subscribers of all groups (shards) that answer."""
         total = await super().count(question)
         wait_s = self._node.settings.read_try_s
         for told in await self._ask_all(SUBSCRIBERS, lambda _: question, wait_s=wait_s):

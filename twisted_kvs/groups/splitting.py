@@ -135,7 +135,7 @@ def _remove_groups(place: Path) -> None:
 
 
 class _Original(NamedTuple):
-    """A store that is to be split."""
+    """An existing store (database) whose keys are to be split among more groups."""
 
     label: int
     database: Path
@@ -146,7 +146,11 @@ class _Original(NamedTuple):
     def checked(
         cls, slot_range: SlotRange, database: Path, identity: Identity
     ) -> _Original:
-        """:raises StoreRefused: if a node would not start with it."""
+        """
+        Inspect a store that is to be split into more groups, and describe it.
+
+        :raises StoreRefused: if a node would not start with the store.
+        """
         format_, record = look_over(database, identity.store)
         return cls(slot_range.label, database, format_, record.visible if record else 0)
 
@@ -190,7 +194,12 @@ class _Machine:
         return [place for place in places if place.exists()]
 
     def prepare(self, held: ExitStack) -> None:
-        """:param held: gets the lock of the directory."""
+        """
+        Lock the machine's data directory, and split its stores if it has too few
+        groups.
+
+        :param held: the exit stack that will release the directory's lock.
+        """
         identity = self._own.acquire()
         held.callback(self._own.release)
         self._check_count(identity)

@@ -46,7 +46,8 @@ class _Host:
     looked_up: float = float("-inf")
     """When the last DNS lookup of the host ended, in monotonic seconds."""
     suspect: bool = False
-    """Whether the last lookup failed, or an address failed since then."""
+    """Whether the host's last DNS lookup failed, or one of its addresses has failed
+    since; the name is then resolved again sooner."""
     looking: bool = False
     failure: str = "no such host"
     waiting: list[Deferred[list[str]]] = field(default_factory=list)
@@ -56,7 +57,11 @@ class AddressBook:
     """A DNS cache for the host names of peers, which prefers addresses that worked."""
 
     def __init__(self, clock: IReactorTime, *, lookup: Lookup) -> None:
-        """:param lookup: resolves names; see ``thread_lookup``."""
+        """
+        Create an empty DNS cache for the host names of peers.
+
+        :param lookup: resolves names; see ``thread_lookup``.
+        """
         self._clock = clock
         self._lookup = lookup
         self._hosts: dict[str, _Host] = {}

@@ -100,7 +100,10 @@ class Upload:
         self._paused = False
 
     def startProducing(self, consumer: Any, head: bytes = b"") -> None:
-        """Write ``head`` and the body, until the connection asks for a pause."""
+        """
+        Write the HTTP headers (``head``) and the body of a request to a peer, until the
+        connection applies backpressure.
+        """
         self._consumer = consumer
         if self.length > UPLOAD_PIECE_BYTES:
             consumer.registerProducer(self, True)
@@ -255,7 +258,9 @@ class PeerConnection(Protocol):
             answered.errback(error)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Fail the request that is not answered yet."""
+        """
+        Fail the pending request, if any, because the connection to the peer has closed.
+        """
         self._connections.discard(self)
         if self._pieces:
             self._fail(

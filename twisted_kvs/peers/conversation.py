@@ -113,7 +113,8 @@ class Conversation:
             expired=self.stop,
         )
         self._upload: Upload | None = None
-        """The body of the current attempt; None until there is a connection."""
+        """The upload of the request's body in the current attempt to reach the peer;
+        None until there is a connection."""
         self._sent: Envelope | None = None
         self._answer: Envelope | None = None
         self._verdict: PeerError | None = None

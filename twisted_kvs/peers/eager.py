@@ -35,7 +35,8 @@ class EagerSender:
         self._socket = handle if isinstance(handle, socket.socket) else None
         self._full = self._socket is None
         self.written = 0
-        """How many bytes ``send`` has taken."""
+        """The total number of bytes passed to ``send`` on this connection, whether they
+        are transmitted or still buffered."""
 
     def send(self, data: bytes) -> None:
         """Write to the socket now; the transport buffers what the kernel refuses."""

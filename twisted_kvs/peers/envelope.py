@@ -100,6 +100,8 @@ class Signer:
 
     def __init__(self, *, me: Name, boot_id: int, keys: Sequence[bytes]) -> None:
         """
+        Prepare to sign this process's messages to peers, and to verify theirs.
+
         :param me: the name of this node.
         :param boot_id: 64 random bits, drawn at every start.
         :param keys: the first one signs, all of them verify.

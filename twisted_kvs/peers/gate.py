@@ -71,6 +71,8 @@ class PeerGate:
 
     def __init__(self, *, signer: Signer, codec: Codec, clock: IReactorTime) -> None:
         """
+        Prepare to authenticate the requests of peers, and to sign the answers.
+
         :param signer: shared with the transport, which sends this node's requests.
         :param codec: also shared with the transport.
         :param clock: limits how often a warning is logged.

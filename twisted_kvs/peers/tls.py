@@ -32,8 +32,8 @@ from .eager import EagerSender
 HANDSHAKE = 0x16
 """The first byte of a TLS connection; no HTTP request begins with it."""
 PIECE_BYTES = 16 * 1024
-"""The most that is encrypted or decrypted at once: one record.  OpenSSL's buffers keep
-the size that they once had, for as long as the connection is open."""
+"""The most bytes that are encrypted or decrypted at once: one TLS record.  This bounds
+OpenSSL's buffers, which never shrink while the connection is open."""
 
 
 class TlsFailed(Exception):
@@ -131,7 +131,10 @@ class TlsConnection:
     # The transport of the protocol above.
 
     def write(self, data: bytes) -> None:
-        """Send; what is written before the handshake is over is dropped."""
+        """
+        Send data, encrypted if the connection uses TLS; data that is written before the
+        TLS handshake is complete is dropped.
+        """
         if self._tls is None:
             self.sender.send(data)
         elif self._ready and not self._ended:

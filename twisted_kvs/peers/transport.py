@@ -74,7 +74,8 @@ class _Peer:
         )
         self.conversations: set[Conversation] = set()
         self.waiting: dict[Deferred[None], None] = {}
-        """Requests that wait for another one to end, the oldest first."""
+        """The requests to this peer that wait because too many are in progress, the
+        oldest first."""
 
 
 class TreqTransport:

@@ -46,8 +46,9 @@ LIMIT_S = 3.0
 """Timeout for asking a machine for its number of groups.  The machine waits for each of
 its processes before it answers."""
 ADDING_LIMIT_S = 0.5
-"""Timeout for asking a node that could not be added for its number of groups: what is
-left of the second of ``update_view`` after its probe."""
+"""Timeout for asking a node for its number of groups (shards), after adding it to the
+cluster has failed.  It is what the failed probe leaves of the one second in which
+``update_view`` must answer."""
 ANSWER_BYTES_MAX = 4096
 
 _HEADER = re.compile(rb"\r\nKVS-Groups: ([0-9]{1,2});", re.IGNORECASE)

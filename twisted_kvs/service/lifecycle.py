@@ -116,7 +116,11 @@ class StartCheck(Service):
     """
 
     def __init__(self, check: Callable[[], object]) -> None:
-        """:param check: raises ``KVSError`` if the services after it cannot start."""
+        """
+        Keep a check that is to run when this service starts.
+
+        :param check: raises ``KVSError`` if the services after it cannot start.
+        """
         self._check = check
 
     def startService(self) -> None:
@@ -141,6 +145,8 @@ class NodeService(Service):
         warnings: Sequence[str] = (),
     ) -> None:
         """
+        Wrap a node in a Twisted service that starts and stops it.
+
         :param start_lines: logged at the start, before the warnings.
         :param warnings: log lines about doubtful settings.
         """
@@ -186,6 +192,8 @@ class GossipService(Service):
         jitter: float,
     ) -> None:
         """
+        Prepare the timer for periodic gossip rounds; it starts with the service.
+
         :param gossip_round: starts exchanges and does not wait for them.
         :param jitter: the largest deviation from ``interval_s`` between two rounds, as
             a fraction of it.
@@ -200,7 +208,7 @@ class GossipService(Service):
         self._pending: IDelayedCall | None = None
 
     def startService(self) -> None:
-        """Start the rounds after a random part of the interval."""
+        """Start the periodic gossip rounds, after a random part of their interval."""
         super().startService()
         self._loop = LoopingCall(self._beat)
         self._loop.clock = self._clock
@@ -257,7 +265,7 @@ class Parts:
     leave: Callable[[], None]
     """Begins the drain: from now on the node reports that it is not ready."""
     close_connections: Close
-    """Closes the connections that clients and peers made to ``port``."""
+    """Closes the incoming connections of clients and peers, at shutdown."""
     close_transport: Close
     """Closes the connections that this node made to peers."""
 

@@ -7,9 +7,11 @@ from collections.abc import Mapping
 from itertools import permutations
 
 _NUMBERING = re.compile(r"[0-9]|(?<![A-Za-z])[A-Za-z]$|(?<=[a-z])[A-Z]$")
-"""Matches what tells sites apart on purpose, as in dc1, eu-west-1a and zoneB."""
+"""Matches the digits or final letter that number a site, as in dc1, eu-west-1a and
+zoneB.  Site names that differ only in these are not reported as typos."""
 _LETTERS_MIN = 4
-"""Shorter names, such as us and uk, differ by one letter on purpose."""
+"""The minimum length of a site name for a one-letter difference to count as a typo.
+Shorter names, such as us and uk, differ by one letter on purpose."""
 
 
 def similar_sites(sizes: Mapping[str, int]) -> dict[str, str]:

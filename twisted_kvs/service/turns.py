@@ -51,7 +51,11 @@ class TurnProbe(Service):
     def __init__(
         self, clock: IReactorTime, *, cpu_s: Callable[[], float] = time.process_time
     ) -> None:
-        """:param cpu_s: returns the CPU time of this process in seconds."""
+        """
+        Prepare to measure the lag of the event loop.
+
+        :param cpu_s: returns the CPU time of this process in seconds.
+        """
         self._clock = clock
         self._cpu_s, self._used_s = cpu_s, cpu_s()
         self._slices: deque[float] = deque([0.0], maxlen=self.SLICES)
@@ -61,7 +65,9 @@ class TurnProbe(Service):
 
     @property
     def longest_s(self) -> float:
-        """Seconds of the longest turn in the last minute."""
+        """
+        The duration of the longest event loop turn in the last minute, in seconds.
+        """
         return max(self._slices)
 
     def startService(self) -> None:

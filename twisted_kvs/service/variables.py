@@ -25,7 +25,10 @@ ENV_FILE_DOC = (
 
 @dataclass(frozen=True, slots=True)
 class Variable:
-    """A setting: the option takes precedence over the environment variable."""
+    """
+    A setting of a node, given as a command-line option or an environment variable; the
+    option takes precedence.
+    """
 
     option: str
     """The setting's command-line option, without the leading dashes."""

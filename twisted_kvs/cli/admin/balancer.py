@@ -146,7 +146,10 @@ class Balancer:
             self.sleep(POLL_S)
 
     def hear(self, name: str) -> NodeStatus:
-        """Wait briefly until a new member has named its site; return the status."""
+        """
+        Poll the node's status until it shows the site of a new member, or for
+        ``PATIENCE_S``; return the last status.  A cluster without sites needs no wait.
+        """
         began = self.now()
         while True:
             status = parse_node(self.client.ask("GET", "/kvs/status"))

@@ -247,7 +247,10 @@ class ClusterFiles:
         return list(self._new)
 
     def read_sites(self) -> dict[Name, str]:
-        """Return the site of each node that has settings here; empty if it has none."""
+        """
+        Return the site of each node that has a ``node.env`` in the directory of ``kvs
+        init``; empty for a node without a site.
+        """
         return {
             node: unquoted(read_env_file(str(self.path_of(node))).get("KVS_SITE", ""))
             for node in self._read_nodes()
@@ -269,7 +272,10 @@ class ClusterFiles:
                 )
 
     def _read_nodes(self) -> dict[Name, int]:
-        """Return the nodes that have settings here, with their Redis ports or 0."""
+        """
+        Return the nodes that have a ``node.env`` in the directory of ``kvs init``, each
+        with its Redis port or 0.
+        """
         found = {}
         for path in sorted(self._directory.glob(f"*/{NODE_ENV}")):
             settings = read_env_file(str(path))

@@ -28,7 +28,8 @@ class ReplicaMove(NamedTuple):
 
     def steps(self, view: Sequence[str], k: int, sites: Mapping[str, str]) -> list[str]:
         """
-        Return the members to put at the end of the view, in order, for this move.
+        Return the members to put at the end of the membership view, one after the
+        other, to carry out this move of a replica.
 
         Only the last of these changes alters which members are replicas.
         """
@@ -36,7 +37,7 @@ class ReplicaMove(NamedTuple):
         return [*(name for name in before if name not in held), self.old]
 
     def after(self, view: Sequence[str], k: int, sites: Mapping[str, str]) -> list[str]:
-        """Return the order of the members after this move."""
+        """Return the membership view (ordered members) after this move of a replica."""
         last = self.steps(view, k, sites)
         return [*(name for name in view if name not in last), *last]
 

@@ -119,7 +119,10 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
     @property
     def sites_in_use(self) -> dict[str, str]:
-        """The site of each member; empty while an older release holds sites back."""
+        """
+        The site of each member; empty while the cluster's protocol version is too old
+        for sites, as during a rolling upgrade.
+        """
         return self.site_of if self.protocol.version >= SITES_PROTOCOL else {}
 
     def standing_of(self, name: str) -> str:

@@ -178,7 +178,8 @@ def _parse_sites(given: Sequence[str]) -> tuple[tuple[Name, ...], dict[Name, str
     """
     Return the nodes in arguments of the form ``[SITE=]NODE,...``, and their sites.
 
-    The sites take turns in the order of the nodes, so the first K are spread over them.
+    The nodes are ordered round-robin by site, so that the first K, which become the
+    replicas, are spread over the sites.
     """
     from twisted_kvs.service.options import parse_site
 

@@ -18,9 +18,10 @@ from twisted.internet.protocol import ProcessProtocol
 from twisted.python.failure import Failure
 
 DISTANT = "DEMO_DISTANT_PEERS"
-"""The variable that tells a demo node the peers of the other site."""
+"""The environment variable that tells a node of ``kvs demo`` which peers are at the
+other site, so that it delays its messages to them."""
 ROUND_TRIP_S = 0.08
-"""The round trip between the sites of the demo."""
+"""The simulated round-trip time between the two sites of ``kvs demo``, in seconds."""
 _OURS = (
     *("K", "VIEW", "IPPORT", "KVS_LISTEN", "KVS_REDIS_LISTEN"),
     *("KVS_DATA_DIR", "KVS_DRAIN_S", "KVS_REDIS_ANNOUNCE", "KVS_GROUPS"),
@@ -86,13 +87,12 @@ class Child(ProcessProtocol):
         self.node = node
         self.alive = True
         self.condemned = False
-        """
-        Whether the user's ``kill`` has ended the node; that reports the end itself.
-        """
+        """Whether the demo's user has killed this node with the order ``kill``.  If so,
+        the demo does not report the end of the process as a crash."""
         self.end = ""
         """A message that says how the node's process has ended; empty until then."""
         self.gone: Deferred[None] = Deferred()
-        """Fires when the process has ended."""
+        """Fires when the process of the demo node has ended."""
         self._ended = ended
 
     def processEnded(self, reason: Failure) -> None:

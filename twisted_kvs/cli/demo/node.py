@@ -48,7 +48,10 @@ class DistantTransport:
         total_s: float,
         version: int = PROTOCOL_VERSION,
     ) -> Deferred[Reply]:
-        """Send a request to a peer; each way to a distant one takes half a trip."""
+        """
+        Send a request to a peer.  If the peer is at the other site, delay the request
+        and its answer by half the simulated round-trip time each.
+        """
 
         def send() -> Deferred[Reply]:
             return self._transport.ask(
@@ -79,7 +82,11 @@ class CuttableTransport:
     def __init__(
         self, transport: PeerTransport, *, clock: IReactorTime, lost: Collection[str]
     ) -> None:
-        """:param lost: the peers that cannot be reached."""
+        """
+        Wrap a peer transport, so that it drops the messages to some peers.
+
+        :param lost: the peers that cannot be reached.
+        """
         self._transport = transport
         self._clock = clock
         self._lost = frozenset(lost)
@@ -101,7 +108,10 @@ class CuttableTransport:
         total_s: float,
         version: int = PROTOCOL_VERSION,
     ) -> Deferred[Reply]:
-        """Send a request to a peer; if that is cut off, fail after the timeout."""
+        """
+        Send a request to a peer; if the simulated partition separates this node from
+        the peer, fail after the timeout.
+        """
         if peer in self._lost:
             limit_s = min(connect_s, total_s)
             return self._silence(limit_s, PeerUnreachable("cut off by the demo"))

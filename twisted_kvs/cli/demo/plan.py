@@ -35,7 +35,7 @@ class DemoPlan:
     redis_ports: tuple[int, ...] = ()
     """The Redis port of each node; ``find_ports`` chooses them."""
     has_sites: bool = False
-    """Whether each half of the nodes is a site."""
+    """Whether the demo divides its nodes into two sites (data centers)."""
 
     @property
     def page_port(self) -> int:

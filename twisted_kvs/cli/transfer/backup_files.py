@@ -91,19 +91,25 @@ def increment_head(checkpoint: str) -> bytes:
 
 
 class BackupChain:
-    """Checks that backups which are joined in one file or pipe continue each other."""
+    """
+    Checks a series of backups in one file or pipe: each incremental backup must begin
+    at the checkpoint at which the backup before it has ended.
+    """
 
     def __init__(self) -> None:
         self.gap = ""
-        """Where a part is missing, as a predicate for the input's name; else empty."""
+        """The error text if a backup is missing or cut off in a series of backups; it
+        is printed after the input's name.  Empty if there is no gap."""
         self.is_complete = False
-        """Whether the last backup so far has reached its live checkpoint."""
+        """Whether the last backup in the input so far is complete: it has reached a
+        checkpoint marked ``live``."""
         self._lines = 0
         self._reached: str | None = None
-        """The last checkpoint; empty after a reset, None before either."""
+        """The last checkpoint in the input, at which the next incremental backup must
+        begin.  Empty after a ``reset`` line; None before either kind of line."""
 
     def take(self, line: bytes) -> None:
-        """Follow the next line of the input."""
+        """Examine the next line of a series of backups, to detect a gap or the end."""
         self._lines += 1
         line = line.removeprefix(BOM_UTF8)
         if _RESET.fullmatch(line):
@@ -122,7 +128,10 @@ class BackupChain:
         self.is_complete |= live
 
     def until_gap(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
-        """Yield the chunks of a pipe, up to the first line that shows a gap."""
+        """
+        Yield the chunks of a pipe with backups, up to the first line that shows that a
+        backup is missing or cut off.
+        """
         begun = b""
         for piece in pieces:
             *lines, rest = piece.split(b"\n")

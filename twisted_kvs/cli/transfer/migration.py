@@ -48,9 +48,11 @@ class Moved(NamedTuple):
     expires: int = 0
     """When the imported key expires, in microseconds since the epoch; 0: never."""
     offset: int = 0
-    """For a part of a list or stream: how many elements precede it."""
+    """If a list or stream is imported in several parts: how many of its elements
+    precede this part."""
     goes_on: bool = False
-    """Whether another part of the list or stream follows."""
+    """Whether this record is a part of an imported list or stream, and another part
+    follows."""
 
 
 class LeftOut(NamedTuple):

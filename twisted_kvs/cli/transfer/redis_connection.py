@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from ssl import SSLContext
 
 SILENT_S = 5.0
-"""The socket timeout for the source Redis, which calls a script busy after as long."""
+"""The socket timeout, in seconds, for the Redis server from which keys are imported.
+It equals the time after which Redis reports a running script as busy."""
 REPLY_BYTES_MAX = 32 * 2**20
 """Limit for a reply of the source Redis; a larger one is read and discarded."""
 _ITEM_BYTES = 50
@@ -58,7 +59,8 @@ class RedisUrl(NamedTuple):
     port: int
     tls: bool
     credentials: Words
-    """The arguments of ``AUTH``, if any."""
+    """The user name and password of a ``redis://`` URL, as the arguments of ``AUTH``;
+    empty if there are none."""
     database: int | None
 
     def __str__(self) -> str:
@@ -109,7 +111,8 @@ class RedisTls(NamedTuple):
     key: str | None = None
     """The file with the client certificate's key; None if it is in ``cert``."""
     any_name: bool = False
-    """Whether the server's certificate need not name its host."""
+    """Whether TLS skips the check that the certificate of the source Redis matches its
+    host name."""
 
     def context(self) -> SSLContext:
         """
@@ -155,7 +158,8 @@ class RedisLink:
         self.url = url
         self._answered = False
         self._room = 0
-        """How many more bytes of the reply that is being read are kept."""
+        """How many more bytes of the current Redis reply fit into ``REPLY_BYTES_MAX``.
+        Once it is negative, the rest of the reply is read and discarded."""
         with self._failing():
             self._socket = socket.create_connection((url.host, url.port), SILENT_S)
             if context:

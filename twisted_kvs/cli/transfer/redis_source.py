@@ -45,10 +45,9 @@ KeyDB numbers its masters, if it has several.
 """
 _LINK_DOWN = re.compile("^master(?:_[0-9]+)?_link_down_since_seconds:(-?[0-9]+)", re.M)
 _NEVER_S = 10**9
-"""
-A replication link that is reported down for this long was never up: old versions of
-Redis count from 1970, and newer ones report -1.
-"""
+"""If ``INFO`` of a Redis replica reports its link to the master as down for this many
+seconds, the link was never up: old versions of Redis then count from 1970, and newer
+ones report -1."""
 _OF_ONE_KEY = {
     "WRONGTYPE": "its type has changed meanwhile",
     "MOVED |ASK ": "it is moving to another node of the cluster",
@@ -120,7 +119,9 @@ def _logged_in(url: RedisUrl, tls: RedisTls) -> Iterator[tuple[RedisLink, str]]:
 
 
 def _slots(redis: RedisLink) -> list[tuple[int, int, RedisUrl]]:
-    """Return the first and last slot of each range of a cluster, and its master."""
+    """
+    Return the slot ranges of a Redis Cluster: first slot, last slot, master's URL.
+    """
     reply: Any = redis.ask(b"CLUSTER", b"SLOTS")
     slots = []
     for first, last, (host, port, *_), *_ in reply:
@@ -227,7 +228,10 @@ def _page(redis: RedisLink, database: int, names: list[bytes]) -> Iterator[Outco
 def _sequence(
     redis: RedisLink, database: int, name: bytes, of: _Type
 ) -> Iterator[Outcome]:
-    """Yield the parts of a list or stream, and then what the copy lacks."""
+    """
+    Yield a list or stream of the source Redis in parts to import, and then a
+    ``LeftOut`` record for each way in which the copy is not exact.
+    """
     ask, now_us = partial(_ask_about_keys, redis), time.time_ns() // 1000
     length, ttl_ms = ask([[of.measure, name], [b"PTTL", name]])
     if refusals := [one for one in (length, ttl_ms) if isinstance(one, Refusal)]:
