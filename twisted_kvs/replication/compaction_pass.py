@@ -68,7 +68,8 @@ class CompactionPasses:
         self._runtime = runtime
         self._replica_set = replica_set
         self._versions = runtime.settings.compact_versions
-        """How many versions the next slice reads at most."""
+        """The limit for the versions that the next slice (one unit of work) of a
+        compaction pass reads; it adapts to how long the slices take."""
         self._resting: Deferred[None] | None = None
         self._pause: IDelayedCall | None = None
         self._writes = 0
@@ -81,8 +82,9 @@ class CompactionPasses:
         """The duration of the last compaction pass."""
         self.stopped = False
         self.done: CompactionGoal | None = None
-        """The goal of the last compaction pass that ran to its end; None if there is
-        none to build on."""
+        """The inputs of the last compaction pass that ran to its end, so that the next
+        pass can skip what has not changed; None if there is no such pass to build
+        on."""
         self.examined = 0
         self.compacted = 0
         """The work that compaction has done, for status and metrics: versions that have

@@ -50,8 +50,8 @@ VAIN_REST = 9
 """Backoff after a wasted compaction pass, as a multiple of the duration of that
 pass."""
 TOMBSTONE_SHARE = 4
-"""A node that evicts stops waiting for absent members when its tombstones take one part
-in this many of its cap."""
+"""On a node that evicts keys, compaction stops waiting for absent members when
+tombstones take more than the data size limit divided by this number."""
 
 
 class Compactor:
@@ -67,7 +67,7 @@ class Compactor:
         *,
         standing: OwnStanding,
     ) -> None:
-        """Do nothing before the first ``beat``."""
+        """Set up compaction; no pass runs before the first call of ``beat``."""
         self._runtime = runtime
         self._members = members
         self._replica_set = replica_set
@@ -192,8 +192,9 @@ class Compactor:
 
     def _bypass(self) -> frozenset[Name]:
         """
-        Return the absent members for which this pass does not wait, because the
-        tombstones of a cache would fill the disk; record them (R45).
+        Return and record the absent members for which this compaction pass does not
+        wait, because this node evicts keys like a cache and tombstones take too much of
+        its data size limit (R45).
         """
         settings, replica = self._runtime.settings, self._replica_set.replica
         budget = (settings.data_bytes_max or 0) // TOMBSTONE_SHARE
@@ -220,7 +221,10 @@ class Compactor:
         return absent
 
     def has_heard_bypassed(self) -> bool:
-        """Whether this node has all that members wrote while it did not wait (R45)."""
+        """
+        Whether the absent members that compaction went on without have all reported
+        since, so that this node has everything that they wrote while away (R45).
+        """
         bypass, of = self._replica_set.replica.bypass, self._replica_set.of
         names = self._members.peers.intersection(bypass.members if bypass else ())
         return all(of(name).reported_at > self._bypassed_at for name in names)

@@ -538,7 +538,7 @@ class Pulls:
         return await self._pull_in_turn(peer) if given is None else given
 
     async def _pull_in_turn(self, peer: Name) -> bool:
-        """Pull from another site only what no node of this site has (R41)."""
+        """Pull missing writes within this site, then the rest from another (R41)."""
         settings = self.runtime.settings
         connect_s = settings.gossip_connect_s
         if not await self.turn.take():
@@ -559,7 +559,9 @@ class Pulls:
     async def _ask(
         self, peer: Name, connect_s: float, *, one_part: bool, total_s: float = 0.0
     ) -> bool | None:
-        """Pull once; return as ``pull`` fires, or None if the delta was withheld."""
+        """
+        Pull a delta from a peer; return whether a retry is useless, None if withheld.
+        """
         replica, messenger = self.replica_set.replica, self.messenger
         if not replica.holds_all:
             return True

@@ -260,8 +260,9 @@ class Exchanges:
 
     def _pull_large(self, peer: Name, vectors: Vectors) -> None:
         """
-        Pull a delta that a peer at another site has withheld, and then take the peer's
-        vectors as its report (R12).  Gossip with the peer goes on meanwhile (R41).
+        Pull a large delta that a peer at another site has left out of its gossip
+        answer; then record the peer's version vectors as the writes that it has
+        confirmed, for compaction (R12).  Gossip with the peer goes on meanwhile (R41).
         """
         members, replica_set = self.members, self.replica_set
         if not (replica_set.replica.holds_all and self.standing.pulling):
@@ -316,7 +317,10 @@ class Exchanges:
         return delta, delta is None
 
     def _awaits_push(self, header: Header, vectors: Vectors) -> bool:
-        """Whether a delta would repeat a large value that is being pushed to a peer."""
+        """
+        Whether gossip should send a peer no delta now, because the delta would repeat a
+        large value that is probably being pushed to that peer already.
+        """
         serves = header.standing is Standing.SERVING
         return serves and self.large_values.is_under_way(vectors.vv)
 
@@ -328,7 +332,10 @@ class Exchanges:
         one_part: bool,
         staged: VersionVector = EMPTY,
     ) -> Delta | None:
-        """Make a delta; between sites, ``one_part`` allows only a small one (R41)."""
+        """
+        Return the delta of the writes that a peer lacks; None if none may be sent now.
+        For a peer at another site, ``one_part`` allows only a small delta (R41).
+        """
         if self.replica_set.bypassed_by():
             return None
         crosses = crosses_sites(self.members, peer)
@@ -354,8 +361,9 @@ class Exchanges:
 
     def heard_hello(self, peer: Name, request: Hello) -> None:
         """
-        Record that the sender of a ``Hello`` has the same data as this node, if their
-        state hashes are equal, and whether it announces a long step.
+        Process a peer's ``Hello`` (gossip opener or probe): record that the peer has
+        the same data as this node if their state hashes are equal, and expect silence
+        from it if it announces a long transaction or script.
         """
         if request.blocks:
             self.members.expect_silence(peer)
@@ -443,7 +451,10 @@ class Exchanges:
     async def answer_preloaded(
         self, peer: Name, request: PreloadedPush
     ) -> PushAnswer | Refused:
-        """Answer a push that refers to preloaded values; pull if they are gone."""
+        """
+        Apply and acknowledge a peer's push whose large values were sent ahead
+        (preloaded); if this node no longer has those values, pull the writes instead.
+        """
         try:
             if push := self.large_values.completed(peer, request):
                 return await self.answer_push(peer, push)
@@ -453,7 +464,10 @@ class Exchanges:
         return PushAnswer({})
 
     def _apply_pushed(self, peer: Name, request: Push, versions: list[Version]) -> bool:
-        """Apply versions of a push; False if its sender disagrees on lost writes."""
+        """
+        Apply versions that a peer has pushed; return False, and apply nothing, if the
+        peer and this node disagree on which writes were given up as lost.
+        """
         replica = self.replica_set.replica
         if request.cuts != cuts_id(replica.cuts.known):
             return False

@@ -42,28 +42,39 @@ from .replica_set import ReplicaSet
 
 PIECE_BYTES = MIB
 RECEIVED_BYTES_MAX = 65 * MIB
-"""Limit for the preloaded values of peers in memory: four of the largest."""
+"""The memory limit for large values that peers have sent ahead of their writes
+(preloaded); enough for four values of the maximum size."""
 KEPT_S = 5.0
-"""How long a preloaded value waits for its next piece or for its push."""
+"""How long a replica keeps a large value that a peer sends ahead of its write, while
+waiting for the value's next chunk or for the push of the write itself."""
 PUSH_S = 2.0
-"""For how long gossip leaves a large version to its push."""
+"""For this long after the commit of a large value, gossip does not send it to a peer,
+because the eager push is probably delivering it already."""
 RECENT_MAX = 64
 
 
 @dataclass(slots=True)
 class _Received:
-    """A large value that a peer preloads at this node."""
+    """
+    A large value that a peer sends to this node in chunks, ahead of the write that will
+    refer to it.
+    """
 
     length: int
     until: float
     pieces: io.BytesIO
     value: bytes = b""
-    """The whole value; empty until its last piece has arrived."""
+    """The complete large value that a peer has sent in chunks; empty until the last
+    chunk has arrived."""
 
 
 @dataclass(eq=False, repr=False)
 class LargeValues:
-    """Preloads large values at this node and its peers, and takes those of peers."""
+    """
+    Preloads large values: copies them to this node's disk and to the near replicas
+    ahead of their write, so that they do not hold up small writes.  Also receives the
+    values that peers preload here.
+    """
 
     runtime: Runtime
     members: Members
@@ -77,15 +88,21 @@ class LargeValues:
         self._one_at_a_time = DeferredLock()
         self._stopped = False
         self._sent: dict[int, dict[Name, int]] = {}
-        """For the ``id`` of each value: the peers that have it, with its ticket."""
+        """For each large value that is sent ahead of its write, by its ``id``: the
+        peers that have received all of it, each with the number (ticket) by which the
+        write's push refers to the value."""
         self._received: dict[tuple[Name, int], _Received] = {}
         self._vv = self.replica_set.replica.durable.vv
         self._recent: deque[tuple[float, VersionVector, Dot]] = deque(maxlen=RECENT_MAX)
-        """For the latest large versions: the time of the commit, the version vector
-        before it, and the dot."""
+        """The large versions that were committed last, so that gossip does not resend
+        one that is being pushed.  For each: the time of the commit, the version vector
+        before the commit, and the version's dot."""
 
     def stop(self) -> None:
-        """Refuse the writes whose values are not preloaded yet."""
+        """
+        Make the writes fail whose large values are still being copied to disk and to
+        replicas, or wait for that, because the node is stopping.
+        """
         self._stopped = True
 
     def _check_running(self) -> None:
@@ -93,7 +110,10 @@ class LargeValues:
             raise Overloaded("this node is stopping")
 
     async def _agree(self) -> None:
-        """Let a new cluster agree on its protocol now; older ones cannot preload."""
+        """
+        Let a new cluster settle its protocol version now, because older protocol
+        versions do not allow sending large values ahead of their writes.
+        """
         if self.protocol.agreed < self.protocol.version:
             self.protocol.settle()
             await self.replica_set.committer.drained()
@@ -114,7 +134,8 @@ class LargeValues:
         self, writes: AsyncIterator[tuple[str, bytes]]
     ) -> AsyncIterator[None]:
         """
-        Preload large values, for the commits and pushes within the context.
+        Copy large values to this node's disk and to the near replicas ahead of their
+        write, so that the commits and pushes within the context only refer to them.
 
         :param writes: keys with their new values.
         :raises Overloaded: if the node stops meanwhile.
@@ -170,7 +191,10 @@ class LargeValues:
         holders[peer] = ticket
 
     def shortened(self, peer: Name, push: Push) -> Push:
-        """Return a push without the values that are preloaded at a peer."""
+        """
+        Return a push of writes in which the large values that were sent to the peer in
+        advance (preloaded) are replaced by references.
+        """
         versions, tickets = list(push.versions), {}
         for at, version in enumerate(versions):
             if peer in (holders := self._sent.get(id(version.value), {})):
@@ -182,7 +206,10 @@ class LargeValues:
     # At the other replicas.
 
     async def answer(self, peer: Name, piece: Preload) -> PreloadAnswer | Refused:
-        """Take a piece of a peer's large value; after the last one, store the value."""
+        """
+        Receive one chunk of a large value that a peer sends ahead of its write; after
+        the last chunk, store the value.
+        """
         name, until = (peer, piece.ticket), self.runtime.now() + KEPT_S
         held = sum([one.length for one in self._received.values()])
         if not piece.position and held + piece.length <= RECEIVED_BYTES_MAX:
@@ -205,7 +232,10 @@ class LargeValues:
         return PreloadAnswer()
 
     def completed(self, peer: Name, push: PreloadedPush) -> Push | None:
-        """Return a push with its preloaded values; None if one of them is missing."""
+        """
+        Return a peer's push of writes with its references replaced by the large values
+        that the peer has sent in advance; None if one of those values is missing.
+        """
         versions = list(push.versions)
         for at, ticket in push.tickets.items():
             found = self._received.get((peer, ticket))
@@ -217,13 +247,19 @@ class LargeValues:
         return replace(push, versions=versions, tickets={})
 
     def forget(self, peer: Name, tickets: Iterable[int]) -> None:
-        """Drop preloaded values of a peer, except where a commit has used them."""
+        """
+        Drop the large values with these ids (tickets) that a peer has sent ahead of
+        their writes; a value that a commit has used stays in the store.
+        """
         for ticket in tickets:
             if (found := self._received.pop((peer, ticket), None)) and found.value:
                 self._storage.end_preload(found.value)
 
     def forget_idle(self) -> None:
-        """Drop the preloaded values of peers whose push has not come."""
+        """
+        Drop the large values that peers have sent ahead of their writes, if the next
+        chunk or the write itself has not arrived within ``KEPT_S``.
+        """
         for (peer, ticket), found in list(self._received.items()):
             if found.until < self.runtime.now():
                 self.forget(peer, [ticket])
@@ -231,7 +267,10 @@ class LargeValues:
     # For gossip.
 
     def committed(self, commit: Commit) -> None:
-        """Note the large versions of a durable commit."""
+        """
+        Remember the versions with large values in a durable commit, so that gossip does
+        not resend them while they are being pushed.
+        """
         for version in commit.insert:
             if len(version.value or b"") > LARGE_BYTES:
                 self._recent.append((self.runtime.now(), self._vv, version.dot))

@@ -204,7 +204,10 @@ class Messenger:
             self._standing.restarted(peer)
 
     def learn_header(self, peer: Name, boot_id: int, header: Header) -> None:
-        """Learn the state of a peer from the header of a message that was ``heard``."""
+        """
+        Record the state of a peer (catch-up state, place in the failover order, clocks
+        and so on) from the header of its message; call ``heard`` for the message first.
+        """
         self._protocol.heard(peer, header)
         self._members.heard_site(peer, header.site)
         replica, state = self._replica_set.replica, self._replica_set.of(peer)

@@ -39,7 +39,9 @@ class PrimaryOrder:
         self._resigned = self._may_return = False
         self._has_taken_over = self._is_primary = False
         self._was_first = True
-        """The last result of ``is_first``; no takeover begins without that call."""
+        """Whether this node was first in the failover order when ``is_first`` last
+        checked.  If not, it cannot be the primary: no takeover begins without that
+        check."""
         self.term = 0
         """A counter that grows whenever this node is found not to be first in the
         failover order; a takeover that began under an earlier value is void."""
@@ -48,7 +50,10 @@ class PrimaryOrder:
         the primary."""
 
     def of(self, site: str) -> PrimaryOrder:
-        """Return the failover order of a site; that of the cluster for no name."""
+        """
+        Return the failover order of the named site's primary, or that of the whole
+        cluster if ``site`` is empty.
+        """
         if not site:
             return self
         if site not in self._of_sites:
@@ -151,8 +156,8 @@ class PrimaryOrder:
 
     def take_over(self, term: int) -> None:
         """
-        Become the primary, if this node has been first in the failover order ever since
-        ``term``.
+        Become the primary, if this node has been first in the failover order without
+        interruption since the takeover began, when ``self.term`` was ``term``.
         """
         self._has_taken_over = self.is_first() and term == self.term
 

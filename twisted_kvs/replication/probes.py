@@ -55,7 +55,10 @@ class Probes:
                 answered.callback(answer is not None)
 
     async def ask(self, peer: Name, hello: Hello) -> HelloAnswer | None:
-        """Send a probe that is not shared; return None if there is no proper answer."""
+        """
+        Send a peer this ``Hello`` message as a probe of its own, without joining one
+        that is under way; return the answer, or None if there is no proper one.
+        """
         settings = self._runtime.settings
         try:
             answer = await self._messenger.ask(

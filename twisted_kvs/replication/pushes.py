@@ -44,10 +44,12 @@ class _Queue:
     flying: bool = False
     """Whether a push to the peer is under way."""
     urgent: bool = False
-    """Whether the waiting versions leave without a pause between pushes."""
+    """Whether the writes that are queued for this peer are pushed as soon as possible,
+    instead of waiting for ``push_interval_s`` to collect more."""
     sent_at: float = -math.inf
     pause: IDelayedCall | None = None
-    """The timer of the next paced push."""
+    """The timer that ends the pause in which writes are collected for the next push to
+    this peer; None if no pause is running."""
 
 
 @dataclass(slots=True, eq=False)
@@ -91,9 +93,12 @@ class Pushes:
         """One timeout for all writes that wait for an acknowledgement.  A timer for
         each would wake the process even after it was cancelled."""
         self.forwarders: list[Name] = []
-        """The sender of each forwarded write in progress; it waits for the push."""
+        """For each forwarded write that this node is executing: the node that forwarded
+        it.  That node waits for the write to be replicated back, so its push is not
+        delayed."""
         self._fastest: Name | None = None
-        """The replica that was first to acknowledge the last write."""
+        """The replica that was first to acknowledge the last pushed write.  New writes
+        are pushed to it without delay, so that their clients are answered soon."""
         self._last: Dot | None = None
         self._paces = True
 
@@ -122,7 +127,11 @@ class Pushes:
                 self._kick(peer, queue)
 
     def _awaited(self, peers: list[Name], versions: tuple[Version, ...]) -> list[Name]:
-        """Choose the replicas that get new writes at once, because clients wait."""
+        """
+        Choose the replicas to which new writes are pushed at once, because clients wait
+        for these copies; the pushes to the others may be delayed to collect more
+        writes.
+        """
         if not self._paces:
             return peers
         if self._runtime.settings.write_copies == 1:
@@ -138,17 +147,26 @@ class Pushes:
         return peers
 
     def _may_confirm(self, peer: Name) -> bool:
-        """Whether a write waits for a peer's acknowledgement: it is near, and works."""
+        """
+        Whether a write may wait for this peer to acknowledge its copy: the peer is
+        neither distant nor avoided after a recent failure.
+        """
         return not (self._members.skipped(peer) or self._members.sites.is_distant(peer))
 
     def flush(self) -> None:
-        """Send the writes that wait for a paced push now."""
+        """
+        Push all queued writes to the other replicas now, without the usual pause for
+        collecting more.
+        """
         for peer, queue in list(self._queues.items()):
             queue.urgent = bool(queue.versions)
             self._kick(peer, queue)
 
     async def finish(self) -> None:
-        """Before a stop: end pacing, and wait briefly for copies of the last writes."""
+        """
+        Before the node stops, push all writes to the other replicas without pauses, and
+        wait briefly for an acknowledgement of the last write if its client did not.
+        """
         self._paces = False
         self.flush()
         if self._last and self._runtime.settings.write_copies == 1:

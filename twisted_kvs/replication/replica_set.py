@@ -40,8 +40,9 @@ class CaughtUp:
 
     _until: Moment = NEVER
     _next: tuple[Moment, VersionVector] | None = None
-    """A later moment and the peer's version vector at that moment.  The node is caught
-    up to that moment as soon as it covers the vector."""
+    """The next freshness point that this node has yet to reach: a moment, and the
+    peer's version vector at that moment.  The node is up to date with the peer as of
+    that moment as soon as it has all writes of the vector."""
 
     def told(self, asked_at: Moment, had: VersionVector, mine: VersionVector) -> None:
         """
@@ -89,11 +90,15 @@ class PeerState:
     auth: bytes | None = None
     """The fingerprint of the peer's auth file: ``Header.auth`` of its last message."""
     cap: Cap | None = None
-    """The peer's cap on its data; None if it has none (R45)."""
+    """The peer's size limit for stored data, with its eviction policy; None if it has
+    no limit (R45)."""
     bypass: Bypass | None = None
-    """The members for which the peer's compaction has not waited (R45)."""
+    """The peer's record of the absent members that its compaction has stopped waiting
+    for, so that they may have missed deletes; None if there are none (R45)."""
     purged: Bypass | None = None
-    """The peer's last ``bypass`` whose outdated values this node has evicted."""
+    """The last of the peer's notices that it has compacted tombstones without waiting
+    for this node (``bypass``), for which this node has already evicted the values that
+    may have been deleted meanwhile."""
     lag_s: float = 0.0
     """The event loop lag that the peer has last reported (R40)."""
     hears_double: bool = False
@@ -111,7 +116,8 @@ class PeerState:
     """The writes that the peer has confirmed, for compaction (R12).  None if it has
     confirmed none since any peer restarted."""
     reported_at: float = -math.inf
-    """When this node accepted the peer's last report, in monotonic seconds."""
+    """When this node last accepted the peer's report of the writes that it has, which
+    compaction waits for; in monotonic seconds."""
 
     acknowledged: CaughtUp = field(default_factory=CaughtUp)
     """Until when this node has all writes that the peer had acknowledged to clients;

@@ -1,9 +1,10 @@
 """
-Garbage collection of the rows that no list or stream refers to any more (R42).
+Garbage collection of the rows (internal keys that hold the elements of a list or
+stream) that no list or stream refers to any more (R42).
 
 A pop removes its own rows.  DEL, an expiry or a large trim change only the key's value,
-and leave the rows to this sweeper, at the replica that writes seals (R9).  A node at
-its cap cannot wait for that, and sweeps for itself (R45).
+and leave the rows to this sweeper, at the replica that writes final tombstones (seals,
+R9).  A node at its data size limit cannot wait for that, and sweeps for itself (R45).
 """
 
 from __future__ import annotations
@@ -36,30 +37,45 @@ from twisted_kvs.core.versions import has_any_value
 from .replica_set import ReplicaSet
 
 SLICE_ROWS, SEEK_ROWS = 200, 4
-"""The rows that one slice examines; skipping a run of rows counts as ``SEEK_ROWS``."""
+"""The work limit for one slice of the garbage collection of list and stream elements,
+in rows (internal keys that hold elements) examined; and how many rows one seek in the
+store counts as."""
 NOTED_MAX = 50_000
-"""With more changed lists than this, the sweeper goes through all rows instead."""
+"""How many changed lists and streams are remembered for the garbage collection of their
+removed elements.  With more, the stored elements of all lists and streams are scanned
+instead."""
 
 
 class RowSweeper:
     """
-    Seals the rows of removed elements, in slices; it skips the rows that are in use.
+    Garbage-collects the removed elements of lists and streams: deletes their rows (the
+    internal keys that hold them) in slices, and skips the rows in use.
     """
 
     def __init__(
         self, runtime: Runtime, replica_set: ReplicaSet, able: Callable[[], bool]
     ) -> None:
-        """:param able: returns whether this node may write seals now."""
+        """
+        Start with a garbage collection of all list and stream elements due.
+
+        :param able: returns whether this node may write final tombstones (seals) now.
+        """
         self._runtime, self._replica_set, self._able = runtime, replica_set, able
         self._due: dict[str, tuple[VersionVector, str]] = {ROWS: (EMPTY, ROWS)}
-        """For each prefix of rows to sweep: the writes that every member must have
-        first, and the key at which the sweep goes on."""
+        """The lists and streams whose removed elements await garbage collection, by the
+        prefix of their internal keys.  For each: the writes that every member must have
+        first, and the key at which the scan continues."""
         self._running = False
         self._hurried = {ROWS: ROWS}
-        """The same for ``hurry``, which waits for no member."""
+        """The lists and streams whose removed elements ``hurry`` frees, without waiting
+        for other members, when the node is at its data size limit.  For the prefix of
+        each one's internal keys: the key at which the scan continues."""
 
     def committed(self, commit: Commit) -> None:
-        """Note the lists whose rows a durable commit may have left unused."""
+        """
+        Schedule garbage collection for the lists and streams in which a durable commit
+        may have left stored elements unused.
+        """
         vv = commit.state.vv
         if commit.validate is not None or len(self._due) > NOTED_MAX:
             self._due = {ROWS: (vv, ROWS)}
@@ -77,7 +93,10 @@ class RowSweeper:
         self._due[prefix] = self._due.get(prefix, (vv,))[0], prefix
 
     def changed(self, head: str) -> None:
-        """Note for ``hurry`` that a list may have lost elements."""
+        """
+        Note that a list or stream may have lost elements, so that ``hurry`` can free
+        their space if the node reaches its data size limit.
+        """
         if len(self._hurried) > NOTED_MAX:
             self._hurried = {ROWS: ROWS}
         elif self._runtime.settings.data_bytes_max:
@@ -85,9 +104,10 @@ class RowSweeper:
 
     def hurry(self) -> bool:
         """
-        Sweep one slice now, because the node is at its cap.
+        Garbage-collect one slice of removed list and stream elements now, without
+        waiting for other members, because the node is at its data size limit.
 
-        :returns: whether rows were removed, or more are to be examined.
+        :returns: whether stored elements were deleted, or more are to be examined.
         """
         replica, room, freed = self._replica_set.replica, SLICE_ROWS, False
         while self._hurried and room > 0:
@@ -100,7 +120,10 @@ class RowSweeper:
         return freed or bool(self._hurried)
 
     def start(self, stable: VersionVector) -> None:
-        """Sweep the lists whose changes every member has, unless a sweep is running."""
+        """
+        Start the garbage collection of removed elements for the lists and streams whose
+        changes every member has (``stable``), unless it is running already.
+        """
         due = [prefix for prefix, (vv, _) in self._due.items() if leq(vv, stable)]
         if due and not self._running:
             self._running = True
@@ -133,9 +156,12 @@ class RowSweeper:
         self, prefix: str, first: str, stable: VersionVector
     ) -> tuple[list[str], str | None, int]:
         """
-        Go through the rows of one list, from ``first`` to the next row that is in use.
+        Scan the rows (internal keys that hold elements) of one list or stream for
+        unused ones, from the key ``first`` until a long run of rows in use or the work
+        limit.
 
-        :returns: the unused rows; where to go on, None at the end; and the work done.
+        :returns: the unused rows; the key at which to continue, None at the end; and
+            the work done, in rows.
         """
         replica = self._replica_set.replica
         unused, own, states, count = list[str](), "", None, SEEK_ROWS

@@ -25,40 +25,57 @@ from .probes import Probes
 from .replica_set import ReplicaSet
 
 SMALL_BYTES = 16 * 1024
-"""A larger delta crosses a link between sites only in its receiver's turn (R41)."""
+"""The size limit for a delta that any node may get from another site at any time.  For
+a larger one, the receiver must hold its site's lock for such transfers (R41)."""
 ENTRY_BYTES = 64
-"""The rough size of a version without key and value, or of a request's record."""
+"""The estimated bytes of one entry of a delta beside key and value: a version, or the
+record of an executed request.  Used to decide whether a delta is small enough to be
+sent between sites without coordination."""
 PART_SCALE = 4
-"""The parts of a delta have this many times the bytes between sites, where the link is
-unused for a round trip after each part."""
+"""The factor by which the parts of a multi-part delta are larger between sites than
+within one, because the link is unused for a round trip after each part."""
 TURN_RETRY_S = 0.1
-"""How often a node asks its site again for the turn to fetch."""
+"""How often a node retries to get its site's lock for fetching a large delta from
+another site."""
 HEARTBEAT = 0.25
-"""The gateways of idle sites gossip in the first round after this share of
-``dead_after_s``."""
+"""The heartbeat interval between two sites that have no writes to exchange, as a share
+of ``dead_after_s``.  One node of each site (its gateway) gossips with the other in the
+first round after that time."""
 SITE_SILENT, MEMBER_SILENT = 0.55, 0.7
-"""A node probes all members of an idle site when all of them, or one, have been silent
-for this share of ``dead_after_s``.  Signs of life age on their way by two gateways."""
+"""Two thresholds of silence, as shares of ``dead_after_s``, at which a node probes all
+members of another site with which it has no writes to exchange: the first if all those
+members are silent, the second if any one is.  They allow for the delay of heartbeats,
+which are relayed by one node of each site."""
 REFRESH_S = 25.0
-"""An idle replica gossips with each member at another site this often: before
-their connection is closed as unused, since a TLS handshake costs more than gossip."""
+"""How often a replica gossips with each member at another site even if there are no
+writes to exchange.  This keeps their connection from being closed as unused, since a
+TLS handshake costs more than gossip."""
 
 
 def crosses_sites(members: Members, peer: Name) -> bool:
-    """Whether this node and a peer both name a site, and not the same one."""
+    """
+    Whether this node and a peer are at different sites; False if either has no site
+    name.
+    """
     sites = members.sites
     return bool(sites.own and sites.of(peer)) and sites.is_remote(peer)
 
 
 def is_small(delta: Delta) -> bool:
-    """Whether a delta may cross a link between sites once for each pair of nodes."""
+    """
+    Whether a delta is small enough to be sent to another site directly, without the
+    lock that lets only one node of that site fetch at a time.
+    """
     size = sum([len(v.key) + len(v.value or b"") for v in delta.versions])
     entries = len(delta.versions) + len(delta.executed)
     return size + entries * ENTRY_BYTES <= SMALL_BYTES
 
 
 def neighbours(members: Members) -> list[Name]:
-    """List the other live members of this node's site that answer it."""
+    """
+    List the other live members of this node's site, except those to which its messages
+    currently fail.
+    """
     return [
         name
         for name in sorted(members.alive() & members.peers)
@@ -68,8 +85,9 @@ def neighbours(members: Members) -> list[Name]:
 
 def detours(members: Members) -> list[Name]:
     """
-    List the members to gossip with in every round, because the link to a live member
-    at another site fails: signs of life must pass up to two other nodes in time.
+    List the extra members to gossip with in every round while the link to a live member
+    at another site fails; empty if no such link fails.  That member's heartbeats must
+    then be relayed in time by up to two other nodes.
     """
     live = [name for name in sorted(members.alive()) if crosses_sites(members, name)]
     working = [name for name in live if members.peer(name).failed_since is None]
@@ -90,7 +108,10 @@ class FetchTurn:
         self._asking = self._yielded = self._held = False
 
     async def take(self) -> bool:
-        """Wait up to ``gossip_progress_s`` for the turn; return whether it came."""
+        """
+        Acquire this site's lock for fetching a large delta from another site; wait up
+        to ``gossip_progress_s``, and return whether this node has got the lock.
+        """
         runtime = self._runtime
         until = runtime.now() + runtime.settings.gossip_progress_s
         while self._asking or self._held or not await self._ask():
@@ -116,13 +137,19 @@ class FetchTurn:
         self._held = False
 
     def objects(self, asker: Name) -> bool:
-        """Whether to refuse the turn; of two nodes that ask, the lower name gets it."""
+        """
+        Whether to refuse ``asker`` this site's lock for fetching from another site:
+        this node holds it, or asks for it too and wins, as the lower name does.
+        """
         self._yielded |= asker < self._members.me
         return self._held or (self._asking and not self._yielded)
 
 
 class _Exchanged(NamedTuple):
-    """When a successful gossip exchange began, and the peer's digest in it."""
+    """
+    The start time of the last successful gossip exchange with a peer at another site,
+    and the hash of the peer's state in that exchange.
+    """
 
     at: float = -math.inf
     digest: bytes = b""
@@ -145,25 +172,37 @@ class IdleLinks:
         self._exchanged: dict[Name, _Exchanged] = {}
 
     def exchanged(self, peer: Name, began_at: float, digest: bytes) -> None:
-        """Record a successful exchange that this node has started."""
+        """
+        Record a successful gossip exchange that this node has started, if the peer is
+        at another site; gossip with it is reduced while neither state changes.
+        """
         if crosses_sites(self._members, peer):
             self._exchanged[peer] = _Exchanged(began_at, digest)
 
     def has_no_news(self, peer: Name, digest: bytes) -> bool:
-        """Whether neither an idle peer nor this node has changed since an exchange."""
+        """
+        Whether a peer at another site and this node have nothing new for each other:
+        this node's state and the peer's state hash (``digest``) are unchanged since
+        their last gossip exchange.
+        """
         return peer in self._idle_peers() and self._exchanged[peer].digest == digest
 
     def to_tell(self, peer: Name) -> list[Name]:
         """
-        List the members that get an idle peer's signs of life from this node at once.
+        List the members of this site to which this node at once relays that ``peer`` is
+        alive; empty unless that is a peer at another site with which gossip is reduced.
 
-        By the next round these may be so old that the members ask the other site.
+        By the next gossip round the news may be so old that these members would probe
+        the other site themselves.
         """
         is_idle = peer in self._exchanged and peer in self._idle_peers()
         return neighbours(self._members) if is_idle else []
 
     def thin_out(self, targets: list[Name]) -> list[Name]:
-        """Replace the idle peers among the targets of a round by those that are due."""
+        """
+        Reduce the targets of a gossip round: drop the peers at other sites that already
+        know this node's state, and add the members with which a heartbeat is due.
+        """
         idle, sites = self._idle_peers(), self._members.sites
         chosen = [name for name in targets if name not in idle]
         for site in sorted({sites.of(name) or "" for name in idle}):
@@ -172,9 +211,11 @@ class IdleLinks:
 
     def _due(self, peers: list[Name]) -> list[Name]:
         """
-        List the members to gossip with so that two idle sites hear of each other.
+        List the members to gossip with in this round so that this site and another one,
+        with no writes to exchange, still know that each other's members are alive.
 
-        :param peers: the idle members of the other site, in view order.
+        :param peers: the members of the other site that know this node's present state,
+            in view order.
         """
         members, now = self._members, self._runtime.now()
         dead_after_s = self._runtime.settings.dead_after_s

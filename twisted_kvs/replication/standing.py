@@ -54,7 +54,10 @@ class OwnStanding:
     def __init__(
         self, runtime: Runtime, members: Members, replica_set: ReplicaSet
     ) -> None:
-        """Start as lagging; nothing happens before ``start``."""
+        """
+        Begin in the catch-up state lagging (not caught up); the search for a replica to
+        catch up with waits for ``start``.
+        """
         self._runtime = runtime
         self._members = members
         self._replica_set = replica_set
@@ -71,7 +74,9 @@ class OwnStanding:
         self._alive: frozenset[Name] = frozenset()
         self._demoted_at: float | None = None
         self._covered_since: float | None = None
-        """Since when all replicas have the writes that this node made as a proxy."""
+        """Since when all replicas have had every write that this proxy stores; None if
+        they lack one, or it stores none.  The proxy may delete its data ``demotion_s``
+        later."""
         self._may_drop = False
         """Whether this proxy deletes all its data as soon as every replica is known to
         have it."""
@@ -88,7 +93,9 @@ class OwnStanding:
         this node's view; None until then.
         """
         self._alone_since = 0
-        """The last commit when this node began to serve as the only member."""
+        """The number of the last commit at the time when this node declared itself
+        caught up because it was the only member.  If that commit is rolled back, the
+        node must catch up again."""
         self._search_waiters: list[Deferred[None]] | None = None
         """The requests that wait while this node searches for a serving (caught-up)
         replica; None if no search is under way."""
@@ -242,7 +249,10 @@ class OwnStanding:
         return any(name in awaited or heard(name) for name in self._ahead())
 
     def _may_answer(self, name: Name) -> bool:
-        """Whether a node was heard lately, or its first answer may be on its way."""
+        """
+        Whether a node may still answer during this node's catch-up: it was heard from
+        lately, or it is believed alive and messages to it are not failing.
+        """
         members = self._members
         # A first answer from a far node can take longer than ``start_hold_s`` (R40).
         return members.heard_lately(name) or (

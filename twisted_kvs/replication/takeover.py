@@ -73,7 +73,10 @@ class Takeover:
         """This node's place in the failover order, and since when it has had it."""
 
     def of(self, site: str) -> Takeover:
-        """Return the failover of a site's primary; the cluster's for no name."""
+        """
+        Return the object that runs the failover of the named site's primary, or of the
+        cluster's primary if ``site`` is empty.
+        """
         if not site:
             return self
         if site not in self._of_sites:
@@ -82,7 +85,10 @@ class Takeover:
         return self._of_sites[site]
 
     def beat(self) -> None:
-        """Take over or step down where that is due, in the cluster and in the sites."""
+        """
+        Take over as the primary or step down where that is due, both for the whole
+        cluster and for the sites, each of which has a primary of its own.
+        """
         self.advance()
         if own := self.members.sites.own:
             self.of(own).advance()
@@ -143,8 +149,10 @@ class Takeover:
         """
         Whether this node can become its site's primary without asking other sites.
 
-        They have long known its place, so none of them stands in.  But they may still
-        reach a replica of this site with which this node has lost contact.
+        That requires that they have long known its place in the failover order, so that
+        none of their replicas acts as this site's primary.  This node must also reach
+        all live replicas of its site: other sites might still reach one that it does
+        not.
         """
         order, sites = self.primary_order, self.members.sites
         placed_s = self.runtime.now() - self._placed[1]
@@ -232,8 +240,8 @@ class Takeover:
 
     def _before(self, asker: Name) -> Name | None:
         """
-        Return the first replica in the failover order, if ``asker`` has a later place
-        in it.
+        Return the replica that is first in the failover order, if ``asker``, which
+        wants to become the primary, comes later in that order; else None.
         """
         queue = self.primary_order.queue()
         return queue[0] if asker in queue[1:] else None
@@ -285,7 +293,10 @@ class Takeover:
     async def _pass_writes(
         self, order: PrimaryOrder, written: VersionVector, until: float
     ) -> None:
-        """Gossip with the next primary of a failover order until it has the writes."""
+        """
+        Gossip with the replica that will succeed this node as the primary until it has
+        the writes of the version vector ``written``, or time is up.
+        """
         members, replica_set, runtime = self.members, self.replica_set, self.runtime
         while runtime.now() < until:
             successor = next(iter(order.queue()), members.me)

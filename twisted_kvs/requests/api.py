@@ -91,7 +91,10 @@ class PrimaryApi(Protocol):
         """Whether this node is the primary."""
 
     def of(self, site: str) -> PrimaryApi:
-        """Return the failover order of a site; that of the cluster for no name."""
+        """
+        Return the failover order of the named site's primary, or that of the whole
+        cluster if ``site`` is empty.
+        """
 
     def queue(self) -> list[Name]:
         """List the replicas in the order in which they become the primary."""

@@ -47,7 +47,10 @@ def check_caught_up(
 
 
 def _has_just_stalled(runtime: Runtime) -> bool:
-    """Whether peers may seem dead only because this node has not read its sockets."""
+    """
+    Whether this node's event loop has just stalled, so that peers may seem dead only
+    because their messages are still unread.
+    """
     return runtime.now() - runtime.stalls.last() < runtime.settings.probe_s
 
 

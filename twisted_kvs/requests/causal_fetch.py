@@ -109,7 +109,11 @@ class CausalFetch:
         return self.replica_set.replica.durable.retired.unpack(vector)
 
     def ask(self, peer: Name, missing: VersionVector) -> Deferred[bool]:
-        """Ask a peer for the missing writes; fires as ``Pulls.pull`` does."""
+        """
+        Ask a peer for the writes that a causal payload names and this node lacks.
+
+        :returns: fires with True if asking this peer again is useless for now.
+        """
         if has_marker(missing):
             return ensureDeferred(self._learn_markers(peer))
         return self.pulls.pull(peer, connect_s=self.runtime.settings.connect_s)
@@ -180,7 +184,8 @@ class _Fetch:
         """The distant nodes that made missing writes.  Near replicas are asked before
         them: one of those has probably shown the writes to the client (R39)."""
         self._waiting = 0
-        """How many pulls and pauses before a retry are under way."""
+        """How many operations this request for missing writes still waits for: pulls
+        from peers, and pauses before a pull is retried."""
         self._busy: set[Name] = set()
         """Peers that may still have the missing writes: the pull failed because they or
         this node were busy with a large delta."""

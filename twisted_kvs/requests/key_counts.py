@@ -31,7 +31,8 @@ WAIT_S = 0.25
 """How long after the start of a key count callers wait for it; then they get the
 previous count."""
 FEW_KEYS = 100
-"""Up to this many keys, each request counts anew instead of using the last count."""
+"""If the store has at most this many keys, each request for key statistics (as for
+``INFO``) counts them anew instead of using the cached count."""
 
 
 @dataclass(slots=True)

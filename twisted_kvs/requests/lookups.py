@@ -159,7 +159,10 @@ class Lookups:
         return Replied(replies=replies, payload=seen, fresh=fresh)
 
     def with_elements(self, read: Read) -> Read:
-        """Put the first elements of a list or stream in place of its head (R42)."""
+        """
+        Complete the result of a GET that has found a list or stream: replace the stored
+        value, which only refers to the elements, by the first elements (R42).
+        """
         replica, head = self._replica_set.replica, read.version
         if head is None or not is_sequence(head.value):
             return read

@@ -47,7 +47,10 @@ class Peers:
         self._probes, self._pushes = probes, pushes
 
     async def probe(self, peer: Name, limit_s: float) -> bool:
-        """Return whether a peer answers a probe in time; False at once if too far."""
+        """
+        Return whether a peer answers a liveness probe within ``limit_s``; False at once
+        if the network delay to the peer alone exceeds that.
+        """
         is_near = self._members.sites.delay_s(peer) < limit_s
         return is_near and await self._probes.answers(peer, limit_s)
 
@@ -61,7 +64,10 @@ class Peers:
         return self._replica_set.of(peer).redis
 
     def boot_id(self, name: Name) -> int:
-        """Return the random id of a member's process, as last heard of."""
+        """
+        Return a member's boot id, the random number that identifies its running
+        process, as this node has last heard it.
+        """
         runtime = self._runtime
         return (runtime if name == runtime.me else self._members.peer(name)).boot_id
 

@@ -134,7 +134,8 @@ class ReadRequests:
     def at_once(self, key: str, payload: Payload) -> Read | None:
         """
         Read a key from this node's store without waiting; None if writes of the causal
-        payload are missing, or the value is damaged or may have rows.
+        payload are missing, or the value is damaged, or it is a list or stream, whose
+        elements are stored separately.
         """
         replica = self._replica_set.replica
         if payload.vector:

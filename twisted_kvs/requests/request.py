@@ -76,9 +76,11 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
     created, so that no other write comes between.  If it raises an error, nothing is
     written."""
     is_large: bool = False
-    """Whether the request has large values that are not preloaded yet."""
+    """Whether the write request has large values that must still be preloaded: copied
+    to disk and to the near replicas before the write is executed."""
     converted: Converted = ()
-    """The large values of its Redis commands that are preloaded."""
+    """The large arguments of the request's Redis commands, each with its stored
+    encoding, which was written to disk ahead of the commit (preloaded)."""
 
     @property
     def key(self) -> str:
@@ -103,7 +105,10 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def transfer_s(self) -> float:
-        """What large values add to the request's time limits; 0 for most requests."""
+        """
+        The seconds that are added to the request's time limits for transferring its
+        large values; 0 for most requests.
+        """
         size = 0
         for write in self.writes:
             size += len(write.value or b"")

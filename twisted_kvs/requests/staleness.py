@@ -84,10 +84,10 @@ class StalenessBound:
     async def prepare(self, request: KeyRequest) -> tuple[KeyRequest, Moment | None]:
         """
         Pull the writes that a request must see beyond its causal payload: those of
-        replicas that an earlier try went to, and those within its staleness bound.
+        replicas that it was sent to before, and those within its staleness bound.
 
-        :returns: the request, and the result of ``catch_up``; None in its place if the
-            client has set no bound.
+        :returns: the request, and the moment up to which its client wants all
+            acknowledged writes included (None if the client has set no bound).
         """
         # Replicas tried before may have executed the request, or granted a write that
         # its condition excludes.

@@ -148,8 +148,9 @@ class StepRequests:
         recent: bool = False,
     ) -> list[Reply]:
         """
-        Run calls of one of the ``NODE_COMMANDS`` at the cluster's primary, each as a
-        step; return the outcomes of those that have run.
+        Run an internal command of the job queues (one of ``NODE_COMMANDS``) at the
+        cluster's primary, once for each list of arguments in ``calls``; return the
+        replies of the calls that have run.
         """
         plans = [self._plan_own(command, call) for call in calls]
         routing = Routing(plans[0].needs, True, recent)
@@ -162,7 +163,11 @@ class StepRequests:
         return plan_step([RedisCall(command, words, limit, 0)], {}, None)
 
     async def _confirm(self, receipts: list[str], past: Payload) -> None:
-        """Remove the receipts of answered pops, even at a removed node (R43)."""
+        """
+        Confirm pops whose replies have reached their clients: delete their receipts
+        (the stored copies of the popped elements), so that the primary does not put the
+        elements back.  Works even if this node was removed from the cluster (R43).
+        """
         limit_s = self._runtime.settings.request_s
         options = RequestOptions(steps=(self._plan_own(CONFIRM, receipts).step,))
         with suppress(Removed):
@@ -187,8 +192,9 @@ class StepRequests:
 
     async def bring_to_site(self, past: Payload) -> None:
         """
-        Wait until this site has the writes of a step that the cluster's primary has
-        run, also behind a slow disk; give up if that primary cannot supply them (R39).
+        Wait until this node's site has the writes of a Redis command or transaction
+        that the cluster's primary has run, even if a slow disk delays them; give up if
+        that primary cannot supply them (R39).
         """
         runtime, at_primary = self._runtime, RequestOptions(ordered=True)
         until = runtime.now() + runtime.settings.failover_s

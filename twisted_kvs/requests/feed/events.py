@@ -50,12 +50,14 @@ class KeyChange(NamedTuple):
     key: str
     names: tuple[EventName, ...] = ()
     lapsed: int = 0
-    """When the value before the write had expired; 0 if it had not."""
+    """The time at which the key's previous value expired, if it had expired before this
+    write; else 0.  Decides whether an ``expired`` event precedes the write's events."""
     expires: int = 0
     """When the value that the write has set or renewed expires; 0: never."""
     late: KeyChange | None = None
-    """The events for a reader that has already been sent ``expired``, if the old value
-    expired while the write was on its way."""
+    """Alternative keyspace events of this write, for a reader that has already been
+    sent ``expired`` for the key; None unless the old value expired while the write was
+    on its way to this replica."""
 
 
 def describe(dot: Dot, before: Antichain, after: Antichain, wall_us: int) -> KeyChange:

@@ -387,8 +387,8 @@ class Watch:
         self._told_at = -math.inf
         self._live_at = owner.runtime.now()
         self._behind_until: float | None = None
-        """The deadline for finding a replica that covers the reader's checkpoint; None
-        unless the last one asked did not."""
+        """The deadline for finding a replica that has all writes of the feed reader's
+        checkpoint.  None unless the replica that was asked last lacked some."""
 
     async def begin(self) -> bool:
         """Read the first page of the change feed ahead; return whether there is one."""

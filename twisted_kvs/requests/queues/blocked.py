@@ -1,4 +1,4 @@
-"""The blocked clients that are connected to this node (R44)."""
+"""Tracks this node's clients that are blocked in ``BLPOP`` or the like (R44)."""
 
 from __future__ import annotations
 
@@ -12,23 +12,31 @@ from twisted_kvs.core.messages.requests import Ticket
 from twisted_kvs.core.payload import Payload
 
 BLOCKED_MAX = 5000
-"""Limit for the blocked clients of one node."""
+"""How many clients of one node may be blocked in ``BLPOP`` or the like at once."""
 RENEW_S, RENEWALS_PER_S = 1.0, 200
-"""A node sends each blocked command again every second, but only so many a second."""
+"""The interval at which a node resends each blocked command (``BLPOP`` or the like) to
+the primary, and the limit for all such renewals per second, which stretches the
+interval if many clients are blocked."""
 
 
 class Blocked(Protocol):
-    """A client's command that waits for an element."""
+    """A client's blocking command, such as ``BLPOP``, that waits for an element."""
 
     def serve(self, outcome: bytes, past: Payload) -> None:
-        """Take the packed outcome that the primary has sent; ``past`` covers it."""
+        """
+        End the wait of a blocked command with the encoded reply that the primary has
+        sent.  ``past`` is a causal payload that covers the command's writes.
+        """
 
     def wake(self) -> None:
-        """Send the command to the primary again."""
+        """Send this blocked command (``BLPOP`` or the like) to the primary again."""
 
 
 class BlockedClients:
-    """Finds the waiting commands of this node's clients by their tickets."""
+    """
+    The blocked commands (``BLPOP`` or the like) of this node's clients, indexed by
+    ticket: the cluster-wide id under which the primary sends a command's reply.
+    """
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
@@ -40,11 +48,17 @@ class BlockedClients:
 
     @property
     def renew_s(self) -> float:
-        """The time between two tries of a blocked command."""
+        """
+        The interval at which each blocked command (``BLPOP`` or the like) is resent to
+        the primary; it grows if many clients are blocked.
+        """
         return max(RENEW_S, len(self) / RENEWALS_PER_S)
 
     def add(self, blocked: Blocked) -> Ticket:
-        """Return the ticket for a new blocking command; ``remove`` it afterwards."""
+        """
+        Register a new blocking command, such as ``BLPOP``, and return its cluster-wide
+        id (ticket); pass that to ``remove`` when the command ends.
+        """
         if len(self) >= BLOCKED_MAX:
             raise Overloaded(
                 f"the limit for the blocked clients of a node is {BLOCKED_MAX}; "
@@ -64,7 +78,10 @@ class BlockedClients:
             blocked.wake()
 
     def answer(self, served: Served) -> ServedAnswer:
-        """Pass outcomes to their clients; pops for those that left stay unconfirmed."""
+        """
+        Pass the replies that the primary has sent to this node's blocked clients.  A
+        pop for a client that has left is never confirmed, so the primary undoes it.
+        """
         for ticket, outcome in served.outcomes:
             if blocked := self._blocked.get(ticket):
                 blocked.serve(outcome, Payload(served.vector, served.lamport))

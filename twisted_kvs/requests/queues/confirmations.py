@@ -1,4 +1,7 @@
-"""The client's node confirms the pops whose replies it has sent (R43)."""
+"""
+Confirms to the primary that clients have been sent the replies of their pops (``LPOP``
+and the like).  The primary puts unconfirmed elements back (R43).
+"""
 
 from __future__ import annotations
 
@@ -19,18 +22,22 @@ from twisted_kvs.core.messages.requests import WRITES_MAX
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 
 CONFIRM_S = 0.1
-"""Confirmations are collected for so long, so that many pops share one commit."""
+"""How long a node collects confirmations that pop replies were sent to clients, so that
+the confirmations of many pops share one commit."""
 FINISH_S = 1.0
-"""Time limit for the last confirmations of a node that stops."""
+"""How long a stopping node waits for the primary to record its last confirmations that
+pop replies were sent to clients."""
 _IN_TRANSIT_S = 0.5
-"""Allows for clocks that run at different rates, when ages of two nodes are
-compared."""
+"""A safety margin for different clock rates.  It is added when a node compares the age
+of an unconfirmed pop, measured by the primary, with that of its own oldest unanswered
+request, to decide whether it may still confirm the pop."""
 
 
 class Confirmations:
     """
-    Removes the receipts of answered pops, and tells the primary which other receipts
-    may still be confirmed.
+    Confirms the pops whose replies this node has sent to clients, by deleting their
+    receipts (the stored copies of the popped elements).  Also tells the primary which
+    other pops may still be confirmed, and so must not be undone.
     """
 
     def __init__(
@@ -38,10 +45,17 @@ class Confirmations:
         runtime: Runtime,
         remove: Callable[[list[str], Payload], Awaitable[object]],
     ) -> None:
-        """:param remove: deletes receipts, after the writes of a payload."""
+        """
+        Start with no pops to confirm.
+
+        :param remove: deletes receipts (the stored copies of popped elements) by their
+            keys, after the writes that a causal payload covers.
+        """
         self._runtime, self._remove = runtime, remove
         self._open: dict[int, float] = {}
-        """When each request began that may pop, and has not been answered."""
+        """The start time of each unanswered request that may pop elements.  The primary
+        must not undo pops for this node that are younger than the oldest of these
+        requests."""
         self._numbers = count()
         self._sending: dict[int, list[str]] = {}
         self._answered: dict[str, None] = {}
@@ -51,13 +65,20 @@ class Confirmations:
         self._stopped = False
 
     def begin(self, since: float | None = None) -> int:
-        """Keep the primary from undoing pops from now on, or from ``since``."""
+        """
+        Register a request that may pop elements, so that the primary does not undo the
+        pops made for this node from now on, or from ``since``; return a number for
+        ``end``.
+        """
         number = next(self._numbers)
         self._open[number] = self._runtime.now() if since is None else since
         return number
 
     def end(self, number: int) -> None:
-        """Let the primary undo the pops since ``begin`` that were not confirmed."""
+        """
+        Unregister a request that ``begin`` has registered as one that may pop elements.
+        The primary may then put back elements whose delivery is not confirmed.
+        """
         del self._open[number]
 
     def hold(self, receipts: list[str], past: Payload) -> Callable[[bool], None]:
@@ -76,7 +97,10 @@ class Confirmations:
         return settle
 
     def confirm(self, receipts: Iterable[str], past: Payload) -> None:
-        """Record that a client gets popped elements; ``past`` covers the pop."""
+        """
+        Record that a client gets popped elements, and schedule the deletion of their
+        stored copies (receipts).  ``past`` is a causal payload that covers the pop.
+        """
         self._answered.update(dict.fromkeys(receipts))
         self._past = Payload(join(self._past.vector, past.vector), past.lamport)
         self._flush_soon()
@@ -93,7 +117,10 @@ class Confirmations:
         self._lock.run(lambda: ensureDeferred(self._remove_answered()))
 
     async def _remove_answered(self) -> None:
-        """Remove the receipts of all pops that were answered so far."""
+        """
+        Delete the receipts (stored copies of popped elements) of all pops whose replies
+        were sent so far, which makes these pops final.
+        """
         with suppress(KVSError):
             for _ in range(0, len(self._answered), WRITES_MAX):
                 if keys := list(islice(self._answered, WRITES_MAX)):
@@ -105,7 +132,10 @@ class Confirmations:
         self._flush_soon()
 
     def answer(self, asked: AskReceipts) -> HeldReceipts:
-        """Return the receipts that this node has confirmed or may still confirm."""
+        """
+        Tell the primary which of the pops that it asks about must not be undone: this
+        node has sent their replies to clients, or may still do so.
+        """
         now = self._runtime.now()
         open_s = now - min(self._open.values(), default=now) + _IN_TRANSIT_S
         ages = asked.ages_s.items()
@@ -113,7 +143,10 @@ class Confirmations:
         return HeldReceipts([k for k, age in ages if k in known or age < open_s])
 
     async def finish(self) -> None:
-        """Confirm the last pops before an orderly stop, or they would be undone."""
+        """
+        Before an orderly stop, confirm to the primary the last pops whose replies were
+        sent to clients; otherwise it would put their elements back.
+        """
         if self._sending:
             # The process of another group is sending an answer for this one.
             await deferLater(self._runtime.clock, CONFIRM_S)

@@ -1,4 +1,7 @@
-"""Carries the outcomes of blocked commands from the primary to their clients (R44)."""
+"""
+Carries the replies of blocked commands (``BLPOP`` and the like) from the primary to the
+nodes of their clients (R44).
+"""
 
 from __future__ import annotations
 
@@ -25,11 +28,15 @@ from twisted_kvs.replication.primary import PrimaryOrder
 from .blocked import BlockedClients
 
 SEND_S = 3.0
-"""Time limit for the message with the outcomes of a node's blocked clients."""
+"""Time limit for the message in which the primary sends a node the replies for its
+clients that are blocked in ``BLPOP`` or the like."""
 
 
 class Dispatcher:
-    """Keeps the primary's queue of blocked commands, and sends out their outcomes."""
+    """
+    Keeps the primary's queue of blocked commands (``BLPOP`` and the like), and sends
+    their replies to the nodes of their clients.
+    """
 
     def __init__(
         self,
@@ -40,13 +47,19 @@ class Dispatcher:
         messenger: Messenger,
         serve: Callable[[], Awaitable[object]],
     ) -> None:
-        """:param serve: makes a write request in which only blocked commands run."""
+        """
+        Start with an empty queue of blocked commands (``BLPOP`` and the like).
+
+        :param serve: makes a write request in which only blocked commands run.
+        """
         self._runtime, self._members, self._serve = runtime, members, serve
         self._primary_order, self._messenger = primary_order, messenger
         self.room = WaitingRoom(runtime.now)
         self.clients = BlockedClients(runtime)
         self._sending: dict[Ticket, float] = {}
-        """Since when each outcome waits for the disk or is on its way."""
+        """For each blocked command that was served and whose reply still waits for the
+        commit or is on its way to the client's node: the time at which it was
+        served."""
         self._serves = False
         self._first: list[Name] = []
 
@@ -57,9 +70,11 @@ class Dispatcher:
 
     def take_served(self) -> Callable[[Result | Failure], Result | Failure]:
         """
-        Take the outcomes of the commands that a write request has just unblocked.
+        Collect the replies of the blocked commands (``BLPOP`` and the like) that a
+        write request has just unblocked.
 
-        :returns: the callback for the request's result, which sends or revokes them.
+        :returns: a callback for the request's result.  It sends the replies to their
+            clients' nodes, or discards them if the request has failed.
         """
         served, self.room.served = dict(self.room.served), []
         self._sending.update(dict.fromkeys(served, self._runtime.now()))
@@ -96,19 +111,26 @@ class Dispatcher:
             self.room.expire(lambda ticket: ticket.node == node)
 
     def sending_s(self, node: Name) -> float:
-        """Return the age of the oldest outcome that is on its way to a node."""
+        """
+        Return the age of the oldest reply to a blocked command (``BLPOP`` or the like)
+        that is still on its way from this primary to ``node``; 0 if there is none.
+        """
         now = self._runtime.now()
         return now - min(
             [at for t, at in self._sending.items() if t.node == node], default=now
         )
 
     def revoke(self, node: Name) -> None:
-        """Drop the outcomes that a node has not got, before their pops are undone."""
+        """
+        Discard the replies to blocked commands that ``node`` has not received and that
+        are not being sent; call this before the popped elements are put back.
+        """
         self.room.revoke(lambda one: one.node == node and one not in self._sending)
 
     def committed(self, commit: Commit) -> None:
         """
-        Serve blocked commands after a commit, which may have pushes of other nodes.
+        Run the blocked commands (``BLPOP`` and the like) that a commit may have
+        unblocked with elements that were replicated from other nodes.
         """
         if not self.room:
             return
@@ -134,7 +156,9 @@ class Dispatcher:
 
     def beat(self) -> None:
         """
-        Follow changes of the primary and the members; call it in each gossip round.
+        Adapt the blocked commands (``BLPOP`` and the like) to changes in the cluster:
+        drop those of dead or restarted nodes, and resend this node's own to a new
+        primary.  Call this in each gossip round.
         """
         alive = (
             self._members.alive()

@@ -1,4 +1,7 @@
-"""The primary puts back the elements of pops that no client has got (R43)."""
+"""
+Redelivery: the primary puts popped elements back into their list or sorted set if the
+reply of the pop has reached no client (R43).
+"""
 
 from __future__ import annotations
 
@@ -30,18 +33,27 @@ from .confirmations import Confirmations
 from .dispatch import Dispatcher
 
 ASK_AFTER_S = 1.0
-"""The primary asks the client's node about a receipt of this age."""
+"""When a pop has been unconfirmed for this long, the primary asks the client's node
+whether it has sent, or may still send, the reply to the client."""
 UNREACHED_S = 10.0
-"""At this age a receipt is undone if the client's node is alive but does not answer."""
+"""When a pop has been unconfirmed for this long, the primary puts its elements back if
+the client's node is believed alive but does not answer."""
 REPEATED_S = CLIENTS_S + 5.0
-"""At this age of a receipt, all nodes have forgotten its pop's ``Idempotency-Key``."""
+"""How long the primary waits before it undoes an unconfirmed pop that was sent with an
+``Idempotency-Key``.  By then all nodes have forgotten that key, so no retry can fetch
+the elements any more."""
 _SCANNED_MAX, _ASKED_MAX = 1000, 500
-"""How many receipts one round reads from the store, and asks about."""
+"""Limits per gossip round for the primary's check of unconfirmed pops: how many of
+their records (receipts) it scans in the store, and how many it asks the clients' nodes
+about."""
 
 
 @dataclass(eq=False, repr=False)
 class Redelivery:
-    """Tracks the unconfirmed receipts in the store, and undoes the abandoned pops."""
+    """
+    Tracks the pops whose replies are not known to have reached a client, by their
+    records (receipts) in the store, and puts back the elements of abandoned ones.
+    """
 
     _log = Logger()
 
@@ -56,16 +68,23 @@ class Redelivery:
     """Runs the command that undoes a pop, once for each list of arguments."""
     dispatcher: Dispatcher
     restored: int = 0
-    """How many elements this node has put back."""
+    """How many popped elements this node has put back because no client was confirmed
+    to have received them."""
     _seen_at: dict[str, float] = field(default_factory=dict)
     _reserved: dict[str, float] = field(default_factory=dict)
-    """When the receipts were first seen whose elements wait for a client's retry."""
+    """The unconfirmed pops whose elements are kept for a client's retry with the same
+    ``Idempotency-Key``: when each one's record (receipt) was first seen, by its key."""
     _unscanned: str | None = RECEIPTS
-    """From this key on the store may have receipts that no commit has announced."""
+    """The key at which the scan of the store for records of unconfirmed pops (receipts)
+    continues; None if the scan is complete.  The scan finds those that were not seen in
+    a commit, as after a restart."""
     _asking: set[Name] = field(default_factory=set)
 
     def committed(self, commit: Commit) -> None:
-        """Note the receipts that a durable commit has added or removed."""
+        """
+        Update the list of unconfirmed pops with the records of pops (receipts) that a
+        durable commit has added or deleted.
+        """
         if commit.validate is not None or commit.forget_all:
             self._seen_at, self._unscanned = {}, RECEIPTS
         for version in commit.insert:
@@ -77,7 +96,11 @@ class Redelivery:
                     self._reserved.pop(version.key, None)
 
     def beat(self) -> None:
-        """At the primary, ask about old receipts; call this in every gossip round."""
+        """
+        At the primary, ask the clients' nodes about pops that are still unconfirmed
+        after ``ASK_AFTER_S``, and undo the abandoned ones; call this in every gossip
+        round.
+        """
         if reserved := self._reserved:
             due = self.runtime.now() - REPEATED_S
             for key in list(takewhile(lambda key: reserved[key] < due, reserved)):
@@ -130,7 +153,11 @@ class Redelivery:
             self._asking.remove(origin)
 
     async def _held(self, origin: Name, asked: AskReceipts) -> list[str]:
-        """Return the receipts that a node may still confirm."""
+        """
+        Return the keys of those records of pops (receipts) that must not be undone yet,
+        because the client's node ``origin`` may still confirm that it has sent the
+        reply.
+        """
         if origin == self.runtime.me:
             return self.confirmations.answer(asked).keys
         with suppress(KVSError):

@@ -37,9 +37,11 @@ from twisted_kvs.replication.probes import Probes
 _T = TypeVar("_T")
 TICK_S = 0.05
 NOTICE_S = 0.1
-"""How long a node waits for its peers to confirm the notice of a long step."""
+"""How long a node waits for its peers to acknowledge its notice that a long transaction
+or script is about to block its event loop."""
 NOTICE_VALID_S = 0.5
-"""A long step that begins later than this after a notice needs a new one."""
+"""How long a node's notice to its peers, that a long transaction or script will block
+it, stays valid.  One that begins later needs a new notice."""
 
 
 @dataclass(slots=True, eq=False)
@@ -81,17 +83,21 @@ class KeepAlive:
         the process even after it was cancelled."""
         self._may_block_until = -math.inf
         self._noticing: IDelayedCall | None = None
-        """Ends the wait for the answers to the notice of a long step."""
+        """The timer that ends the wait for peers to acknowledge the notice that a long
+        transaction or script will block this node; None if no notice is under way."""
         self._finishing = False
 
     def may_block(self, began: float) -> bool:
         """
-        Return whether the peers expect a long step to block this node now.
+        Return whether a long transaction or script may block this node now: its peers
+        have been warned, and so will not take the silence for a failure.
 
-        If not, tell them.  The turn budget has no time until they have answered.
+        If not, warn them.  Work that needs the reactor turn's time budget is held back
+        until they have answered.
 
-        :param began: when the step began.  A slow step would outlast each notice
-            before it turns out to be long, and never end.
+        :param began: when the transaction or script began.  Judged by the present time,
+            a slow one would outlast each warning before it turns out to be long, and
+            never end.
         """
         runtime, members = self._runtime, self._members
         peers = sorted(set(members.alive()) - {members.me})
@@ -116,7 +122,10 @@ class KeepAlive:
         self._runtime.turn.release()
 
     def finish(self) -> None:
-        """Let long steps run without a notice, because the node is stopping."""
+        """
+        Let long transactions and scripts block this node without a warning to its peers
+        from now on, because the node is stopping.
+        """
         self._finishing = True
 
     async def wait(

@@ -99,7 +99,8 @@ class Route:
     """The remaining tries at replicas other than the primary; a try of a hedged read
     may name several replicas."""
     unanswered: int = 0
-    """How many tries in the stage ``REPLICAS`` got no answer."""
+    """How many times the request was sent to a replica and got no answer, not counting
+    attempts to reach the primary.  Limits the retries at further replicas."""
     overloaded: bool | None = None
     """Whether all replicas that the request reached were overloaded; None if it reached
     none."""
@@ -345,8 +346,8 @@ class RoutingPolicy:
 
     def _replicas(self, route: Route, first: Name | None) -> Iterator[Sequence[Name]]:
         """
-        Yield the replicas for each try in the stage ``REPLICAS``; each is chosen only
-        when the try before has failed.
+        Yield the replicas to send a request to when it does not go to the primary, one
+        list per attempt; each is chosen only when the attempt before has failed.
         """
         if first is not None:
             yield [first]

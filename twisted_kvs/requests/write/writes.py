@@ -151,8 +151,9 @@ class WriteRequests:
 
     async def _write_lists(self, request: KeyRequest) -> Result:
         """
-        Route a batch with lists as a push is routed: if two replicas executed it, the
-        lists would have each element twice (R42).
+        Route a batch of writes that contains lists or streams like an ``RPUSH``: to the
+        primary, and at most once.  If two replicas executed the batch, the lists would
+        have each element twice (R42).
         """
         await self._forwarder.ready()
         if self._forwarder.version < LISTS_PROTOCOL:
@@ -243,7 +244,10 @@ class WriteRequests:
             raise NotPrimary(str(error), self._runtime.now() - began) from None
 
     async def _execute_large(self, request: KeyRequest) -> Result:
-        """Preload the large values of a request, and then execute it."""
+        """
+        Execute a write request with large values, after copying those to disk and to
+        the near replicas (preloading), so that they do not hold up small writes.
+        """
         converted: list[tuple[bytes, bytes]] = []
         left_s = request.deadline - self._runtime.now()
 
