@@ -26,7 +26,8 @@ Limit for the CPU work of one command, in visits.  A visit is the work for
 one hash field or set member, about half a microsecond.
 """
 STEP_VISITS_MAX = 1_000_000
-"""Limit for the visits of all commands of a transaction or script."""
+"""Limit for the CPU work of a whole transaction or script, in visits: one visit is the
+work for one hash field or set member."""
 
 
 class Quota(Struct, gc=False):
@@ -40,10 +41,14 @@ class Quota(Struct, gc=False):
     spent: int = 0
     visits: int = 0
     earlier: int = 0
-    """The visits of the commands that have ended."""
+    """The work, in visits of fields and members, of the finished commands of a
+    transaction or script.  It does not count against the running command's limit."""
 
     def end_command(self) -> int:
-        """Let the next command begin with a full quota; return this one's visits."""
+        """
+        Reset the per-command work limit for the next command of a transaction; return
+        how many fields and members the finished command has visited.
+        """
         before, self.earlier = self.earlier, self.visits
         return self.visits - before
 
@@ -99,7 +104,10 @@ class Args:
         return len(self._words) - self._at
 
     def of(self, name: str, words: Sequence[bytes]) -> Args:
-        """Return the arguments of a nested command, which shares this one's quota."""
+        """
+        Return a parser for the arguments of a nested command, such as one that a script
+        calls.  It shares the work quota of the outer command.
+        """
         return Args(
             name, words, self.value_bytes_max, self.quota, database=self.database
         )

@@ -1,4 +1,4 @@
-"""What the cap on a node's data means for each Redis command (R45)."""
+"""How each Redis command behaves under the cap on a node's data size (R45)."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ RUN_AT_CAP = {
     *("xtrim", "xdel", "kvs.confirm", "kvs.restore", "kvs.serve"),
     *("eval", "evalsha", "publish"),
 }
-"""The writing commands that work at the cap, because they add no data.  The commands of
-a script are checked one by one."""
+"""The writing Redis commands that still run when a node has reached the cap on its data
+size, because they add no data.  A script's commands are checked one by one."""
 INSPECTIONS = {
     *("exists", "type", "object", "memory", "watch"),
     *("ttl", "pttl", "expiretime", "pexpiretime"),

@@ -23,7 +23,8 @@ _OFFSETS = range(2**32)
 """The bit offsets that Redis accepts.  A write must also keep to the limit for
 values."""
 _PIECE_BITS = 2**19
-"""A long range is examined in pieces of this size, which fit into the CPU's cache."""
+"""BITCOUNT and BITPOS examine a long range in pieces of this many bits, which fit into
+the CPU's cache."""
 _TYPE = re.compile(rb"([iu])([1-9][0-9]?)")
 _OPERATORS = {b"AND": operator.and_, b"OR": operator.or_, b"XOR": operator.xor}
 _FIELD_WORDS = {b"GET": 2, b"SET": 3, b"INCRBY": 3, b"OVERFLOW": 1}
@@ -45,7 +46,10 @@ def _flip(content: bytearray, offset: int, width: int, mask: int) -> None:
 
 
 def _offset(raw: bytes, width: int = 0) -> int:
-    """Parse a bit offset; with a ``width``, ``#n`` is that of the field number n."""
+    """
+    Parse the bit offset of a bitmap command.  Given the ``width`` of a BITFIELD
+    integer, ``#n`` means n times that width.
+    """
     error = "ERR bit offset is not an integer or out of range"
     is_index = width and raw.startswith(b"#")
     offset = integer(raw[1:], error) * width if is_index else integer(raw, error)
@@ -87,7 +91,10 @@ def _range(args: Args, length: int) -> tuple[range, bool]:
 
 
 def _pieces(args: Args, offsets: range) -> Iterator[tuple[int, int]]:
-    """Yield the offset and width of each piece of a range, and charge the quota."""
+    """
+    Split a range of bits into chunks that fit the CPU's cache; yield the offset and
+    width of each, and charge its bytes to the command's work quota.
+    """
     for offset in offsets[::_PIECE_BITS]:
         width = min(_PIECE_BITS, offsets.stop - offset)
         args.quota.spend(width // 8)
@@ -152,12 +159,14 @@ class _Field(NamedTuple):
     offset: int
     width: int
     least: int = 0
-    """The lowest value of the integer; negative if it is signed."""
+    """The lowest value that a BITFIELD integer can hold; negative if it is signed."""
     argument: int = 0
     overflow: bytes = b"WRAP"
 
     def wrapped(self, number: int) -> int:
-        """Return the value of this integer that has the low bits of ``number``."""
+        """
+        Wrap ``number`` into the range of this BITFIELD integer, as OVERFLOW WRAP does.
+        """
         return (number - self.least) % (1 << self.width) + self.least
 
     def after(self, before: int) -> int | None:
@@ -204,7 +213,10 @@ def bitfield(keyspace: Keyspace, args: Args, *, may_write: bool = True) -> Reply
 
 
 def _run_fields(string: StringParts, fields: list[_Field], args: Args) -> list[Reply]:
-    """Return the reply to each field's action; write the string if it changes."""
+    """
+    Run the GET, SET and INCRBY operations of a BITFIELD, and return their replies;
+    write the string if it changes.
+    """
     args.quota.visit(_FIELD_VISITS * len(fields))
     old = string.content
     ends = [(f.offset + f.width + 7) // 8 for f in fields if f.action != b"GET"]

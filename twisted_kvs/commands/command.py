@@ -90,7 +90,8 @@ class Command(NamedTuple, Generic[_Subject, _Result]):
     name: str
     """The name of the Redis command, in lower case."""
     arity: int
-    """The number of arguments, name included; negative: at least so many."""
+    """The arity of a Redis command: its number of arguments, name included.  A negative
+    number -n means at least n."""
     run: Callable[[_Subject, Args], _Result]
     kind: Kind = Kind.OTHER
     keys: KeyPlaces | None = None
@@ -105,8 +106,8 @@ class Command(NamedTuple, Generic[_Subject, _Result]):
     """
     runs: Runs = Runs.NORMALLY
     timeout: Callable[[list[bytes]], float | None] | None = None
-    """For a blocking command: parses how many seconds it may wait; None: it does
-    not."""
+    """For a blocking command such as BLPOP: a function that parses from its arguments
+    how many seconds it may wait.  None, as field or result, means no blocking."""
 
     @property
     def writes(self) -> bool:

@@ -36,11 +36,13 @@ from .store_view import Edit, StoreView
 from .streams import ID_BYTES, STREAM, id_at, id_text, last_id
 
 ELEMENTS_MAX, EXCERPT_BYTES = 1000, 256 * 1024
-"""An excerpt ends after so many elements, or with the one that reaches so many bytes.
+"""Limits for an excerpt, the page of a list or stream that is read or exported at once.
+It ends after this many elements, or with the element that reaches this many bytes.
 That fits into the work quota of a write."""
 _HEADS = ValueKind.LIST.head, STREAM.head
 _BEFORE, _AFTER = b"<", b">"
-"""The names of the items that count the elements before and after an excerpt."""
+"""The names under which an encoded excerpt (a page of a list or stream) records how
+many elements come before it and after it."""
 
 
 class Excerpt(NamedTuple):
@@ -53,13 +55,18 @@ class Excerpt(NamedTuple):
     last_id: int = 0
     """The greatest id that a stream has had, if that is not among ``ids``."""
     before: int = 0
-    """How many elements precede the excerpt.  If any do, writing it appends."""
+    """How many elements of the list or stream precede this excerpt (page).  If any do,
+    writing the excerpt appends to the key instead of replacing its value."""
     after: int = 0
-    """How many elements follow the excerpt of a read."""
+    """How many elements of the list or stream follow the excerpt (page) that a read
+    returns."""
 
     @classmethod
     def of(cls, value: bytes) -> Excerpt:
-        """Decode an excerpt, or a stored head: one with rows gives only its length."""
+        """
+        Decode an excerpt (page) of a list or stream, or the stored value of its key.
+        If the elements are stored in separate rows, the result has only their count.
+        """
         content = content_of(value)
         kind, items = content.kind, content.items
         inline = sorted([(n[1:], c) for n, c in items.items() if n[:1] == INLINE])
@@ -74,7 +81,10 @@ class Excerpt(NamedTuple):
         )
 
     def pack(self) -> bytes:
-        """Encode the excerpt; one with all elements is a valid stored value."""
+        """
+        Encode this excerpt (page) of a list or stream.  An excerpt that has all
+        elements is a valid stored value.
+        """
         tags = [at.to_bytes(TAG_BYTES) for at in range(len(self.contents))]
         counts = {_BEFORE: self.before, _AFTER: self.after}
         items = {name: b"%d" % count for name, count in counts.items() if count}
@@ -117,7 +127,7 @@ def _limited(elements: Iterable[Element], quota: Quota) -> list[Element]:
 
 
 def read_first(keyspace: Keyspace, key: str, kind: ValueKind) -> Excerpt:
-    """Return the excerpt with which a list or stream begins."""
+    """Return the first elements of a list or stream, as many as fit into one page."""
     sequence = keyspace.sequence(key, kind)
     shown = _limited(sequence.walk(), keyspace.used)
     return _excerpt(kind, shown, last_id(sequence), len(sequence))
@@ -127,10 +137,12 @@ def write_excerpts(
     store_view: StoreView, values: Iterable[tuple[str, bytes | None, int]]
 ) -> dict[str, Edit]:
     """
-    Return the heads and rows that store the excerpts among the values of a batch.
+    Return the writes that store the lists and streams among the values of a batch
+    write.  Each arrives as an excerpt (a page of elements), and becomes the key's own
+    value and the rows that hold its elements.
 
     :param values: each with its key and expiry time.
-    :raises BadRequest: if another client's write keeps one from being appended.
+    :raises BadRequest: if another client's write keeps an excerpt from being appended.
     :raises Unanswered: if another replica may have written them.
     """
     edits: dict[str, Edit] = {}

@@ -12,7 +12,8 @@ from .replies import OK, RedisError, Reply
 
 _EMPTY = bytes(hyperloglog.REGISTERS)
 _HASHED_BYTES = 64
-"""Hashing this many bytes of elements costs one visit of the work quota."""
+"""PFADD is charged one visit (the unit of a command's CPU quota) for hashing this many
+bytes of elements."""
 
 
 def _registers(keyspace: Keyspace, key: str) -> bytes | None:

@@ -104,7 +104,8 @@ class Keyspace:
         self.wall_us, self.rng = store_view.wall_us, store_view.rng
         self._edits: dict[str, Edit] = {}
         self._drafts: dict[str, Draft] = {}
-        """The CRDTs that are open for changes; each overrides its key's ``Edit``."""
+        """By key, the CRDT values that the commands have opened for changes.  Reads
+        prefer such a value to the key's buffered write (``Edit``)."""
         self.used = Quota()
         """The work quota that the commands on this keyspace share."""
         # A blocked command runs in the request of another client, which cannot wait.
@@ -124,9 +125,13 @@ class Keyspace:
         """The pub/sub messages of scripts, as a flat list: channel, text, and so on."""
         self._rows: RowBuffer | None = None
         self.receipts: dict[str, Receipt] = {}
-        """What the commands have popped, by the key of each receipt (R43)."""
+        """The elements that the commands have popped, as receipts by their storage
+        keys.  A receipt lets the primary put the elements back if the reply is lost
+        (R43)."""
         self.peeked: set[str] = set()
-        """The lists whose elements were read; to remove from them counts as a pop."""
+        """The keys of the lists whose elements this transaction or script has read.  A
+        later removal from such a list counts as a pop, and so must run at the
+        primary."""
 
     def finish(self, value_bytes_max: int) -> dict[str, Edit]:
         """
@@ -154,14 +159,20 @@ class Keyspace:
         return self._edits
 
     def end_command(self) -> None:
-        """Count the work of a command that has run, also of one in a script."""
+        """
+        Add the work of a finished command, also of one in a script, to the estimated
+        duration of its transaction, and reset the per-command work limit.
+        """
         if self.used.visits:
             self.workload.add(VISIT_S * self.used.end_command())
         if self._scripts_s is not None:
             self._store_view.lua.extend(self.workload.grant())
 
     def begin(self, name: str, *, writes: bool) -> None:
-        """Announce the next command; raise ``CapReached`` if it has no room."""
+        """
+        Prepare for the next Redis command; raise ``CapReached`` if it may add data and
+        the node has reached the cap on its data size.
+        """
         view = self._store_view
         if view.refusal and writes and name not in RUN_AT_CAP:
             raise view.refusal.with_traceback(None)
@@ -184,7 +195,10 @@ class Keyspace:
             raise Unanswered(MAYBE_EXECUTED)
 
     def check_protocol(self, what: str) -> None:
-        """Raise ``BadRequest`` while a member may be too old for ``what`` (R29)."""
+        """
+        Raise ``BadRequest`` while a member of the cluster may run a release that is too
+        old for the feature named by ``what`` (R29).
+        """
         if not self._store_view.has_lists:
             raise BadRequest(f"{what} {NEED_UPDATE}")
 
@@ -338,7 +352,10 @@ class Keyspace:
 
     @property
     def rows(self) -> RowBuffer:
-        """The rows of lists and streams, with the changes of these commands."""
+        """
+        The buffer through which these commands read and change rows, the internal keys
+        that hold the elements of long lists and streams.
+        """
         if self._rows is None:
             self._rows = RowBuffer(self._store_view, self._earlier, self.used)
         return self._rows
@@ -364,18 +381,27 @@ class Keyspace:
         return found is kind
 
     def must_queue(self, key: str) -> bool:
-        """Return whether a blocking pop must wait for its turn at a key (R44)."""
+        """
+        Return whether a blocking pop must wait although the key has elements, because
+        other blocked clients are ahead of it (R44).
+        """
         room = self._store_view.room
         return bool(self.wait and room and room.defers(key, self.wait))
 
     def check_may_pop(self) -> None:
-        """Raise ``MustLeaveSite`` unless this node may hand out elements (R43)."""
+        """
+        Raise ``MustLeaveSite`` unless this node is the cluster's primary, the only node
+        that may pop list elements for a client (R43).
+        """
         self._store_view.check_lists()
         if self._store_view.room is None:
             raise MustLeaveSite
 
     def keep_receipt(self, key: str, receipt: Receipt) -> None:
-        """Record what a pop takes from an open list or sorted set (R43)."""
+        """
+        Record the elements that a pop takes from a list or sorted set, so that they can
+        be put back if the reply is lost (R43).
+        """
         editor, origin = self._store_view.editor, self._store_view.origin
         assert editor is not None
         receipt.expires = self._drafts[key].state.history.lifetime.expires
@@ -546,7 +572,10 @@ class Keyspace:
         return self._edits.get(key) or self._earlier.get(key)
 
     def _kept_ts(self, key: str) -> int | None:
-        """Return the timestamp that a TTL change keeps; None if the value is new."""
+        """
+        Return the write timestamp that a key's value keeps when only its TTL changes;
+        None if these commands have written a new value.
+        """
         if edit := self._edit(key):
             return edit.renewed_ts
         version = self._version(key)

@@ -47,7 +47,10 @@ def length(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
 
 
 def span(first: int, last: int, size: int) -> range:
-    """Return the indexes that two inclusive, maybe negative indexes of Redis name."""
+    """
+    Convert an inclusive start and stop, as of LRANGE, to a range of list indexes;
+    negative ones count from the end.
+    """
     start = min(max(first + size, 0) if first < 0 else first, size)
     return range(start, max(start, min((last + size if last < 0 else last) + 1, size)))
 

@@ -29,7 +29,8 @@ ZSET = ValueKind.ZSET
 NO_ARRAY = Shaped(Shape.MISSING, [])
 _ENDS = b"LEFT", b"RIGHT"
 _RESTORED_MAX = 250
-"""So many elements of any size fit into the work quota of one push."""
+"""The elements of an unanswered pop are pushed back into their list this many at a
+time.  So many of any size fit into the work quota of one push."""
 
 
 def timeout_at(words: Sequence[bytes], at: int) -> float:
@@ -152,7 +153,10 @@ def _take(keyspace: Keyspace, key: str, count: int, *, left: bool) -> list[bytes
 
 
 def confirm(keyspace: Keyspace, args: Args) -> Reply:
-    """Remove the receipts of pops that were answered; only nodes send this command."""
+    """
+    KVS.CONFIRM: delete the receipts (stored copies of popped elements) of pops whose
+    replies were sent.  Only nodes send this command.
+    """
     for key in args.rest():
         keyspace.rows.seal(key.decode())
     return OK
@@ -160,7 +164,8 @@ def confirm(keyspace: Keyspace, args: Args) -> Reply:
 
 def restore(keyspace: Keyspace, args: Args) -> Reply:
     """
-    Undo the unanswered pop of a receipt, and return how many elements are back.
+    KVS.RESTORE: put back the elements of a pop whose reply was lost, from its receipt
+    (their stored copy); return how many are back.
 
     Only nodes send this command.
     """
@@ -195,7 +200,10 @@ def restore(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def _take_back(keyspace: Keyspace, key: str, position: bytes) -> bool:
-    """Remove a moved element from its new list; return False if it is gone."""
+    """
+    To undo a BLMOVE, remove its element from the destination list; return False if the
+    element is no longer there.
+    """
     if keyspace.kind(key) is not LIST:
         return False
     sequence = keyspace.changing(key, LIST)

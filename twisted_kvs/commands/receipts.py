@@ -19,7 +19,10 @@ from .replies import Reply, Shaped
 
 
 class Receipt(msgspec.Struct, array_like=True, gc=False):
-    """What pops have taken from one end of a list, or from a sorted set."""
+    """
+    A stored copy of the elements popped from one end of a list, or from a sorted set.
+    The primary puts them back if the client never gets the reply.
+    """
 
     contents: list[bytes]
     """The elements or members, in the order in which they were popped."""
@@ -29,11 +32,13 @@ class Receipt(msgspec.Struct, array_like=True, gc=False):
     moved: tuple[str, bytes] | None = None
     """For BLMOVE: the list to which the element has gone, and its position there."""
     expires: int = 0
-    """When the key was to expire, for the case that the pop has emptied it."""
+    """The expiry time of the popped key.  If the pop has emptied the key and is undone,
+    the key gets this expiry time again."""
     origin: str = ""
-    """The node to which the client is connected."""
+    """The node to which the popping client is connected; it confirms the pop."""
     repeatable: bool = False
-    """Whether a retry with the client's ``Idempotency-Key`` may fetch the elements."""
+    """Whether the pop came with an ``Idempotency-Key``, so that the client's retry may
+    still fetch the popped elements."""
 
     @property
     def kind(self) -> ValueKind:
@@ -49,7 +54,10 @@ class MustLeaveSite(Exception):
 
 
 def add_receipt(receipts: dict[str, Receipt], key: str, receipt: Receipt) -> None:
-    """Add a receipt to those of a transaction; a series of equal pops shares one."""
+    """
+    Add a receipt (the record of popped elements) to those of a transaction.
+    Consecutive pops from the same end of one key share a receipt.
+    """
     name, last = next(reversed(receipts.items()), ("", receipt))
     if (head_of(name), last.left, last.kind) == (
         head_of(key),
@@ -63,7 +71,10 @@ def add_receipt(receipts: dict[str, Receipt], key: str, receipt: Receipt) -> Non
 
 
 def handed_out(receipts: dict[str, Receipt], replies: Reply) -> dict[str, Receipt]:
-    """Leave out the elements that a script has popped, but does not return."""
+    """
+    Return the receipts (records of popped elements) reduced to the elements that appear
+    in the replies: a script may pop elements that it does not return.
+    """
     texts = set(_texts_in(replies))
     for receipt in receipts.values():
         kept = [one in texts for one in receipt.contents]

@@ -65,10 +65,11 @@ class Shape(enum.IntEnum):
     STREAMS = 8
     """The reply of XREAD, as a flat list: key, entries, and so on."""
     WAITING = 9
-    """No reply yet: the command is blocked.  Its items, if any, are its new
-    arguments."""
+    """Marks the primary's answer that a blocking command has no reply yet.  Its items,
+    if any, are the arguments with which the command is sent from now on."""
     POPPED = 10
-    """How ``Popped`` travels: its receipts, then its replies."""
+    """Marks replies with unconfirmed pops between nodes.  Its items are the keys of the
+    receipts (stored copies of the popped elements), then the replies."""
 
 
 class Shaped:

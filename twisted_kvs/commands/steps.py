@@ -40,11 +40,14 @@ quarter of the visits that one command may make uses that budget up.
 DIVIDE = 0
 """The outcome that tells the client's node to run a large command in parts."""
 LONG_LISTS = frozenset((b"LRANGE", b"LPUSH", b"RPUSH"))
-"""The list commands that run in parts if they have too many elements for one step."""
+"""The list commands that run in parts if they have too many elements to run
+atomically."""
 _UNBOUNDED = LONG_LISTS | {b"EVAL"}
-"""The commands that can be too large for one step although they name few keys."""
+"""The Redis commands that can be too large to run atomically although they name few
+keys, and then run in parts."""
 LEAVE_SITE = 1
-"""The outcome of a step that would pop, and must run at the cluster's primary (R43)."""
+"""The outcome code that tells the client's node to resend a command or transaction to
+the primary of the whole cluster, because it would pop elements (R43)."""
 _WITH_MERGES = {Needs.MERGES, Needs.WRITES}, {Needs.MERGES, Needs.READS}
 
 
@@ -57,7 +60,10 @@ class LongRead(Exception):
 
 
 class StepPlan(Struct, frozen=True):
-    """A step (one command or transaction), with the keys and needs that route it."""
+    """
+    A step (one Redis command or transaction), with the keys that it names and the kind
+    of store access that it needs; these decide which node runs it.
+    """
 
     step: Step
     keys: list[str]
@@ -144,24 +150,34 @@ def run_steps(
 
 
 class _Full(Exception):
-    """The writes of a script, or the rows of a list, do not fit into the request."""
+    """
+    The writes of a script or list command exceed what is left of the request's limit
+    for written keys, so it must run with a later request.
+    """
 
 
 class _Request(Struct):
-    """The steps of one request while they run, with their writes and their budget."""
+    """
+    The running state of one request with Redis commands or transactions: their buffered
+    writes, and how much of the work budget they have used.
+    """
 
     store_view: StoreView
     goes_on: Callable[[], bool]
     edits: dict[str, Edit]
     size: int = 0
     may_refuse: bool = False
-    """Whether a step has run, so that further ones may be left to the next request."""
+    """Whether a command or transaction of this request has run, so that further ones
+    may be left to the next request."""
 
     def has_room(self) -> bool:
         return self.size <= WORK_BYTES_MAX and self.goes_on()
 
     def run(self, step: Step) -> bytes:
-        """Run one step, keep its writes, and return its packed outcome."""
+        """
+        Run one Redis command or transaction, buffer its writes, and return its encoded
+        outcome.
+        """
         edits, room = self.edits, self.store_view.room
         keyspace = Keyspace(
             self.store_view, edits, step.token, divisible=step.divisible, wait=step.wait
@@ -189,7 +205,10 @@ class _Request(Struct):
         return packed
 
     def try_blocking(self, step: Step, room: WaitingRoom | None) -> bytes:
-        """Run one try of a blocking command, which the primary may know already."""
+        """
+        Run a blocking command such as BLPOP, which its client's node resends while it
+        waits; return its encoded outcome, or queue it if it finds nothing.
+        """
         wait = step.wait
         assert wait is not None
         if room is None:
@@ -225,7 +244,10 @@ class _Request(Struct):
 def _finish(
     step: Step, keyspace: Keyspace, replies: list[Reply] | None
 ) -> tuple[Reply, dict[str, Edit]]:
-    """Return the outcome of a step and its writes, with the receipts of its pops."""
+    """
+    Return the outcome and the writes of a command or transaction that has run.  Both
+    include its receipts, the records by which unanswered pops are undone.
+    """
     if step.whole and replies and isinstance(replies[-1], KVSError):
         return replies, {}
     edits = keyspace.finish(step.value_bytes_max)

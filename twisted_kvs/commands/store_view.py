@@ -46,7 +46,8 @@ class Edit(Struct, frozen=True):
     held: Held | None
     """The key's new value with its expiry time; None deletes the key."""
     changes: bool = True
-    """False for a delete that has found no value."""
+    """Whether this buffered write changes the key, as WATCH sees it: False for a delete
+    that has found no value."""
     renewed_ts: int | None = None
     """If only the TTL has changed: the timestamp that the value keeps (R31)."""
     merged: bool = False
@@ -54,7 +55,8 @@ class Edit(Struct, frozen=True):
 
 
 SEALED = Edit(None, renewed_ts=SEAL_TS)
-"""Removes a key by a seal, which loses against every concurrent write (R9)."""
+"""The buffered write that deletes a key by a seal: a tombstone that loses against every
+concurrent write (R9)."""
 
 
 class Lua(Protocol):
@@ -100,35 +102,43 @@ class StoreView:
     editor: CrdtEditor | None = None
     """Opens CRDTs for changes; None if the commands are read-only."""
     listed: Callable[[str], Iterable[tuple[str, Antichain]]] = lambda first: ()
-    """Lists keys, such as rows, from a given one on, without values."""
+    """Lists the stored keys from a given key on, without their values; it finds the
+    internal keys (rows) that hold a list's elements."""
     holds: Callable[[str], bool] | None = None
     """Whether a key belongs to this node's group (shard); None: every key does."""
     search: Callable[[str, KeyFilter], Iterable[tuple[str, Antichain]]] = lambda *_: ()
-    """For KEYS and SCAN in scripts: ``PendingSiblings.search``."""
+    """Yields the keys with a prefix that a filter chooses, with their siblings; for
+    KEYS and SCAN in Lua scripts."""
     decoded: DecodedValues = field(default_factory=DecodedValues)
     """The node's cache of decoded collections."""
     may_block: Callable[[], bool] = lambda: True
-    """Whether a long step may run now: ``KeepAlive.may_block``."""
+    """Returns whether a long transaction or script may block this node now, because the
+    peers were warned; if not, it warns them (``KeepAlive.may_block``)."""
     is_repeat: bool = False
     """Whether this is a retry of commands that another replica may have executed."""
     has_lists: bool = True
     """Whether all members can store lists and streams (R29)."""
     is_stable: Callable[[str], bool] = lambda key: False
-    """Whether every member has the versions of a key, so no row of it is under way."""
+    """Returns whether every member has the versions of a list's key.  Then no element
+    that is missing here can still be on its way by replication."""
     lacks_rows: bool = False
-    """Set when a command has left out elements whose rows have not arrived (R42)."""
+    """Set when a command has left out list or stream elements because their contents
+    have not been replicated to this node yet (R42)."""
     origin: str = ""
     """The node to which the clients are connected; it confirms their pops (R43)."""
     repeatable: bool = False
     """Whether the request has a client's ``Idempotency-Key``."""
     room: WaitingRoom | None = None
-    """The blocked commands; None unless this node is the cluster's primary (R44)."""
+    """The queue of clients blocked in BLPOP or the like; None unless this node is the
+    cluster's primary (R44)."""
     refusal: CapReached | None = None
-    """The error for commands that add data, if the node is at its cap (R45)."""
+    """The error to raise for commands that add data; None unless the node has reached
+    the cap on its data size (R45)."""
     reads: RecentReads | None = None
     """Records which keys the commands read; None unless the node evicts by LRU."""
     converted: Converted = ()
-    """The large values that the node has encoded and stored for these commands."""
+    """Large string arguments of these commands, each with its stored encoding, which
+    the node has prepared in advance so that the commands need not encode them."""
 
     @property
     def scripts_s(self) -> float:
@@ -136,6 +146,9 @@ class StoreView:
         return self.lua.spent_s
 
     def check_lists(self) -> None:
-        """Raise ``BadRequest`` while a member may be too old for lists (R29)."""
+        """
+        Raise ``BadRequest`` while a member of the cluster may run a release without
+        lists and streams (R29).
+        """
         if not self.has_lists:
             raise BadRequest(NO_LISTS_YET)

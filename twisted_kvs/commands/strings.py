@@ -24,7 +24,8 @@ _KEY_TO_VALUE = {
     **dict.fromkeys([b"set", b"setnx", b"getset", b"mset", b"msetnx"], 1),
     **dict.fromkeys([b"setex", b"psetex"], 2),
 }
-"""For the commands that set strings: how many arguments after its key a value is."""
+"""For each Redis command that sets strings: the distance from a key to its value among
+the arguments."""
 
 
 def _shown(args: Args, held: Held | None) -> bytes | None:

@@ -14,8 +14,8 @@ from .replies import RedisError, Reply
 from .store_view import Held
 
 _COPIED_BYTES, _CONVERTED_BYTES = 8192, 1024
-"""How many bytes cost one visit of the work quota: if they are only copied, and if they
-are converted from or to JSON text."""
+"""How many bytes of a string cost one visit (the unit of a command's CPU quota): if
+they are only copied, and if they are converted from or to JSON text."""
 _EMPTY = Held(b'""')
 
 
@@ -23,7 +23,11 @@ class StringParts:
     """The string of a key, opened to read parts of it, or to change it once."""
 
     def __init__(self, keyspace: Keyspace, key: str) -> None:
-        """:raises RedisError: if the key has a value of another type."""
+        """
+        Open the string value of a key.
+
+        :raises RedisError: if the key has a value of another type.
+        """
         held = keyspace.get(key)
         self._keyspace, self._key, self._held = keyspace, key, held or _EMPTY
         self.exists = held is not None
@@ -55,7 +59,10 @@ class StringParts:
 
 
 def span(first: int, last: int, length: int) -> range:
-    """Return the offsets from ``first`` to ``last``; negative: counted from the end."""
+    """
+    Return the range of a string's offsets from ``first`` to ``last``, inclusive;
+    negative ones count from the end.
+    """
     first, last = (max(at + length, 0) if at < 0 else at for at in (first, last))
     return range(first, min(last + 1, length))
 

@@ -101,7 +101,10 @@ def _pops(
     keys: KeyPlaces = ONE,
     **given: object,
 ) -> _Row:
-    """Return the table entry of a pop or move; it blocks if its name begins with b."""
+    """
+    Return the command-table entry of a Redis pop or move, such as LPOP or BLMOVE; the
+    command is a blocking one if its name begins with b.
+    """
     timeout = partial(pops.timeout_at, at=0 if keys is AFTER_TIMEOUT else -1)
     row = Command(name, arity, partial(run, **given), PUT, keys, DECISION)
     return row._replace(timeout=timeout) if name.startswith("b") else row
@@ -280,6 +283,7 @@ KEY_COMMANDS |= by_name(
 CONFIRM: _Row = Command("kvs.confirm", -2, pops.confirm, PUT, UNNAMED, WRITES)
 RESTORE: _Row = Command("kvs.restore", 2, pops.restore, PUT, UNNAMED, DECISION)
 SERVE: _Row = Command("kvs.serve", 1, lambda *_: None, PUT, UNNAMED, DECISION)
-"""Does nothing; the primary serves blocked commands along with any request."""
+"""An internal command that does nothing.  Its request makes the primary serve the
+blocked clients whose keys were written, as any request does."""
 NODE_COMMANDS = by_name(CONFIRM, RESTORE, SERVE)
 """The commands that nodes send to the primary, and clients cannot (R43, R44)."""

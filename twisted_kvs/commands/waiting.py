@@ -20,16 +20,24 @@ from .replies import Shape, Shaped, pack_reply
 
 STILL_WAITING = pack_reply(Shaped(Shape.WAITING, []))
 SERVED_S = 10.0
-"""For so long a late try of a client that was served is not taken for a new command."""
+"""Minimum seconds for which the primary remembers that it has served a blocked client,
+so that a late resend of the command is not run as a new one."""
 _JITTER_S = 0.02
-"""A blocked command moves up only if a try shows that it is older by this much."""
+"""Tolerance for network delay, in seconds: a client blocked in BLPOP or the like moves
+ahead in the queue of waiters only if its resent command shows that it has waited this
+much longer than recorded."""
 
 
 class WouldBlock(Exception):
     """A blocking command has found nothing, and waits for a write of ``keys``."""
 
     def __init__(self, keys: list[str], words: list[bytes] | None = None) -> None:
-        """:param words: its arguments from now on, if they change, as ``$`` does."""
+        """
+        Name the keys for which a blocking command waits.
+
+        :param words: the command's arguments from now on, if they change, as when XREAD
+            replaces ``$`` by an id.
+        """
         self.keys, self.words = keys, words
 
 
@@ -42,7 +50,8 @@ class Waiter:
     keys: list[str]
     since: float
     until: float
-    """When the command is dropped, unless the client's node has sent it again."""
+    """The time at which the primary drops this blocked command, unless the client's
+    node has renewed it by sending it again."""
 
 
 class WaitingRoom:
@@ -53,11 +62,13 @@ class WaitingRoom:
         self._waiters: dict[Ticket, Waiter] = {}
         self._queues: dict[str, list[Waiter]] = {}
         self._outcomes: dict[Ticket, tuple[float, bytes]] = {}
-        """For commands that have ended: until when, and how, a try is answered."""
+        """For each blocked command that was served: until when the primary remembers
+        that, and the answer that it gives if the command is sent again."""
         self.ready: dict[str, None] = {}
         """The keys that were written since their blocked commands have last run."""
         self.served: list[tuple[Ticket, bytes]] = []
-        """The outcomes to send to clients when the current request is durable."""
+        """The outcomes of the blocked commands that the current request has served;
+        they are sent to the clients when its writes are durable."""
 
     def __len__(self) -> int:
         return len(self._waiters)
@@ -87,7 +98,7 @@ class WaitingRoom:
         return pack_reply(Shaped(Shape.WAITING, [*(blocked.words or ())]))
 
     def leave(self, ticket: Ticket) -> None:
-        """Take a command out of the queues, if it is there."""
+        """Remove a blocked command from the wait queues of its keys, if it is there."""
         waiter = self._waiters.pop(ticket, None)
         if waiter is not None:
             for key in waiter.keys:
@@ -96,15 +107,18 @@ class WaitingRoom:
                     del self._queues[key]
 
     def written(self, keys: Iterable[str] | None) -> None:
-        """Note that keys may have got elements; None: any key."""
+        """
+        Note that keys were written, so that the commands blocked on them run again;
+        None means all keys.
+        """
         queues = self._queues
         waited = queues if keys is None else filter(queues.__contains__, keys)
         self.ready.update(dict.fromkeys(waited))
 
     def defers(self, key: str, wait: Wait) -> bool:
         """
-        Return whether a try must queue although its key has elements, because other
-        commands wait for them.  The key is then served next.
+        Return whether a blocking pop must queue although its key has elements, because
+        other blocked commands are ahead of it.  The key is then served next.
 
         That happens before the push of another node is committed, and when a request
         had no time to serve all commands.
@@ -124,7 +138,10 @@ class WaitingRoom:
         return list(self._queues.get(key, ()))
 
     def serve(self, waiter: Waiter, outcome: bytes) -> None:
-        """End the wait of a command that has run."""
+        """
+        Dequeue a blocked command that has now run, and keep its outcome for delivery to
+        its client.
+        """
         self.leave(waiter.ticket)
         self._outcomes[waiter.ticket] = (
             max(waiter.until, self._now() + SERVED_S),
@@ -133,21 +150,33 @@ class WaitingRoom:
         self.served.append((waiter.ticket, outcome))
 
     def outcome(self, ticket: Ticket) -> bytes | None:
-        """Return the answer to a try of a command that was served; else None."""
+        """
+        Return the answer for a blocked command that is sent again after it was served;
+        None if it was not served.
+        """
         return self._outcomes.get(ticket, (0, None))[1]
 
     def delivered(self, ticket: Ticket) -> None:
-        """Free an outcome that the client's node has got."""
+        """
+        Drop the outcome of a blocked command once the client's node has received it; a
+        late resend of the command still does not run.
+        """
         self._outcomes[ticket] = self._now() + SERVED_S, STILL_WAITING
 
     def revoke(self, is_void: Callable[[Ticket], bool]) -> None:
-        """Drop undelivered outcomes, so that the next tries run these commands anew."""
+        """
+        Drop undelivered outcomes of blocked commands for which ``is_void`` holds, so
+        that these commands run anew when their nodes resend them.
+        """
         for ticket, (_, outcome) in list(self._outcomes.items()):
             if outcome is not STILL_WAITING and is_void(ticket):
                 del self._outcomes[ticket]
 
     def expire(self, is_gone: Callable[[Ticket], bool]) -> None:
-        """Drop the commands that were not renewed in time, or whose node is gone."""
+        """
+        Drop the blocked commands that their clients' nodes have not resent in time, or
+        whose node is gone.
+        """
         now = self._now()
         for ticket, waiter in list(self._waiters.items()):
             if waiter.until < now or is_gone(ticket):

@@ -13,43 +13,61 @@ from msgspec import Struct
 from twisted_kvs.core.errors import TooLarge
 
 COMMAND_S, KEY_S, VISIT_S = 20e-6, 100e-6, 0.5e-6
-"""The time for a command, for loading and writing a key, and for a field or member."""
+"""Estimated CPU seconds for one Redis command, for loading and writing one key, and for
+one field or member.  They predict how long a transaction blocks its node."""
 EXAMINED_S, MATCHED_S = 2e-6, 25e-6
-"""The time for a key that KEYS or SCAN compares with a pattern, and that matches."""
+"""Estimated CPU seconds for each key that a script's KEYS or SCAN compares with a
+pattern, and for each key that matches.  They predict the script's duration."""
 LIST_S, SCRIPTED_LIST_S = 100e-6, 500e-6
-"""The time for a change of a list; in a script, with the other calls for its job."""
+"""Estimated CPU seconds for one change of a list: outside a Lua script, and inside one,
+where the figure includes the script's other calls for the same queued job."""
 LONG_S = 0.1
-"""Peers must know of a longer step: after 0.4 s they go on without the primary."""
+"""Estimated seconds above which a transaction or script runs only after its node has
+warned the peers: after 0.4 s of silence they go on without the primary."""
 EXTRA_S_MAX = 1.5
-"""Limit for the CPU time that scripts get for their keys, beyond the setting."""
+"""Limit for the extra CPU seconds that Lua scripts are granted for the keys that they
+use, on top of the setting ``KVS_SCRIPT_CPU_S``."""
 EXAMINED_MAX, MATCHED_MAX = 500_000, 30_000
-"""Limits for the keys that KEYS and SCAN examine and match in a script; 1 s each."""
+"""Limits for the keys that KEYS and SCAN in a Lua script may examine, and may match.
+Reaching either limit takes about 1 s."""
 ATOMIC_MATCHES_MAX = 5_000
-"""A script that finds more keys runs in parts if it can; to delete them takes 0.5 s."""
+"""A Lua script whose KEYS or SCAN matches more keys than this runs in parts, not
+atomically, if it only lists and deletes keys.  Deleting this many takes 0.5 s."""
 
 
 class MustDivide(Exception):
-    """A command or script must run in parts: as one step it would block the reactor."""
+    """
+    A command or script must run in parts: run atomically, it would block the reactor
+    for too long.
+    """
 
 
 class LongStep(Exception):
-    """A step must run again when the peers know that it will block this node."""
+    """
+    A transaction or script would block this node for long.  It is aborted, and runs
+    again when the peers have been warned not to take the silence for a failure.
+    """
 
 
 class Workload(Struct, gc=False):
     """The estimated time of one command, transaction or script."""
 
     may_block: Callable[[], bool]
-    """Returns whether the peers expect that this node is blocked for a while."""
+    """Returns whether the peers have been warned that a long transaction or script will
+    block this node, so that it may run now."""
     seconds: float = 0.0
     examined: int = 0
     matched: int = 0
     granted_s: float = 0.0
     only_flushes: bool = False
-    """Whether the step is one script that has only listed and deleted keys so far."""
+    """Whether the work is one Lua script that has only listed and deleted keys so far,
+    and so may still be run in parts."""
 
     def add(self, seconds: float) -> None:
-        """Count work; raise ``LongStep`` if the peers must be told first."""
+        """
+        Add to the estimated duration of a transaction or script; raise ``LongStep`` if
+        it becomes so long that the peers must first be warned of the pause.
+        """
         before, self.seconds = self.seconds, self.seconds + seconds
         if before <= LONG_S < self.seconds and not self.may_block():
             raise LongStep
@@ -69,6 +87,9 @@ class Workload(Struct, gc=False):
         self.add(EXAMINED_S * examined + MATCHED_S * matched)
 
     def grant(self) -> float:
-        """Return the extra CPU time for the work of scripts since the last call."""
+        """
+        Return the CPU seconds to add to the time limit of Lua scripts, for the
+        estimated work of their commands since the last call.
+        """
         before, self.granted_s = self.granted_s, min(self.seconds, EXTRA_S_MAX)
         return self.granted_s - before

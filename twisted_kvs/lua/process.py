@@ -39,7 +39,8 @@ WAIT_S = 2
 """Wall-clock limit for a script, in case the Lua process gets no CPU time."""
 MESSAGE_BYTES_MAX = 8 * 2**20
 """
-Limit for a script's result or one of its commands; passing it on takes about 20 ms.
+Limit for the bytes of a Lua script's result, or of one command that it calls; passing
+this many between the processes takes about 20 ms.
 """
 LOGGED_BYTES_MAX = 1024
 _FIRST_BYTES = 400
@@ -180,10 +181,11 @@ class LuaProcess:
         pause: Callable[[], Awaitable[None]],
     ) -> object:
         """
-        Run a script whose commands may wait.  Use a new instance, and close it after.
+        Run a Lua script whose Redis commands are asynchronous, so that the node serves
+        other clients between them.  Use a new instance, and close it afterwards.
 
         :param pause: waits until the script may block the node again, which it does for
-            the CPU limit of the setting at most.
+            at most the configured CPU limit.
         """
         self._start()
         message = ["run", *script]

@@ -39,15 +39,21 @@ from .client import RedisClient
 from .session import StepBatch
 
 RETRY_S = 0.1
-"""The pause after a try that has found no primary."""
+"""Seconds before a blocking command such as BLPOP is sent again after a temporary
+error, as when no primary was found."""
 _LEASE_TRIES = 5
-"""The primary keeps a blocked command for so many times the pause between its tries."""
+"""The primary drops a blocked command if the client's node has not resent it for this
+many resend intervals."""
 _PASSING = NotPrimary, NotServing, Overloaded, SlowDisk, Unanswered
-"""After these errors the client goes on waiting; not so for a full disk."""
+"""The temporary errors after which a client blocked in BLPOP or the like goes on
+waiting.  Other errors, such as a full disk, end its command."""
 
 
 class BlockingCommand:
-    """One call of a blocking command, from its first try to its reply."""
+    """
+    One call of a blocking command such as BLPOP, at the client's node, which sends it
+    to the primary again and again until it has a reply or times out.
+    """
 
     def __init__(self, client: RedisClient, call: RedisCall, timeout_s: float) -> None:
         self._client, self._call, self._node = client, call, client.shared.node
@@ -56,24 +62,35 @@ class BlockingCommand:
         self._is_queued = self._hangs_up = False
         self._timed_out: Reply = NoArray()
         self._served: tuple[bytes, Payload, int] | None = None
-        """The outcome that the primary has sent, its payload, and its hold (R43)."""
+        """Set once the primary has served this blocked command: the encoded outcome,
+        its causal payload, and the handle that keeps the pop from being undone
+        (R43)."""
         self._sleep: Deferred[None] | None = None
         self._ticket = self._node.blocked.add(self)
 
     def serve(self, outcome: bytes, past: Payload) -> None:
-        """Take the outcome that the primary has sent."""
+        """
+        Accept the outcome that the primary has sent for this blocked command, and wake
+        the command so that it replies.
+        """
         if self._served is None:
             held = self._node.steps.confirmations.begin(self._began)
             self._served = outcome, past, held
             self.wake()
 
     def wake(self) -> None:
-        """End the pause between two tries."""
+        """
+        Interrupt the sleep of this blocked command, so that it is resent to the primary
+        or answered at once.
+        """
         if self._sleep is not None:
             self._sleep.cancel()
 
     def interrupt(self, reply: Reply = None) -> None:
-        """End the wait with a reply; without one, close the connection."""
+        """
+        End a client's blocking command with the given reply; with None, close the
+        connection instead.
+        """
         self._hangs_up |= reply is None
         self._timed_out, self._deadline = reply, self._began
         self.wake()
@@ -95,7 +112,10 @@ class BlockingCommand:
         return Encoded(b"") if self._hangs_up else self._timed_out
 
     async def _wait(self) -> Reply:
-        """Return the outcome of the command; None if it has got nothing in time."""
+        """
+        Resend a blocking command to the primary until it has an outcome, and return
+        that; None if it times out.
+        """
         now = self._node.runtime.now
         while True:
             pause_s = RETRY_S
@@ -168,7 +188,10 @@ class BlockingCommand:
         return self._accept(unpack_reply(outcome))
 
     def _accept(self, outcome: Reply) -> Reply:
-        """Confirm an outcome and return it; None if the client is gone."""
+        """
+        Return the outcome of a blocking command, and have its pops confirmed once the
+        reply is sent; return None if the client is gone.
+        """
         self._client.token()  # It may have expired meanwhile.
         # A worker that has died looks like a client that has closed one direction.
         may_be_dead = self._client.input_ended and isinstance(outcome, Popped)

@@ -25,7 +25,8 @@ NAMES_MAX, PATTERNS_MAX = 100_000, 5000
 """Limits for the different channels and patterns of a node.  Each message is compared
 with each pattern."""
 LISTED_BYTES_MAX = 8 * 2**20
-"""Limit for the names that a node lists for PUBSUB; all of its patterns fit."""
+"""Limit for the bytes of the channel or pattern names that a node lists for PUBSUB;
+large enough for all of a node's patterns."""
 
 Deliver = Callable[[Reply], None]
 

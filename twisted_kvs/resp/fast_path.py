@@ -34,7 +34,8 @@ _COMMAND = re.compile(
     + rb"|\*([35])\r\n\$3\r\n(?:SET|set)\r\n%b%b" % (_KEY, _SIZE)
     + rb"|\*4\r\n\$5\r\n(?:SETEX|setex)\r\n%b%b%b" % (_KEY, _LIFE, _SIZE)
 ).match
-"""A whole GET, or a SET up to its value, with a key that is valid in any case."""
+"""Matches, in raw RESP input, a whole GET, or a SET or SETEX up to its value.  It
+accepts only short printable keys, which need no further validation."""
 _OF_GET, _OF_SET = 2, 6
 """The number of the last regex group that ``_COMMAND`` matches for GET and for SET."""
 _OPTION = re.compile(rb"\$2\r\n(?:(EX|ex)|PX|px)\r\n" + _LIFE).match
@@ -48,13 +49,14 @@ _MARKS = ["", *[marked_key(number, b"") for number in range(1, DATABASES)]]
 _OK = b"+OK\r\n"
 _FOUND, _MISSING, _WRITTEN = (Kind.GET, 200), (Kind.GET, 404), (Kind.PUT, 200)
 COMMANDS_MAX, BYTES_MAX = 1000, 64 * 1024
-"""Commands of one connection before others have their turn, and bytes of replies before
-its client must read them."""
+"""Limits for one batch of fast-path GETs and SETs: its commands, after which other
+connections run, and its reply bytes, after which the client must read them."""
 LATE_BYTES_MAX = 2**20
-"""Limit for the replies of a fast-path batch with GETs after a SET, which cannot end
-halfway."""
+"""Limit for the reply bytes of a fast-path batch that has GETs after a SET.  Such a
+batch cannot end halfway, so above the limit it runs on the slow path."""
 FEW_WRITES = 32
-"""Fewer writes than this cost less on the slow path than in a commit of their own."""
+"""A pipeline's run of SETs with fewer writes than this skips the fast path if other
+commands follow: sharing their commit costs less than a separate one."""
 
 
 class Show(Protocol):
@@ -105,8 +107,9 @@ class FastPath:
         self._results: list[tuple[Kind, int]] = []
         self._writes: dict[str, Write] = {}
         self.late_gets: list[tuple[int, str, Write | None]] = []
-        """The GETs after a SET: the place of each reply, the key, and what an earlier
-        command of this batch writes there."""
+        """The GETs that follow a SET in this fast-path batch, which are answered later:
+        each with the index of its reply, its key, and the batch's earlier write of
+        it."""
 
     def writes(self) -> tuple[Write, ...]:
         """Return the writes of the batch's SETs: the last one for each key."""

@@ -28,14 +28,19 @@ from .client import RedisClient
 from .large_commands import run_some, run_whole_or_in_parts
 
 FLUSH_REPEATS = 3
-"""How often a flush retries the delete of one part.  Without retries one lost answer of
-hundreds would leave the rest of a cache."""
+"""How often FLUSHDB or a script's mass delete retries one batch of keys that got no
+answer.  Without retries, one lost answer of hundreds would leave the rest of a cache
+undeleted."""
 _PARTS_IN_FLIGHT = 2
-"""The primary runs one part of a flush while the part before is committed."""
+"""How many batches of deletes FLUSHDB keeps in flight, so that the primary runs one
+while the previous one is committed."""
 _TIMEOUT_MIN_S = 0.01
-"""No client has a shorter timeout, so until then a flush spares nothing."""
+"""The shortest timeout that a Redis client is assumed to have, in seconds.  A client
+that closes its connection sooner after FLUSHDB has not timed out, so the flush does not
+spare newer values for that reason."""
 Marks: TypeAlias = dict[bytes, str]
-"""Key names with their WATCH fingerprints; empty for a value newer than the flush."""
+"""The keys that a flush such as FLUSHDB deletes, each name with its WATCH fingerprint;
+that is empty if the value was written after the flush began."""
 
 
 class Flush:
@@ -69,7 +74,10 @@ class Flush:
                 raise error
 
     async def _drain(self, left: Iterator[tuple[bytes, str]]) -> Exception | None:
-        """Delete part after part; return the error that has ended the flush, if any."""
+        """
+        Delete the keys of a flush, batch after batch; return the error that has ended
+        the flush, if any.
+        """
         while not self._failed and (part := dict(islice(left, WRITES_MAX))):
             try:
                 await self._repeat(part)
@@ -101,7 +109,10 @@ class Flush:
                 await self._delete_unchanged(older)
 
     def _has_closed(self) -> bool:
-        """Whether the client's input has ended after a wait, as with a timeout."""
+        """
+        Return whether the client has closed its connection so long after the flush
+        began that it may have timed out.
+        """
         waited_s = self._runtime.now() - self._began
         return self._client.input_ended and waited_s >= _TIMEOUT_MIN_S
 

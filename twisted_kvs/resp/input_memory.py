@@ -6,7 +6,8 @@ from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.limits.admission import PortState
 
 FREE_BYTES = 64 * 1024
-"""Buffered input of a connection up to this size does not count against the limit."""
+"""A Redis connection may buffer this many bytes of input without counting against the
+node's memory limit for request bodies."""
 PIPELINE_SHARE = 4
 """A client that reads no replies may buffer 1/PIPELINE_SHARE of the memory for request
 bodies."""

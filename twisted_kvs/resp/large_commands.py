@@ -32,7 +32,8 @@ STEP_KEYS = 10
 """Keys in each atomic part of a large command.  Few, so that a replica can end a
 request early when it has met large values."""
 IN_PARTS = LONG_LISTS.union(DIVISIBLE)
-"""The commands that a replica may send back, to be run in parts."""
+"""The Redis commands that a replica may refuse as too large to run atomically; the
+client's node then runs them in parts."""
 
 
 def is_long(call: RedisCall) -> bool:
@@ -139,8 +140,8 @@ def _plan_steps(client: RedisClient, call: RedisCall, words: int) -> list[StepPl
 
 async def run_some(client: RedisClient, plans: Sequence[StepPlan]) -> list[Reply]:
     """
-    Run the parts that fit into one request, and return the replies of those that ran;
-    none if the first part is too large and must be divided.
+    Run as many parts of a large multi-key command as fit into one request, and return
+    their replies; none if the first part is too large and must be divided.
     """
     batch, replies = StepBatch(), list[Reply]()
     for one in plans:

@@ -1,5 +1,6 @@
 """
-Runs a script that lists and deletes too many keys for one step, in parts (R30).
+Runs a Lua script in parts if it lists and deletes too many keys to be one atomic step
+(R30).
 
 The script runs at its client's node, in a Lua process of its own, and other clients
 have their turn between its commands.
@@ -31,9 +32,11 @@ from .flushes import Flush, Marks
 from .large_commands import run_some
 
 FOUND_MAX = 500_000
-"""Limit for the keys that a script in parts finds; they take about 100 MB."""
+"""Limit for the keys that KEYS and SCAN may find in a Lua script that runs in parts,
+not atomically; this many take about 100 MB."""
 PAGES_MAX = 5_000
-"""Limit for the pages of keys that a script in parts reads; it ends endless loops."""
+"""Limit for the pages of keys that a Lua script may list when it runs in parts, not
+atomically; it ends endless SCAN loops."""
 
 
 class _NotDivisible(Exception):
@@ -41,13 +44,16 @@ class _NotDivisible(Exception):
 
 
 async def run_script(client: RedisClient, call: RedisCall) -> Reply:
-    """Run EVAL as one step, unless the primary finds that it lists too many keys."""
+    """
+    Run EVAL atomically, or in parts if the primary finds that the script lists too many
+    keys.
+    """
     replies = await run_some(client, [plan([call], {}, client.token(), divisible=True)])
     return replies[0] if replies else await run_large_script(client, call)
 
 
 async def run_large_script(client: RedisClient, call: RedisCall) -> Reply:
-    """Run EVAL in parts if it only lists keys and deletes them; else as one step."""
+    """Run EVAL in parts if its script only lists and deletes keys; else atomically."""
     script = _LargeScript(client, call)
     try:
         async with client.shared.large_scripts:
@@ -60,7 +66,10 @@ async def run_large_script(client: RedisClient, call: RedisCall) -> Reply:
 
 
 class _LargeScript:
-    """One run of a script in parts, with the keys that it has listed and deleted."""
+    """
+    One run of a Lua script that lists and deletes too many keys to be atomic, with the
+    keys that it has listed and deleted so far.
+    """
 
     def __init__(self, client: RedisClient, call: RedisCall) -> None:
         self._client, self._args = client, call.args()
@@ -82,7 +91,10 @@ class _LargeScript:
         return reply
 
     def _expect(self, cursor: bytes) -> None:
-        """Refuse a script that abandons a SCAN: in one step it would get all keys."""
+        """
+        Raise ``_NotDivisible`` if a script that runs in parts abandons a SCAN: run
+        atomically, it would have got all keys in the first page.
+        """
         if cursor != self._cursor:
             raise _NotDivisible
 

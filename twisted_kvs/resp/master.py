@@ -23,22 +23,27 @@ from twisted_kvs.requests.api import NodeApi
 from .channels import Channels, Deliver
 
 SERVICE = b"kvs"
-"""The name under which clients ask for the master."""
+"""The service name under which Sentinel clients ask for the master."""
 SWITCH = b"+switch-master"
 QUESTION_S = 0.08
-"""How long a query for the master waits for the primary.  Clients often allow a
-Sentinel 0.1 s."""
+"""Seconds that a node waits for the primary to answer a probe, when a client asks which
+node is the master.  Clients often allow a Sentinel only 0.1 s."""
 PROBE_KEPT_S = 0.01
-"""How long the answer to a probe counts for cluster clients.  PHP asks in every web
-request; but redis-py asks just after its master has died, and then not for a second."""
+"""Seconds for which a peer's answer to a liveness probe is cached, to name the master
+to Redis Cluster clients.  PHP asks in every web request, so a cache helps; but redis-py
+asks just after its master has died, and then not for a second."""
 SILENCE_KEPT_S = 0.1
-"""How long a probe without an answer counts for cluster clients."""
+"""Seconds for which a peer that missed a liveness probe is left out of the answers to
+Redis Cluster clients, before it is probed again."""
 
 Address = tuple[str, int]
 
 
 class Destination(NamedTuple):
-    """Another node that some clients may be sent to."""
+    """
+    Another node that this node may name as master to Redis clients, with its Redis
+    address.
+    """
 
     name: Name
     address: Address
@@ -55,16 +60,21 @@ class Master:
         self._node, self._state, self._channels = node, state, channels
         self.own = own
         self._probed: dict[Name, tuple[float, bool]] = {}
-        """Until when the last probe of each replica counts, and whether it answered."""
+        """A cache of liveness probes: for each replica, when the entry expires, and
+        whether the replica answered."""
         self._checks = False
         self._told: Destination | None = None
         self._present: set[tuple[Name, bool]] = set()
         self._has_lost = False
-        """Whether subscribers are yet to hear that a node went away."""
+        """Whether a node has gone away, and ``+switch-master`` has yet to be published
+        for that to Sentinel clients."""
         node.peers.announce(lambda: None if state.draining else own)
 
     def obstacle(self) -> str | None:
-        """Return why this node names no master; None if it names one."""
+        """
+        Return why this node cannot name a master to Sentinel and cluster clients now,
+        for example because it drains; None if it can.
+        """
         return self._node.obstacle(draining=self._state.draining)
 
     async def find(self, reached: Address) -> tuple[Name, Address]:

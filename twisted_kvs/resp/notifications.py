@@ -27,7 +27,8 @@ from twisted_kvs.requests.feed.watching import Watch
 RETRY_S = 0.1
 _FROM_NOW = WatchOptions(since=NOW, values=False, events=ExpiryPlace())
 _ALL, _FLAGS = "g$lshzxetd", "g$lshzxetdnKEm"
-"""The letters of ``notify-keyspace-events`` that ``A`` stands for, and all of them."""
+"""The flag letters of ``notify-keyspace-events``: those that the alias ``A`` stands
+for, and all valid ones."""
 _CLASSES: dict[EventName, frozenset[str]] = {
     "new": frozenset("n"),
     "set": frozenset("$lshzt"),
@@ -63,7 +64,11 @@ class Notifications:
     def __init__(
         self, node: NodeApi, say: Callable[[bytes, bytes, Payload], Awaitable[int]]
     ) -> None:
-        """:param say: delivers a message to the subscribers at this node."""
+        """
+        Prepare keyspace notifications, without reading the change feed yet.
+
+        :param say: delivers a message to the subscribers at this node.
+        """
         self._node, self._say = node, say
         self.flags = read_flags(b"AKE")
         """The letters of ``notify-keyspace-events``: which events are published."""
@@ -109,7 +114,10 @@ class Notifications:
             watch.close()
 
     async def _read(self) -> None:
-        """Read the feed; continue at its last checkpoint if it ends."""
+        """
+        Read the change feed and publish its keyspace notifications; if the feed ends,
+        reopen it at its last checkpoint.
+        """
         while self._is_wanted:
             try:
                 if self._watch is None:

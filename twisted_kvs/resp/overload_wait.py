@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 PATIENCE_S, OVERLOADED_S = 0.5, 5.0
-"""How long an overloaded node lets a command wait before it refuses it, and after that
-refuses others at once."""
+"""Two periods in seconds, both counted from when a Redis connection meets overload.
+During the first its commands wait for the node; for the rest of the second they are
+refused at once."""
 
 
 class OverloadWait:

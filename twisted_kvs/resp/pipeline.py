@@ -26,7 +26,8 @@ class PipelineBatch:
     """
 
     first: RedisCall
-    """The first command that uses keys."""
+    """The first command of this pipeline batch; unset in a batch of PUBLISH
+    commands."""
 
     def __init__(self, client: RedisClient) -> None:
         self._client = client

@@ -18,15 +18,17 @@ from twisted_kvs.core.errors import TooLarge
 ARGUMENTS_MAX = 50_000
 DIVISIBLE = frozenset({b"DEL", b"UNLINK", b"MSET", b"MGET", b"EXISTS", b"TOUCH"})
 DIVISIBLE_MAX = 1_000_000, 64 * 2**20
-"""Limits for the arguments and bytes of a ``DIVISIBLE`` command, which runs in
-parts."""
+"""Limits for the number of arguments and the bytes of a multi-key command that can run
+in parts, such as DEL or MSET."""
 ARGUMENT_BYTES = 48
-"""The memory of an argument besides its content."""
+"""The estimated bytes of memory that one parsed argument of a Redis command takes
+besides its content; for the accounting of clients' input."""
 COUNT_MAX, BULK_BYTES_MAX = 2**31 - 1, 512 * 2**20
 """Redis' own limits for the number and the size of arguments.  A command beyond them
 ends the connection."""
 WINDOW_BYTES = 256 * 1024
-"""How much of the input that waits is taken at once, unless an argument needs more."""
+"""How many bytes of a connection's buffered input the RESP parser takes at once, unless
+an argument needs more."""
 LINE_BYTES_MAX = 64 * 1024
 _HEAD_BYTES_MAX = 24
 _SHORT_BYTES = 256
@@ -52,14 +54,20 @@ class CommandReader:
     """An incremental RESP parser for the commands of one connection."""
 
     def __init__(self, bytes_max: int) -> None:
-        """:param bytes_max: limit for the arguments of one command together."""
+        """
+        Create the RESP parser of one connection.
+
+        :param bytes_max: limit for the arguments of one command together.
+        """
         self._bytes_max = bytes_max
         self._input = b""
         self._at = 0
         self._later = bytearray()
-        """What has arrived after ``_input``."""
+        """Bytes from the client that are not yet in ``_input``, the buffer being
+        parsed."""
         self._needed = 0
-        """How many bytes ``_input`` lacks at least; 0: it may have a whole command."""
+        """The least number of further bytes that the RESP parser needs before it can go
+        on; 0 if its buffer may hold a whole command."""
         self._count = 0
         """How many arguments the present command has."""
         self._args: list[bytes] = []
@@ -68,11 +76,13 @@ class CommandReader:
         self._size = 0
         """Bytes of the present command's arguments so far, with dropped ones."""
         self._drop = 0
-        """How many of the next bytes belong to an argument that is too large."""
+        """How many of the next input bytes to discard, because they belong to an
+        argument that exceeds the limits."""
         self._long: io.BytesIO | None = None
-        """The beginning of an argument that is longer than ``WINDOW_BYTES``."""
+        """The bytes received so far of an argument that is longer than the parser's
+        window, ``WINDOW_BYTES``; None if no such argument is being read."""
         self._long_bytes = 0
-        """The announced length of that argument."""
+        """The length that the client has announced for the long argument being read."""
 
     @property
     def held_bytes(self) -> int:
@@ -91,7 +101,10 @@ class CommandReader:
         return ARGUMENTS_MAX, self._bytes_max
 
     def _exceeds(self, size: int) -> bool:
-        """Return whether the next argument is dropped; a short name never is."""
+        """
+        Return whether the next argument of a command exceeds the limits and must be
+        discarded; a short command name never is.
+        """
         count_max, bytes_max = self._limits()
         return size > bytes_max or (
             self._count > count_max and (size > 8 or bool(self._args))
@@ -177,7 +190,10 @@ class CommandReader:
         return args
 
     def _line(self, mark: int, what: str) -> int | None:
-        """Return the number in a line that begins with ``mark``; None: not here yet."""
+        """
+        Parse a RESP header line such as ``*3`` or ``$5``, which must begin with
+        ``mark``; return its number, or None if the line is incomplete.
+        """
         data, at = self._input, self._at
         if data[at] != mark:
             found = chr(data[at])

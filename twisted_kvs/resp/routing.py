@@ -47,7 +47,10 @@ class SlotRouter:
         self._first, self._end = slot_range.slots.start, slot_range.slots.stop
 
     def __contains__(self, key: object) -> bool:
-        """Return whether a key is reserved or of another group, so not fast-path."""
+        """
+        Return whether the fast path for GET and SET must skip a key, because its name
+        is reserved or it belongs to another group (shard).
+        """
         assert isinstance(key, str)
         # This runs for every miss of a cache, and ``SlotRange.has`` takes twice as
         # long.  The keys of the fast path are ASCII, after the prefix of their database

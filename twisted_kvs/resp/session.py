@@ -39,9 +39,11 @@ from twisted_kvs.requests.steps import Routing
 from twisted_kvs.requests.write.coalescer import LONG_WAIT_S
 
 SHARED_BYTES_MAX = 256 * 1024
-"""Limit for the arguments of steps that share a request."""
+"""Limit for the argument bytes of the Redis commands and transactions that are batched
+into one request to a replica."""
 LONG_REPLY_BYTES = 128 * 1024
-"""Longer replies are encoded in a turn that has time for them."""
+"""Replies to Redis commands with more bytes than this are processed only in a reactor
+turn that has time left, so that they do not delay other clients."""
 # Attributes of an enum are slow before Python 3.12.
 _PUT, _BATCH, _READS = Operation.PUT, Operation.BATCH, Needs.READS
 
@@ -53,7 +55,8 @@ class StepBatch(Struct):
     keys: int = 0
     size: int = 0
     needs: Needs = Needs.READS
-    """What the most demanding step needs, which decides how the batch is routed."""
+    """The most demanding kind of store access among the batch's commands, such as a
+    read or a conditional write; it decides which node runs the batch."""
 
     def add(self, other: StepBatch) -> bool:
         """Append another batch if the limits of a request allow; return whether so."""
@@ -106,10 +109,12 @@ class RedisSession:
         self.past: Payload = EMPTY_PAYLOAD
         """The session's causal payload: covers all that the clients have seen."""
         self.written: VersionVector = EMPTY
-        """Covers the writes of the clients' commands, at whichever node; for WAIT."""
+        """A version vector that covers the writes of this node's Redis commands, at
+        whichever node they ran; WAIT waits until replicas have them."""
         self._last_written = EMPTY_PAYLOAD
         self._covering: Frontier | None = None
-        """A durable state that covers ``past``."""
+        """The replica's durable state when it was last found to include all that the
+        Redis clients have seen; it saves repeating that check.  None if unknown."""
         self._leaving: dict[Routing, _Leaving] = {}
 
     def answers_alone(self) -> bool:
@@ -199,7 +204,10 @@ class RedisSession:
     def _regroup(
         self, routing: Routing, waiting: list[_ClientSteps], size: int
     ) -> None:
-        """Send the steps of the clients that still wait, ``size`` clients at a time."""
+        """
+        Send the pending commands of several clients in requests of ``size`` clients
+        each; fail the writes of clients that have given up.
+        """
         for at in range(0, len(waiting), size):
             leaving = _Leaving(self._node.runtime.now())
             for one in waiting[at : at + size]:

@@ -26,7 +26,7 @@ class Shards:
     """
 
     slot_range = WHOLE
-    """The slots of this process."""
+    """The range of Redis Cluster hash slots that this process serves."""
 
     def __init__(self, node: NodeApi, master: Master, session: RedisSession) -> None:
         self._node, self._master, self._session = node, master, session

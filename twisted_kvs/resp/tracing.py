@@ -21,9 +21,11 @@ from .reader import CommandReader, split_commands
 
 SLOW_ENTRIES_MAX, MONITORS_MAX = 1024, 16
 _OF_SLOWLOG, _OF_MONITOR = (32, 128), (128, 1024)
-"""How many words of a command are shown, and how many bytes of each."""
+"""Limits for a command as SLOWLOG shows it, and as MONITOR does: the number of its
+words, and the bytes of each word."""
 _UNPARSED_BYTES_MAX = 4096
-"""The slow log parses shorter input of the fast path only when it is asked."""
+"""The slow log keeps the raw input of fast-path GETs and SETs if it has fewer bytes
+than this, and parses it only for SLOWLOG GET."""
 _WITH_SECRETS = frozenset(b"AUTH HELLO CONFIG ACL MIGRATE".split())
 _ESCAPES = {code: f"\\x{code:02x}" for code in range(256) if not 32 <= code < 127} | {
     ord(raw): f"\\{shown}"
@@ -31,9 +33,11 @@ _ESCAPES = {code: f"\\x{code:02x}" for code in range(256) if not 32 <= code < 12
 }
 
 Commands: TypeAlias = bytes | list[list[bytes]]
-"""Commands that run together: the input of the fast path, or the words of each."""
+"""Redis commands that ran together, as recorded for SLOWLOG and MONITOR: the raw RESP
+input of the fast path, or the words of each command."""
 Begun: TypeAlias = tuple[float, Commands, Sequence[RedisCall] | None]
-"""When some commands began, the commands, and the client's transaction at that time."""
+"""What SLOWLOG and MONITOR need of running commands: their start time, the commands,
+and the client's MULTI queue at that time."""
 NOT_BEGUN: Begun = 0.0, b"", None
 
 
@@ -85,7 +89,7 @@ class Tracer:
         self._update()
 
     def attach(self, client: Traced, show: Callable[[Reply], None]) -> None:
-        """Let ``show`` send a line for each command to a client."""
+        """Start MONITOR for a client: ``show`` sends it a line for each command."""
         self.monitors[client] = show
         self._update()
 
@@ -96,7 +100,8 @@ class Tracer:
 
     def _update(self) -> None:
         self.threshold_s = 0.0 if self.monitors else self._slow_s
-        """Faster commands need not be passed to ``record``."""
+        """The duration in seconds from which a command must be recorded: the slow log's
+        threshold, or 0 while a client runs MONITOR."""
 
     def record(
         self,
@@ -105,7 +110,10 @@ class Tracer:
         results: Sequence[tuple[Kind, int]],
         now: float,
     ) -> None:
-        """Record commands that were answered: as many as there are ``results``."""
+        """
+        Record answered commands for SLOWLOG and MONITOR.  Only the first commands
+        count, one for each of the ``results``.
+        """
         began, commands, _ = begun
         if not results or results[0][1] == Unauthorized.status:
             return

@@ -30,7 +30,8 @@ _NOT_IN_SCRIPTS = frozenset(
 )
 """The commands that a Lua script may not call, here as in Redis."""
 _FLUSHING = frozenset((b"KEYS", b"SCAN", b"DEL", b"UNLINK"))
-"""The commands of a script that may run in parts; see ``resp/large_scripts.py``."""
+"""A Lua script that calls only these commands may run in parts, not atomically, if it
+lists very many keys; see ``resp/large_scripts.py``."""
 _Commands = Mapping[bytes, Command[Keyspace, Reply]]
 
 

@@ -17,8 +17,9 @@ from twisted_kvs.core.messages.requests import Needs
 
 _COMPARED_PER_KEY = 4000
 """
-So many byte comparisons count as one examined key.  At worst, each byte of a key
-is compared with each byte of the pattern after its first star.
+For the limit on the keys that KEYS or SCAN examines in a script, this many byte
+comparisons count as one key.  At worst, each byte of a key is compared with each byte
+of the pattern after its first star.
 """
 
 

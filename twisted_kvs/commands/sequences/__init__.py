@@ -1,1 +1,4 @@
-"""Lists and streams: ordered collections of any length, stored in rows (R42)."""
+"""
+Redis lists and streams of any length.  Their elements are stored in rows: internal keys
+that each hold a few elements (R42).
+"""

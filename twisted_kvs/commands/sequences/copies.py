@@ -1,5 +1,6 @@
 """
-Lists and streams as whole values without rows, as RENAME, COPY and MOVE pass them.
+Converts a list or stream to and from one value that holds all its elements, as RENAME,
+COPY and MOVE pass it to another key.
 """
 
 from __future__ import annotations
@@ -14,7 +15,10 @@ _COPY_VISITS = 3
 
 
 def copy_out(sequence: SequenceView) -> Items:
-    """Return the items of a value that holds all elements itself."""
+    """
+    Return all elements of a list or stream as the items of one self-contained value, to
+    copy them to another key.
+    """
     sequence.charge(_COPY_VISITS * len(sequence))
     items = {INLINE + one.position: one.content for one in sequence.walk()}
     if LAST_ID in sequence.items:

@@ -1,4 +1,7 @@
-"""The rows of lists and streams as one command, transaction or script sees them."""
+"""
+Buffers rows, the internal keys that hold the elements of long lists and streams, for
+one command, transaction or script.
+"""
 
 from __future__ import annotations
 
@@ -16,12 +19,15 @@ from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX
 from twisted_kvs.core.versions import has_any_value
 
 READ_VISITS, WRITE_VISITS, BYTES_PER_VISIT = 30, 140, 80
-"""What reading and writing a row cost of a command's work quota."""
+"""The cost, in visits of a command's work quota, of reading and of writing a row (a
+stored chunk of list elements), and the bytes read that cost one more visit."""
 SEALS_MAX = 100
-"""How many emptied rows a command removes itself; the sweeper removes the others."""
+"""Limit for the emptied rows (stored chunks of list elements) that a command deletes
+itself; the background sweeper deletes the others."""
 
 Row: TypeAlias = dict[int, tuple[bytes, int, bytes]]
-"""The elements of a row by their numbers: position, stamp of the last LSET, content."""
+"""A row, one stored chunk of a list or stream.  It maps each element's number to its
+position in the list, the timestamp of its last LSET, and its content."""
 _decode = msgspec.msgpack.Decoder(Row).decode
 
 
@@ -30,7 +36,10 @@ class LongWalk(TooLarge):
 
 
 def pack_internal(content: object) -> Edit:
-    """Return the write that stores the content of a row or a receipt."""
+    """
+    Return the write that stores an internal value: a chunk of list elements (row), or
+    the record of a pop (receipt).
+    """
     value = INTERNAL_VALUE + msgspec.msgpack.encode(content)
     if len(value) > VALUE_BYTES_MAX:
         raise TooLarge(
@@ -42,7 +51,8 @@ def pack_internal(content: object) -> Edit:
 
 class RowBuffer:
     """
-    Reads and decodes each row once, and buffers the changed ones until ``finish``.
+    A cache of rows (stored chunks of list or stream elements).  It reads and decodes
+    each row once, and buffers the changed ones until ``finish``.
     """
 
     def __init__(
@@ -55,7 +65,10 @@ class RowBuffer:
         self.seals_left = SEALS_MAX
 
     def charge(self, visits: int) -> None:
-        """Count work on elements; raise ``LongWalk`` if the quota is used up."""
+        """
+        Charge work on list or stream elements to the command's quota; raise
+        ``LongWalk`` if the quota is used up.
+        """
         try:
             self._quota.visit(visits)
         except TooLarge:
@@ -66,7 +79,10 @@ class RowBuffer:
             ) from None
 
     def values(self, key: str) -> list[bytes]:
-        """Return the values of all siblings of a row or receipt, still encoded."""
+        """
+        Return the encoded values of all siblings of an internal key: a chunk of list
+        elements (row), or the record of a pop (receipt).
+        """
         if edit := self._earlier.get(key):
             values = [edit.held.value] if edit.held else []
         else:
@@ -79,7 +95,10 @@ class RowBuffer:
         return [value[1:] for value in values]
 
     def read(self, key: str) -> Row:
-        """Return a row: the union of its siblings, in which the last LSET wins."""
+        """
+        Return a row (a stored chunk of list elements), merged from its siblings: the
+        union of their elements, in which the last LSET wins.
+        """
         row = self._rows.get(key)
         if row is None:
             row, *others = [*map(_decode, self.values(key))] or [{}]
@@ -89,19 +108,28 @@ class RowBuffer:
         return row
 
     def change(self, key: str) -> Row:
-        """Return a row that the caller modifies."""
+        """
+        Return a row (a stored chunk of list elements) for the caller to modify in
+        place; ``finish`` writes it.
+        """
         if key not in self._changed:
             self.charge(WRITE_VISITS)
             self._changed[key] = self.read(key)
         return self._changed[key]
 
     def seal(self, key: str) -> None:
-        """Remove a row or receipt; a concurrent write of it survives (R9)."""
+        """
+        Delete an internal key, a chunk of list elements (row) or the record of a pop
+        (receipt), so that a concurrent write of it survives (R9).
+        """
         self.seals_left -= 1
         self._rows[key] = self._changed[key] = {}
 
     def following(self, first: str, prefix: str) -> str | None:
-        """Return the first existing row with a prefix, from the key ``first`` on."""
+        """
+        Return the key of the first existing row (stored chunk of list elements) that
+        has a prefix and is not below ``first``; None if there is none.
+        """
         buffered = chain(self._earlier, self._changed)
         found = [key for key in buffered if key >= first and key.startswith(prefix)]
         for key, siblings in self.store_view.listed(first):
@@ -114,6 +142,6 @@ class RowBuffer:
         return min(found, default=None)
 
     def finish(self) -> dict[str, Edit]:
-        """Return the writes of all changed rows."""
+        """Return the writes of all changed rows (stored chunks of list elements)."""
         changed = self._changed.items()
         return {key: pack_internal(row) if row else SEALED for key, row in changed}

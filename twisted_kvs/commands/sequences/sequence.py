@@ -50,16 +50,19 @@ from .tracks import (
 )
 
 INLINE_MAX, INLINE_BYTES_MAX = 32, 2048
-"""A list keeps so many pushed elements and bytes in its own value, and needs no row."""
+"""Limits for the pushed elements, and their bytes, that a list keeps in its key's own
+value.  Further elements go into separate internal keys (rows)."""
 ELEMENT_BYTES_MAX = 8 * 2**20
 LENGTH_MAX = 2**32 - 1
 """Limit for the elements of a list or stream, as in Redis."""
 GAPS_MAX = 20_000
-"""Limit for the places in a lane at which elements were removed between others.  Each
-takes 18 bytes of the key's value, which every change rewrites."""
+"""Limit for the gaps that removals have left between the elements of one lane (the log
+of one process's pushes to a list).  Each gap takes 18 bytes of the key's value, which
+every change rewrites."""
 _PROBED_MAX = 8
-"""Of so many lanes one element is read before a list is counted.  That finds lanes
-whose rows are gone, as when an old disk has brought back a deleted list."""
+"""Before a list's length is counted, one element is read from each of at most this many
+lanes (per-process logs of pushes).  That finds lanes whose stored elements are gone, as
+when an old disk has brought back a deleted list."""
 _PUSH_VISITS, _CUT_VISITS = 12, 30
 
 _T = TypeVar("_T")
@@ -69,16 +72,23 @@ class SequenceView:
     """
     A list or stream as one command reads it.
 
-    Elements whose rows this node lacks are left out from the moment that it notices.
+    An element is left out once the command notices that this node lacks its row, the
+    internal key that holds its content.
     """
 
     def __init__(self, key: str, items: Items, rows: RowBuffer) -> None:
-        """:param items: the content of the key's own value."""
+        """
+        Open a list or stream for reading.
+
+        :param items: the content of the key's own value.
+        """
         self.key, self.items, self._rows = key, items, rows
         self._prefix, self.charge = rows_of(key), rows.charge
         self._lanes = lanes_of(items)
         self._missing: list[tuple[bytes, int, int]] = []
-        """The lane, start and stop of each range of numbers without rows."""
+        """The list elements that are hidden because this node lacks their contents:
+        each range as the name of its lane (log of pushes), its start and its stop
+        number."""
         self._known_tracks: list[Track] | None = None
         gaps = sum([len(lane.runs) for lane in self._lanes.values()])
         rows.charge(len(items) // 4 + gaps // 16)
@@ -104,12 +114,18 @@ class SequenceView:
         return inline + sum(map(len, self._lane_tracks()))
 
     def estimated_bytes(self) -> int:
-        """Estimate the stored size of all elements from one element of each lane."""
+        """
+        Estimate the stored size of a list or stream, by sampling one element of each
+        lane (per-process log of pushes).
+        """
         sampled = self._present(lambda: [(len(one), one[0]) for one in self._tracks])
         return sum([n * (len(one.position) + len(one.content)) for n, one in sampled])
 
     def edges(self) -> list[bytes]:
-        """Return positions among which are the outermost ones, without reading rows."""
+        """
+        Return the positions (sort keys) beyond which the next push to a list must go;
+        this needs only the key's own value.
+        """
         inline = [name[1:] for name in self.items if name[:1] == INLINE]
         ends = [min(inline), max(inline)] if inline else []
         return ends + [lane.edge for lane in self._lanes.values()]
@@ -155,7 +171,10 @@ class SequenceView:
         return [bisect_left(track, Element(start, b"")) for track in self._tracks]
 
     def _present(self, read: Callable[[], _T]) -> _T:
-        """Repeat a read until it meets no element whose row is missing."""
+        """
+        Repeat a read of a list or stream until it succeeds, each time hiding the
+        elements whose stored contents this node lacks.
+        """
         while True:
             try:
                 return read()
@@ -163,7 +182,10 @@ class SequenceView:
                 self._leave_out(missing)
 
     def _leave_out(self, missing: ElementMissing) -> None:
-        """Hide an element without a row, and all its neighbours that have none."""
+        """
+        Hide a list element whose row (the internal key with its content) is missing on
+        this node, and all its neighbours whose rows are missing too.
+        """
         name, runs, number = missing.track.name, missing.track.runs, missing.number
 
         def next_row(first: int) -> int:
@@ -256,7 +278,7 @@ class SequenceDraft(SequenceView):
             self._store()
 
     def overwrite(self, element: Element, content: bytes) -> None:
-        """Give an element a new content."""
+        """Replace the content of a list element, as LSET does."""
         if element.lane:
             row = self._rows.change(self._row(element.lane, element.number))
             stamp = int.from_bytes(self.draft.new_tag()[:STAMP_BYTES])
@@ -280,7 +302,10 @@ class SequenceDraft(SequenceView):
         self._store()
 
     def trim(self, start: int, stop: int) -> None:
-        """Keep only the elements from one index to before another; reads few rows."""
+        """
+        Trim a list or stream to the elements from index ``start`` to before ``stop``,
+        reading few of the stored elements.
+        """
         lows, highs = self._present(lambda: (self._split(start), self._split(stop)))
         inline = []
         for track, low, high in zip(self._tracks, lows, highs, strict=True):
@@ -293,7 +318,10 @@ class SequenceDraft(SequenceView):
         self.remove(inline)
 
     def _cut(self, name: bytes, start: int, stop: int) -> None:
-        """Remove a range of numbers from a lane, and the rows that are empty then."""
+        """
+        Remove the elements numbered from ``start`` to before ``stop`` from a lane (a
+        log of pushes to a list), and delete the stored rows that become empty.
+        """
         self.draft.new_tag()
         lane, first = self._lanes[name], row_numbers(name, start)
         self._rows.charge(_CUT_VISITS + len(lane.runs) // 128)
@@ -313,7 +341,10 @@ class SequenceDraft(SequenceView):
             self._store()
 
     def _store(self) -> None:
-        """Write the lanes back into the key's value."""
+        """
+        Write the lanes, which record the ranges of elements that a list or stream has,
+        back into the key's value.
+        """
         state = self.draft.state
         for name, lane in list(self._lanes.items()):
             if lane.runs:

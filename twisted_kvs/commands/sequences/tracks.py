@@ -1,8 +1,9 @@
 """
-The sorted parts of a list or stream: its lanes, and the elements in its own value.
+The sorted parts (*tracks*) of a list or stream: each of its lanes (per-process logs of
+pushes), and the elements in the key's own value.
 
-The list is the merge of these *tracks* by position.  Each has random access, so finding
-an index or a position reads only a few rows.
+The list is the merge of these tracks by position.  Each has random access, so finding
+an index or a position reads only a few rows (stored chunks of elements).
 """
 
 from __future__ import annotations
@@ -21,9 +22,11 @@ from twisted_kvs.core.crdt.lanes import Runs, grows_left, row_name, row_numbers
 from .row_buffer import Row, RowBuffer
 
 WALK_VISITS, _SEEK_VISITS = 2, 11
-"""What passing one element, and one gap or row, costs of a command's work quota."""
+"""The cost, in visits of a command's work quota, of iterating over one list element,
+and of skipping a gap or moving to the next stored chunk (row)."""
 _LARGE_BYTES_PER_VISIT, _LARGE_VISITS_MAX = 128, 20_000
-"""What passing an element with a row of its own costs besides."""
+"""Iterating over a large list element, one that is stored alone, costs an extra visit
+of the work quota per this many bytes, up to this many visits."""
 
 
 class Element(Struct, frozen=True, order=True, gc=False):
@@ -32,34 +35,49 @@ class Element(Struct, frozen=True, order=True, gc=False):
     position: bytes
     content: bytes
     lane: bytes = b""
-    """The name of the lane whose rows have it; empty if the key's own value has it."""
+    """The name of the lane (per-process log of pushes) that stores this list element;
+    empty if the element is in the key's own value."""
     number: int = 0
 
 
 class ElementMissing(Exception):
-    """A list names an element whose row this node lacks."""
+    """
+    A list has an element whose row, the internal key with its content, is missing on
+    this node.
+    """
 
     def __init__(self, track: LaneTrack, number: int) -> None:
         self.track, self.number = track, number
 
 
 class LaneTrack:
-    """The elements of one lane, in the order of the list, read from rows on demand."""
+    """
+    The elements of one lane (the log of one process's pushes to one end of a list), in
+    list order, read from the store on demand.
+    """
 
     def __init__(self, rows: RowBuffer, prefix: str, name: bytes, runs: Runs) -> None:
-        """:param prefix: begins the keys of all rows of the list."""
+        """
+        Open one lane (per-process log of pushes) of a list for reading.
+
+        :param prefix: begins all internal keys (rows) that hold the list's elements.
+        """
         self._rows, self._prefix, self.name, self.runs = rows, prefix, name, runs
         self._before: list[int] = [0, *accumulate(map(sub, runs[1::2], runs[::2]))]
-        """How many elements precede each run; the last entry counts all."""
+        """For each run (range of consecutive element numbers), how many elements the
+        earlier runs have; the last entry is the total.  It maps indexes to numbers."""
         self._descends = grows_left(name)
         self._row: Row = {}
-        """The row that was read last."""
+        """A cache of the row (stored chunk of list elements) that was read last."""
 
     def __len__(self) -> int:
         return self._before[-1]
 
     def number(self, index: int) -> int:
-        """Return the number of the element at an index, without reading a row."""
+        """
+        Return the sequence number under which a lane (log of pushes) stores its element
+        at an index, without reading the store.
+        """
         before = self._before
         if self._descends:
             index = before[-1] - 1 - index
@@ -103,7 +121,8 @@ Track: TypeAlias = LaneTrack | list[Element]
 
 def split(tracks: Sequence[Track], index: int) -> list[int]:
     """
-    Return how many elements of each track precede an index of their merge.
+    Return how many elements of each track (sorted part of a list) precede an index of
+    the merged list.
 
     Each round advances the track whose next ``step`` elements end first.  They all
     precede the index as long as ``step`` elements of every track would fit before it.
@@ -132,7 +151,8 @@ def merged(
     tracks: Sequence[Track], counts: list[int], *, reverse: bool
 ) -> Iterator[Element]:
     """
-    List the elements after the first ``counts`` of each track, or these backwards.
+    Merge the tracks (sorted parts of a list), and iterate over the elements after the
+    first ``counts`` of each; with ``reverse``, over those first ones, backwards.
     """
     parts = [
         one.walk(at, reverse=reverse)

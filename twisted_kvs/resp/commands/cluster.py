@@ -20,9 +20,10 @@ from twisted_kvs.resp.shards import Shard
 from twisted_kvs.slots import SLOTS, WHOLE, SlotRange, slot_of
 
 _PROBING = re.compile(rb"SE\.Redis.*|rueidis|valkey").fullmatch
-"""Libraries that ask every server whether it is a cluster.  If it is, they refuse
-databases and commands with keys of several slots, which their applications may use.
-With groups they must learn of the cluster."""
+"""Matches the names of client libraries that ask every server whether it is a Redis
+Cluster.  If it is, they refuse databases and commands with keys of several slots, which
+their applications may use.  So CLUSTER tells them of a cluster only if there are
+several groups (shards)."""
 
 
 class ShardNode(NamedTuple):

@@ -58,7 +58,10 @@ def echo(client: RedisClient, args: Args) -> Reply:
 
 
 def _log_in(client: RedisClient, user: bytes | None, password: bytes) -> None:
-    """Take an access token as the password; the user counts only without tokens."""
+    """
+    Log a client in, with an access token as its password.  The user name is checked
+    only if the node requires no tokens; it must then be ``default``.
+    """
     try:
         token = client.shared.access.token(password)
     except Unauthorized as error:

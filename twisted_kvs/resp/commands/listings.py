@@ -25,7 +25,7 @@ from twisted_kvs.resp.flushes import Flush
 from twisted_kvs.resp.wire import encode
 
 LISTED_KEYS_MAX = 1_000_000
-"""Limit for KEYS, whose answer is one reply."""
+"""Limit for the number of keys that KEYS returns, since they form one reply."""
 
 
 def _prefixes(client: RedisClient, database: int, begins: bytes) -> list[str]:

@@ -23,8 +23,8 @@ QUEUED_MAX, QUEUED_WORDS_MAX = 10_000, 50_000
 """Limits for the commands between MULTI and EXEC, and for their arguments."""
 WATCHED_MAX = 10_000
 BRACKETS = (b"MULTI", b"DISCARD")
-"""Commands that are never refused for overload, because the commands after them would
-change their meaning."""
+"""MULTI and DISCARD, which are never refused for overload: the client's next commands
+would then run at once instead of being queued, or the reverse."""
 
 
 def multi(client: RedisClient, args: Args) -> Reply:
