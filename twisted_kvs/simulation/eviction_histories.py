@@ -1,4 +1,7 @@
-"""Histories of another kind, with evictions between their operations (R45)."""
+"""
+Simulator histories with evictions: a history that was drawn without them gets evictions
+of keys between its operations (R45).
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ EVICTIONS: Ops = {
 
 
 def with_evictions(plan: Plan, allowed: Collection[str]) -> Plan:
-    """Return a plan with the evictions that its seed gives."""
+    """Return a simulation plan with evictions inserted at random, by its seed."""
     rng, history = Random(f"evictions {plan.seed}"), list(plan.history)
     cuts = int("partition" in allowed)
     # Brief runs have hardly any plain values.

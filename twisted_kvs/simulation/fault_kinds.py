@@ -57,8 +57,8 @@ class Fault:
     """The name of the event that the simulation counts when the fault has had an
     effect."""
     ops: Ops
-    """Operations to draw from.  The first one causes the fault, the others belong to
-    it."""
+    """The simulator operations that histories draw for this kind of fault.  The first
+    one causes the fault; the others go with it."""
     provoke: tuple[Op, ...]
     """The operations that are certain to cause the fault, if the history has not."""
     lasts: bool = False
@@ -66,8 +66,8 @@ class Fault:
     at_end: bool = False
     """Whether the fault is injected only at the end of a run."""
     along: Mapping[str, Ops] = field(default_factory=dict)
-    """More operations, by the other fault that they need: drawn only if that one is
-    allowed."""
+    """Further operations of this kind of fault that also need a second kind, by the
+    name of that kind.  They are drawn only if the run allows the second kind, too."""
 
 
 def _of_all(*op: object) -> tuple[Op, ...]:

@@ -71,8 +71,9 @@ AGAIN = {*CLIENTS, "list_crdts", "busy", "use_any_group"} - {
     "reconnect_and_read",
     "watch",
 }
-"""The client operations that are repeated in the healed cluster at the end of a run.
-The others take long, or have few excuses."""
+"""The names of the client operations that are repeated in the healed cluster at the end
+of a run, where no fault excuses a wrong result.  The operations left out take long, or
+are seldom excused anyway."""
 ALWAYS_AGAIN: tuple[Op, ...] = (
     ("get", 1, 0, 0),
     ("put", 1, 0, 0),
@@ -83,7 +84,8 @@ ALWAYS_AGAIN: tuple[Op, ...] = (
     ("concurrent_requests", 0, 1, 0),
     ("write_at_same_time", 0, 0, 0),
 )
-"""The client operations at the end of every run with faults.  They stand in for the
+"""The client operations that run in the healed cluster at the end of every run with
+faults, so that checkers get cases that no fault excuses.  They stand in for the
 requests of scenarios, which are not repeated."""
 ORDINARY = Settings(lost_after_s=3.0)
 SMALL = Settings(
@@ -158,7 +160,7 @@ class Plan:
 
     @property
     def kind(self) -> type[Simulation]:
-        """The class that runs this plan."""
+        """The simulation class that runs this plan: with job queues, or without."""
         return QueueSimulation if self.queues else Simulation
 
     @property
@@ -474,7 +476,10 @@ def shrink(plan: Plan, checker: str) -> Plan:
 
 
 def _simpler(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
-    """Yield what can be made simpler: the cluster, and each number of the history."""
+    """
+    Yield functions that each simplify the plan of a failing run in one way: its
+    cluster, or one argument of one operation.
+    """
     yield lambda now: replace(now, settings="ordinary")
     yield lambda now: replace(now, keys=1)
     yield lambda now: replace(now, older=False)

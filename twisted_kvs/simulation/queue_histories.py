@@ -1,5 +1,6 @@
 """
-Short histories of producers and consumers, with up to three kinds of faults.
+Short simulator histories with producers and consumers of job queues, and up to three
+kinds of faults.
 
 A fault that has no effect by itself is not provoked.
 """
@@ -31,10 +32,12 @@ _OWN: Mapping[str, Ops] = {
     "busy": {"hold_primary": ((20, 200),)},
     "full-disk": {"full": (NODE, (True, True, False))},
 }
-"""The operations that cause a fault here, in place of those with HTTP clients."""
+"""By kind of fault, the operations that cause it in a history of job queues, in place
+of the usual operations, which use HTTP clients."""
 _NEED_ORACLE = {"rollback", "skew", "rewind", "step_clock_back", "fill", "full"}
 _LEFT_OUT = {"broken-disk", "exile", "updates"}
-"""These faults consist of scenarios with plain values, or allow no lists."""
+"""The kinds of faults that histories of job queues leave out: they consist of scenarios
+with plain values, or allow no Redis lists."""
 _WEIGHTS = {"stop": 6, "views": 5, "partition": 4, "crash": 2, "restart": 2}
 
 
@@ -98,14 +101,20 @@ def draw_queues(
 
 
 def _operations(fault: str) -> Ops:
-    """Return the operations of a fault; the first one causes it."""
+    """
+    Return the simulator operations for a kind of fault in a history of job queues; the
+    first one causes the fault.
+    """
     ops = FAULTS[fault].ops
     plain = [n for n in ops if is_of(n, "FaultInjector") and n not in _NEED_ORACLE]
     return {**_OWN.get(fault, {}), **{name: ops[name] for name in plain}}
 
 
 def _at_sites(plan: Plan, allowed: Collection[str]) -> Plan:
-    """Return a plan at sites, with cuts of sites, but without races."""
+    """
+    Return the plan of a run with job queues, moved to distant sites.  It may end with a
+    partition of one site, and gets no races of Redis clients.
+    """
     moved = at_sites(plan, allowed)
     cuts = [op for op in moved.history if op[0] == "cut_site"]
     # At the end, because a cut excuses most of what follows it.

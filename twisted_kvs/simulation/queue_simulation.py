@@ -1,8 +1,9 @@
 """
 One simulation run with job queues (R42 to R44).
 
-The oracle and its checkers are off.  They examine every key after every step, and each
-row and receipt is a key.
+The oracle (the model of all writes) and its checkers are off.  They examine every key
+after every step, and lists have many internal keys: one for each chunk of elements (a
+row), and one for each record of a pop (a receipt).
 """
 
 from __future__ import annotations
@@ -26,12 +27,16 @@ from .workloads.queue_clients import QueueClients, Script, call_of
 from .world.cluster import Process
 
 TIDY_S = 40.0
-"""Seconds within which a healed cluster must undo pops, or remove unused rows."""
+"""The longest wait, in seconds, for a healed cluster to settle: to put back the
+elements of unanswered pops, or to remove the unused internal keys of lists."""
 _LISTS = QUEUE, LINE, MOVED
 
 
 class QueueSimulation(Simulation):
-    """Runs producers, consumers and faults, and checks the promise for job queues."""
+    """
+    A simulation run with producers, consumers and faults that checks the guarantees of
+    job queues.
+    """
 
     def _start(self, seconds: float) -> None:
         cluster, timeline = self.cluster, self.testbed.timeline
@@ -99,7 +104,10 @@ class QueueSimulation(Simulation):
         return self
 
     def _await(self, obstacle: Callable[[], object]) -> None:
-        """Let time pass until a function returns nothing; else report its result."""
+        """
+        Let time pass until ``obstacle`` returns a false value; raise ``Violation`` with
+        its result if that takes longer than ``TIDY_S``.
+        """
         for _ in range(round(TIDY_S / LOOK_S)):
             if not obstacle():
                 return
@@ -110,7 +118,10 @@ class QueueSimulation(Simulation):
         return [p for p in self.cluster.processes if p.node.members.is_replica]
 
     def _unsettled(self) -> str | None:
-        """Say why the cluster is not ready for the last reads; None if it is."""
+        """
+        Return why the healed cluster is not yet ready for the final reads of the job
+        queues; None if it is ready.
+        """
         nodes, known = self.cluster.nodes.values(), self.testbed.known()
         timeline = self.testbed.timeline
         if timeline.find([Cause.FULL_DISK], since=timeline.now - DISK_RETRY_S):
@@ -126,7 +137,11 @@ class QueueSimulation(Simulation):
         return f"{behind} lack writes" if behind else None
 
     def _left(self, kinds: str, *, seals: bool) -> str | None:
-        """Name a replica's internal key that begins with one of some characters."""
+        """
+        Describe an internal key of a list that a replica still stores, and whose first
+        character is in ``kinds``; None if there is none.  Tombstones count only with
+        ``seals``.
+        """
         for process in self._replicas():
             for row in process.disk.content.rows:
                 if row.version.key[0] in kinds and (seals or row.version.value):
@@ -134,7 +149,9 @@ class QueueSimulation(Simulation):
         return None
 
     def _compare_replicas(self) -> None:
-        """Check that all replicas show the same lists, and count them right."""
+        """
+        Check that all replicas show the same lists, and that LLEN agrees with LRANGE.
+        """
         shown: dict[str, object] = {}
 
         def read() -> Script:

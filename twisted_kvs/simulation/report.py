@@ -14,7 +14,8 @@ from .runner import Broken, Order, Result, Totals
 TRACE_SHOWN = 40
 """The number of last lines of a trace that the report of a violation prints."""
 CASES_MIN = 20
-"""The fewest cases from which a checker's share of judged cases is meaningful."""
+"""The fewest cases that a checker must have before the report complains that it has
+judged too few of them and excused the rest."""
 
 
 def fault_lines() -> list[str]:

@@ -45,7 +45,8 @@ INTERRUPTED = 128 + signal.SIGINT
 """Exit status after Ctrl-C."""
 
 Longest: TypeAlias = tuple[float, int]
-"""The longest time measured in any run, in seconds, and the seed of that run."""
+"""The maximum of a duration over all simulation runs, in seconds, and the seed of the
+run that had it."""
 
 
 @dataclass(slots=True)

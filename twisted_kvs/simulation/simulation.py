@@ -61,18 +61,22 @@ from .world.sites import Sites
 PROVOKE_MS = 100
 """Milliseconds between two checks whether a forced fault has happened."""
 START_S = 0.4
-"""Seconds after its start by which a healthy cluster serves."""
+"""Seconds that a simulation lets a new cluster run before the first operation; a
+healthy cluster serves by then."""
 SITES_START_S = 4.0
-"""Seconds after its start by which a cluster knows its sites and their distances, and
-each site has a replica that serves."""
+"""Seconds that a simulation lets a new cluster with several sites run before the first
+operation.  By then the nodes know the sites and their distances, and each site has a
+replica that serves."""
 PAST_US = 1_000_000
-"""The greatest age of an answer in microseconds, as tolerance for checks of expiry."""
+"""Tolerance in microseconds for the check that no answer shows an expired value: the
+longest time since the answer was made."""
 TIDY_LOOKS = 8
 LOOK_S = 0.25
 """Seconds between two checks whether the cluster has converged."""
 REST_BEATS = 12
-"""The most waits for compaction at the end of a run: enough to confirm a delete, seal
-it, drop the seal, and retire actors."""
+"""The most times that the end of a run waits for compaction: enough for all members to
+confirm a delete, replace its tombstone by the final one (a seal), drop that, and retire
+the actors (writer identities) of ended processes."""
 
 
 class FaultMissing(AssertionError):
@@ -147,7 +151,8 @@ class Simulation:
         if older:
             self.cluster.speaks = dict.fromkeys(self.names, PROTOCOL_MIN)
         self._more_parts: tuple[object, ...] = ()
-        """The objects with the operations that a subclass adds."""
+        """Further objects whose methods are simulator operations; a subclass sets
+        them."""
         self._start(SITES_START_S if sites else START_S)
 
     def _start(self, seconds: float) -> None:
@@ -495,7 +500,7 @@ class Simulation:
 
     def _rest(self) -> None:
         """
-        Check that a cluster at rest compacts its deletes, and shows the same as before.
+        Check that an idle cluster compacts its deletes, and shows the same as before.
         """
         merged = self.crdt_clients.conclude()
         if not (merged or self.events["deleted"] or self.events["sealed"]):
@@ -527,7 +532,7 @@ class Simulation:
         self.events["rested"] += 1
 
     def _serve_again(self, operations: Iterable[Op]) -> None:
-        """Check that the faults have left no harm: every promise holds again."""
+        """Check that the faults have left no harm: every guarantee holds again."""
         self.quiet_periods.settle()
         for op in operations:
             self.step(op)

@@ -21,7 +21,10 @@ _CUTS, _RESTARTS = (fault.ops for fault in SITE_FAULTS)
 
 
 def at_sites(plan: Plan, allowed: Collection[str]) -> Plan:
-    """Return a plan with the sites, and the faults of sites, that its seed gives."""
+    """
+    Return a simulation plan with its nodes placed at sites, and with races of clients
+    and faults of sites inserted at random, by the plan's seed.
+    """
     rng = Random(f"sites {plan.seed}")
     sites = Sites(rng.choice(LAYOUTS), rng.choice(ROUND_TRIPS_MS), rng.random() < 0.85)
     extra = [rng.choice(("race", "race", "script", "publish", "race_compare_and_set"))]

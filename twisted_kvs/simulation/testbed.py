@@ -72,7 +72,8 @@ class Testbed:
         self.seed = seed
         self.cluster = SimulatedCluster(seed, k=k, settings=settings, disk_s=DISK_S)
         self.events: Counter[str] = Counter()
-        """Counts faults that have really had an effect."""
+        """Counts the events of a simulation run by name, such as the faults that have
+        really had an effect."""
         self.monitor = Monitor(self.cluster, self.events)
         self.timeline, self.verdicts = self.monitor.timeline, self.monitor.verdicts
         self.names = [parse_name(f"10.0.0.{i + 9}:8080") for i in range(nodes)]

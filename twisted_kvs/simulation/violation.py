@@ -17,7 +17,10 @@ class Violation(AssertionError):
 
 
 class _Checking:
-    """The context manager of ``checking``; three times as fast as one of contextlib."""
+    """
+    The context manager of ``checking``, which turns failed assertions into violations.
+    It is a class because that is three times as fast as ``contextlib``.
+    """
 
     __slots__ = ("_checker",)
 

@@ -27,7 +27,7 @@ class ConditionalWriteChecks:
 
     def __init__(self, facts: Facts, exists: Callable[[Dot], bool]) -> None:
         """
-        Watch a cluster from its beginning.
+        Start to check the conditional writes of a simulated cluster, from its start.
 
         :param exists: says whether a write was kept: a full disk refuses some.
         """

@@ -83,13 +83,15 @@ class CrdtChecks:
         self._cluster, self._oracle, self._events = cluster, oracle, events
         self._verdicts = verdicts
         self._excused: dict[Effect, Event] = {}
-        """Why each effect was first allowed to be missing, or to come back."""
+        """For each addition or increment of a CRDT, the event that first allowed it to
+        be missing, or to come back after its removal."""
         oracle.merging.update(KEYS, RACED_KEYS, RACED_SETS)
         self._entries: dict[Dot, ModelVersion] = {}
         self._stable: dict[Process, VersionVector] = {}
         self._up_to_date: dict[Process, tuple[VersionVector, int, int, int]] = {}
-        """For each process without an outdated CRDT, what that finding depends on: its
-        version vector, and the sizes of collections that only grow."""
+        """A cache that skips a repeated check: for each process that has no outdated
+        copy of a CRDT, the inputs of that finding.  These are its version vector, and
+        the sizes of the checker's collections that only grow."""
         self._settled: set[ModelVersion] = set()
         """The modelled versions that any node has taken for stable (confirmed by all
         members).  A CRDT may have dropped the history that a write needs to merge with
@@ -99,12 +101,12 @@ class CrdtChecks:
         so may have confirmed to its peers."""
         self.outdated = OutdatedCopies(cluster)
         self._ahead: set[Actor] = set()
-        """The actors whose timestamps a CRDT may have raised to another node's clock
-        (R34)."""
+        """The actors (writers) whose timestamps a CRDT may have raised to another
+        node's clock, so that the model allows their writes a later timestamp (R34)."""
         self._judged: set[tuple[object, ...]] = set()
         self.executions: dict[Words, list[tuple[Process, Write]]] = {}
-        """For each command, the versions that it went into, with the executing
-        process."""
+        """For each Redis command on a CRDT, the versions that its executions have
+        written, each with the executing process."""
 
     def made(
         self, process: Process, dot: Dot, siblings: Antichain, run: list[Words]
@@ -206,8 +208,8 @@ class CrdtChecks:
 
     def _excuse(self, effects: set[Effect], event: Event) -> set[Effect]:
         """
-        Record the event for which effects may be missing or come back; return the
-        effects.
+        Record the event that excuses these additions and increments of a CRDT for being
+        missing or for coming back; return them unchanged.
         """
         for effect in effects:
             self._excused.setdefault(effect, event)
@@ -330,8 +332,8 @@ class CrdtChecks:
 
     def _ended(self, siblings: Sequence[Version | Write]) -> set[Effect]:
         """
-        Return the effects of each sibling that had expired when another sibling was
-        made.
+        Return the additions and increments of each sibling of a CRDT that had expired
+        when another sibling was made.
         """
         entries = [self._entry(one.dot) for one in siblings]
         return {
@@ -345,8 +347,9 @@ class CrdtChecks:
         self, known: Sequence[ModelVersion], siblings: Sequence[Version | Write]
     ) -> set[Effect]:
         """
-        Return the effects that a sibling contains, and that only a version had removed
-        which was replaced without being seen.
+        Return the removed additions and increments of a CRDT that may come back: a
+        sibling still contains them, and the only versions that removed them were
+        replaced by writes whose nodes had not received those versions.
         """
         undone = {effect for entry in known for effect in entry.undone}
         if not undone:
@@ -443,8 +446,9 @@ class CrdtChecks:
 
     def _settle(self, process: Process, stable: VersionVector) -> None:
         """
-        Record which versions have become stable at a node, and which others it lacks:
-        the node may now drop the history of the stable ones.
+        Record which CRDT versions have become stable (confirmed by all members) at a
+        node, and which other versions it lacks: the node may now drop the history of
+        the stable ones.
         """
         state = process.node.replica.applied
         for key in KEYS if stable else ():

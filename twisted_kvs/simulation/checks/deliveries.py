@@ -22,7 +22,7 @@ class Message:
     text: str
     call: RaceCall
     origin: int
-    """The boot id of the process at which it is published."""
+    """The boot id of the process at which a pub/sub message is published."""
     client: int
     place: int
     """The position of the message among all that its client publishes."""

@@ -19,7 +19,10 @@ from .monitor import Monitor
 
 
 def check_replaced(oracle: Oracle, eviction: Write, vv: VersionVector) -> None:
-    """Check what a new eviction replaces; ``vv`` is its node's vector before it."""
+    """
+    Check that a new eviction replaces only writes that its node had received or
+    replaced.  ``vv`` is the node's version vector before the eviction.
+    """
     writes = oracle.by_key[eviction.key]
     had = oracle.upto([write.dot for write in writes if covered(write, vv)])
     with checking("eviction"):
@@ -30,7 +33,10 @@ def check_replaced(oracle: Oracle, eviction: Write, vv: VersionVector) -> None:
 
 
 def check_no_loss(monitor: Monitor, siblings: Antichain) -> None:
-    """Check that a replica shows a value that has replaced all its evicted rivals."""
+    """
+    Check that evictions do not hide a key's only other sibling, if that is a value
+    which has replaced all the evicted writes.
+    """
     oracle = monitor.oracle
     live = [oracle.writes[one.dot] for one in siblings if not one.is_seal]
     evictions = [write for write in live if write.dot in oracle.evictions]
@@ -52,7 +58,11 @@ def check_no_loss(monitor: Monitor, siblings: Antichain) -> None:
 
 
 def check_outcome(monitor: Monitor, key: str, known: VersionVector) -> bool:
-    """Check what a key shows with the writes ``known``; False if it was not evicted."""
+    """
+    Check that evictions have hidden only the evicted values of a key, and brought no
+    older value back, given the writes ``known``.  Return whether the key was ever
+    evicted.
+    """
     oracle = monitor.oracle
     evictions = [w for w in oracle.by_key.get(key, ()) if w.dot in oracle.evictions]
     if not evictions:

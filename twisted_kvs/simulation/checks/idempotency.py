@@ -47,14 +47,17 @@ class IdempotencyChecks:
         self._cluster, self._timeline = facts.cluster, facts.timeline
         self._events, self._verdicts = facts.events, facts.verdicts
         self._ids: dict[bytes, str] = {}
-        """The id of the request that writes a value; empty if its client gave none."""
+        """For each value that clients have sent, the id of the request that writes it;
+        empty if its client gave none."""
         self._blind: set[bytes] = set()
         """Values of requests without an id that a client has repeated.  No node can
         recognize such a retry, so they may be written twice."""
         self._first: dict[str | bytes, _Execution] = {}
-        """The first execution of each request, by value and by id."""
+        """The first execution of each write request, by its value and by its request
+        id, so that a second execution is recognized."""
         self._stamps: dict[bytes, set[int]] = {}
-        """The timestamps with which each value was written."""
+        """For each value that clients have sent, the timestamps with which nodes have
+        written it.  A further timestamp may show that its request ran twice."""
         self._minted: dict[int, list[Version]] = {}
         """The versions that each process has written in this simulation step, by boot
         id, until they are checked for repeated requests."""
@@ -92,11 +95,14 @@ class IdempotencyChecks:
         self._minted.setdefault(process.boot_id, []).append(version)
 
     def known(self, process: Process) -> VersionVector:
-        """Return the version vector that a process had at the end of the last step."""
+        """Return a process's version vector at the end of the last simulation step."""
         return self._known.get(process.boot_id, EMPTY)
 
     def look(self, process: Process) -> None:
-        """Check that a process has not executed a known request again in this step."""
+        """
+        Check that a process has not, in this simulation step, executed a request again
+        that it knew was executed.
+        """
         now, replica = self._cluster.clock.seconds(), process.node.replica
         versions = self._minted.pop(process.boot_id, ())
         grown = self._grown.setdefault(process.boot_id, [])

@@ -69,7 +69,7 @@ class Invariants:
         """
         self.oracle = oracle
         self.checks = 0
-        """How often a replica had changed and was checked."""
+        """The number of times that the invariants of a changed replica were checked."""
         self._last: dict[
             Replica, tuple[VersionVector, VersionVector, VersionVector, Frontier]
         ] = {}

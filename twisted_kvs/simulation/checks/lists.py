@@ -1,5 +1,6 @@
 """
-Checks the promise for job queues on the calls of their clients (R42 to R44).
+Checks the guarantees of job queues against the recorded calls of their producers and
+consumers (R42 to R44).
 
 Every element is unique, and a run ends by popping all that is left.  A fault excuses
 only the elements whose push or pop was near it in time, or that its disk had.
@@ -31,20 +32,26 @@ from twisted_kvs.simulation.model.jobs import MOVED, SCORED, Act, QueueCall
 from twisted_kvs.simulation.violation import Violation
 
 QUEUED_S, QUEUED_TRIPS = 0.1, 3
-"""A blocking command has its place after this time and so many round trips."""
+"""Seconds, plus a number of round trips, after which a command such as BLPOP must have
+its place in the queue of waiting clients."""
 SERVED_S, SERVED_TRIPS = 0.3, 5
-"""The same for its reply, once an element is there or its time is up."""
+"""Seconds, plus a number of round trips, within which a command such as BLPOP must get
+its reply once an element is there or its timeout has passed."""
 _REPEATS = (*NO_ANSWER, *POPPED_TWICE, Cause.DUPLICATE)
 _UNDOES = (*NO_TURN, *DELAYS, *HANDOVER, *_REPEATS)
 _REFUSES = (*POPPED_TWICE, Cause.KILL, Cause.FULL_DISK, Cause.NEW_REPLICAS)
 _ABSENT = Cause.DOWN, Cause.REMOVED
 _TAKES_COPIES = Cause.DEATH, Cause.LOST_DISK, Cause.OLD_DISK
-"""The faults that may leave no running node with a pop that an absent node lacks."""
+"""The faults that may destroy all copies of a pop's write on running nodes, while a
+node that is down or removed has not got it yet."""
 _OUTSIDE = Cause.REMOVED, Cause.NOT_ADDED
 
 
 class ListChecks:
-    """Judges all calls of producers and consumers at the end of a run."""
+    """
+    Checks the guarantees of job queues at the end of a simulation run, on all recorded
+    calls of producers and consumers.
+    """
 
     def __init__(
         self,
@@ -63,7 +70,8 @@ class ListChecks:
         self._handover_s = REQUEUED_S + 2 * SERVED_TRIPS * round_trip_s
         self._pushes = {n: call for call in self._of(Act.PUSH) for n in call.jobs}
         self._pops: dict[int, list[QueueCall]] = {}
-        """The calls that have got each element, by the time of their replies."""
+        """For each element of a job queue, the calls that have popped it, in the order
+        of their replies."""
         busy = {n for c in calls if c.commands[0][0] == b"BLMOVE" for n in c.jobs}
         busy -= {c.jobs[0] for c in self._of(Act.FINISH) if self._has_removed(c)}
         for call in sorted(self._of(Act.POP, Act.TAKE), key=lambda one: one.ended):
@@ -74,7 +82,10 @@ class ListChecks:
                     self._pops.setdefault(number, []).append(call)
 
     def check(self) -> None:
-        """Raise ``Violation`` for the first broken promise without an excuse."""
+        """
+        Raise ``Violation`` for the first guarantee of job queues that was broken
+        without a fault that excuses it.
+        """
         self._check_kept()
         self._check_once()
         self._check_put_back()
@@ -98,7 +109,10 @@ class ListChecks:
             raise Violation("lists", f"{part}: " + "\n  ".join(map(str, told)))
 
     def _has_removed(self, call: QueueCall) -> bool:
-        """Return whether a moved element must be gone after its client's LREM."""
+        """
+        Return whether a client's LREM has certainly removed the element that it had
+        moved to another list with BLMOVE.
+        """
         unordered = self._faults.find(NO_ORDER, call.sent - SETTLED_S, call.ended)
         return call.answered and not (call.missed and unordered)
 
@@ -107,19 +121,27 @@ class ListChecks:
         return self._faults.find(_REPEATS, call.sent - SETTLED_S, call.ended)
 
     def _disturbed(self, start: float, end: float, *calls: QueueCall) -> Cause | None:
-        """Return the event by which calls may be slow, or lose their turn."""
+        """
+        Return the fault, if any, that excuses blocking pops between ``start`` and
+        ``end`` for being slow, or for losing their place among the waiting clients.
+        """
         delay = self._faults.find(DELAYS, start - self._handover_s, end)
         return self._requeued(start, end, *calls) or delay
 
     def _requeued(self, start: float, end: float, *calls: QueueCall) -> Cause | None:
-        """Return the event by which blocked calls may be unknown to the primary."""
+        """
+        Return the fault, if any, after which the primary may not know that these calls
+        are blocked in BLPOP or the like.
+        """
         find, lately = self._faults.find, start - self._handover_s
         found = [find(NO_TURN, start - SETTLED_S, end), find(HANDOVER, lately, end)]
         found += [find(_OUTSIDE, lately, end, call.node) for call in calls]
         return next(filter(None, found), None)
 
     def _check_kept(self) -> None:
-        """Check that each acknowledged element was handed out, or deleted."""
+        """
+        Check that each element whose push was acknowledged was popped, or deleted.
+        """
         cleared: dict[str, float] = {}
         for call in self._of(Act.CLEAR, Act.TAKE):
             unsure = not call.answered or self._repeated(call)
@@ -139,7 +161,7 @@ class ListChecks:
         return Cause.RAN_ALONE if alone and push.key == SCORED else None
 
     def _check_once(self) -> None:
-        """Check that no element was handed out twice, or after a refused push."""
+        """Check that no element was popped twice, or although its push was refused."""
         for number, pops in self._pops.items():
             push = self._pushes[number]
             is_refused = push.error and not push.error.startswith("UNKNOWN")
@@ -148,7 +170,7 @@ class ListChecks:
             self._demand("once", holds, self._doubled(number), *told)
 
     def _doubled(self, number: int) -> Cause | None:
-        """Return the fault by which an element may be handed out twice."""
+        """Return the fault, if any, that excuses popping a queue element twice."""
         return next(filter(None, self._faults_of(number)), None)
 
     def _faults_of(self, number: int) -> Iterator[Cause | None]:
@@ -171,7 +193,8 @@ class ListChecks:
         self, at: float, nodes: set[Name | None], later: list[Name]
     ) -> Iterator[Cause | None]:
         """
-        Yield the faults by which a later primary may lack the writes of a moment.
+        Yield the faults after which a later primary may lack the pop of a queue
+        element, or its undoing, that was written at the time ``at``.
 
         :param nodes: the client's node, and all that have popped or put back the job.
         :param later: those that have done so after the first pop.  If one of them was
@@ -188,9 +211,11 @@ class ListChecks:
 
     def _stored_by(self, at: float, nodes: set[Name | None]) -> float:
         """
-        Return when some running nodes must have a pop and its confirmation.
+        Return the time by which the running ``nodes`` must have stored a pop made at
+        the time ``at``, and the confirmation that its reply was delivered.
 
-        Their delays count up to the time for convergence, a full disk while it lasts.
+        Faults that slow these nodes down extend that time by at most ``CONVERGE_S``; a
+        full disk extends it for as long as it lasts.
         """
         faults = self._faults
         until = min(faults.after(DELAYS, at, self._confirmed_s, nodes), at + CONVERGE_S)
@@ -198,7 +223,10 @@ class ListChecks:
         return self._stored_by(freed + PERIOD_S, nodes) if freed > at else until
 
     def _check_put_back(self) -> None:
-        """Check that a pop is undone, and so out of order, only if it had no reply."""
+        """
+        Check that a popped element is put back into its list, and so may be out of
+        order, only if a pop got no reply.
+        """
         unanswered = [call for call in self._of(Act.POP) if not call.answered]
         for number, (at, *_) in self._stored.put_back.items():
             push = self._pushes[number]
@@ -213,7 +241,10 @@ class ListChecks:
             self._demand("order", holds, excuse, *told)
 
     def _by_producer(self, jobs: Sequence[int]) -> list[list[int]]:
-        """Group the acknowledged elements that were never put back, by connection."""
+        """
+        Group elements of job queues by the connection that pushed them.  Leave out
+        those whose push was not acknowledged, or that were put back after a pop.
+        """
         groups: dict[int, list[int]] = {}
         for number in jobs:
             push = self._pushes[number]
@@ -222,7 +253,10 @@ class ListChecks:
         return list(groups.values())
 
     def _check_listed_order(self) -> None:
-        """Check that each reply has a producer's elements as they were pushed."""
+        """
+        Check that each reply lists the queue elements of one producer in the order that
+        its pushes give.
+        """
         for call in self._of(Act.READ, Act.POP, Act.TAKE):
             listed = call.jobs if call.left else call.jobs[::-1]
             for own in self._by_producer(listed if call.key != MOVED else ()):
@@ -234,13 +268,19 @@ class ListChecks:
                     self._demand("order", holds, excuse, *told)
 
     def _misplaced(self, push: QueueCall) -> Cause | None:
-        """Return the fault by which a push has run twice, or went by a wrong clock."""
+        """
+        Return the fault, if any, that excuses the wrong position of a push's elements
+        in their list: the push has run twice, or a wall clock was wrong.
+        """
         has_skew = self._faults.find((Cause.WRONG_CLOCK,), 0, push.ended)
         ran_again = self._stored.pushed[push.jobs[0]] > 1
         return self._repeated(push) if has_skew or ran_again else None
 
     def _check_popped_order(self) -> None:
-        """Check that no element overtakes the previous one of its producer."""
+        """
+        Check that no queue element is popped before the one that its producer pushed
+        just before it.
+        """
         for own in self._by_producer(sorted(self._pops)):
             for one, other in pairwise(own):
                 first, last = self._pushes[one], self._pushes[other]
@@ -253,7 +293,10 @@ class ListChecks:
                     self._demand("order", early.sent <= late.ended, excuse, *told)
 
     def _check_turns(self, blocking: list[QueueCall]) -> None:
-        """Check that no client is served while one that blocked earlier waits on."""
+        """
+        Check that no client blocked in BLPOP or the like gets an element while a client
+        that blocked earlier on the same key still waits.
+        """
         queued = {one: self._done_by(one.sent, self._queued_s) for one in blocking}
         for one, other in combinations(blocking, 2):
             is_behind = queued[one] < other.sent < one.ended
@@ -264,14 +307,20 @@ class ListChecks:
                 self._demand("waiting", one.ended <= until, excuse, *told)
 
     def _done_by(self, start: float, seconds: float) -> float:
-        """Return when work ends at the latest that takes ``seconds`` without delays."""
+        """
+        Return the latest time at which work may end that begins at ``start`` and takes
+        ``seconds``, allowing for the faults that slow nodes down.
+        """
         lately = start - self._handover_s
         if self._faults.find(DELAYS, lately, start + seconds):
             return self._faults.after(DELAYS, start, self._handover_s)
         return start + seconds
 
     def _check_not_stuck(self, call: QueueCall) -> None:
-        """Check that a client did not go on waiting beside an element."""
+        """
+        Check that a client did not stay blocked in BLPOP or the like while its list had
+        an element.
+        """
         excuse = self._disturbed(call.ended, call.ended, call)
         self._verdicts.judges("lists: waiting", excuse)
         for number, (pop, *_) in self._pops.items():
@@ -295,7 +344,10 @@ class ListChecks:
             self._demand("waiting", holds, excuse, "the timeout came late", call)
 
     def _check_no_error(self, call: QueueCall) -> None:
-        """Check that a call got no error; an orderly act excuses only its own node."""
+        """
+        Check that a push or pop got no error, unless a fault excuses it.  A graceful
+        stop or a removal excuses only the calls at the affected node.
+        """
         find, end = self._faults.find, call.ended
         excuse = find(_REFUSES, call.sent - SILENT_S, end)
         excuse = excuse or find((*_OUTSIDE, Cause.STOP), call.sent, end, call.node)

@@ -62,8 +62,9 @@ class LostWriteChecks:
         node's last write at that time.  A disk with that last write has the copies,
         too."""
         self._cuts: dict[Dot, VersionVector] = {}
-        """For each write, except the copies of rescued ones: which writes its node had
-        declared lost by then.  The write does not count as a replacement of those."""
+        """For each write, the writes that its node had declared lost when it made the
+        write; it does not count as a replacement of those.  Copies that rescue a write
+        which was wrongly declared lost have no entry."""
         self._missing: dict[Dot, list[Write]] = {}
         """For each write, those that it replaces and that its node lacked.  A tombstone
         must be kept for them, in case they are declared lost and then return."""

@@ -38,17 +38,19 @@ class Requires(Flag):
 
     NOTHING = 0
     DISK = auto()
-    """The request writes, so it needs a working disk."""
+    """Flag of a request that writes, and so may be refused if a disk is full."""
     ANSWER = auto()
-    """The request must not run twice, so the replica that has received it must
-    answer."""
+    """Flag of a request that must not run twice.  It may get 504 or ``UNKNOWN`` if the
+    replica that has received it does not answer."""
     REPLICA = auto()
-    """The request depends on a stored value, so a replica with all data must run it."""
+    """Flag of a request that depends on a stored value.  It may be refused if no
+    replica with all data can run it."""
     MORE_GROUPS = auto()
-    """The request has a causal payload from after a split that its node has not made
-    yet."""
+    """Flag of a request whose causal payload is from a machine that has already split
+    into more groups (shards).  A node that has not split yet may refuse it."""
     HASTE = auto()
-    """The request has only one second, however far away the primary is."""
+    """Flag of a request that must be answered within one second, however far away the
+    primary is.  It may fail if a distant primary takes longer."""
     CRDT = DISK | ANSWER
     RENEWAL = DISK | REPLICA
     DECISION = DISK | ANSWER | REPLICA
@@ -66,7 +68,10 @@ class ErrorKind(StrEnum):
 
 
 def kind_of(error: BaseException) -> str:
-    """Return the ``ErrorKind`` of an HTTP or Redis error; else another word."""
+    """
+    Return the ``ErrorKind`` of an HTTP or Redis error.  For an error of no such kind,
+    return its Redis error prefix or the name of its class.
+    """
     match error:
         case RefusedCommand():
             return str(error).partition(" ")[0]

@@ -58,8 +58,9 @@ class RenewalChecks:
         """Writes whose timestamp was raised to just after a sibling that they could not
         replace."""
         self.unchanged: set[Dot] = set()
-        """Writes that equal one made a simulation step earlier at most: repeats, or
-        TTL changes that cancel out, such as EXPIRE and PERSIST in one pipeline."""
+        """Writes with the same value, timestamp and TTL as one made at most one
+        simulation step earlier: repeated requests, or TTL changes that cancel out, such
+        as EXPIRE and PERSIST in one pipeline."""
         self._executed: set[Words] = set()
         """The TTL commands that have gone into a version, to notice one that reported
         success and wrote nothing."""
@@ -192,14 +193,20 @@ class RenewalChecks:
 
 
 def _is_replaced(had: Sequence[Write], here: Sequence[Write]) -> bool:
-    """Return whether a later write has replaced all writes that had a value."""
+    """
+    Return whether one of a node's writes ``here`` has replaced all of ``had``, the
+    writes that hold the value whose TTL is changed.
+    """
     return any(
         one not in had and all(covered(old, one.past) for old in had) for one in here
     )
 
 
 def _must_outrank(write: Write, old: Write) -> bool:
-    """Return whether a write is one microsecond after a sibling that would hide it."""
+    """
+    Return whether the timestamp of ``write`` was raised to one microsecond after that
+    of ``old``, a concurrent version that would otherwise hide it.
+    """
     if write.ts != old.ts + 1 or old.ts < 0 or covered(old, write.past):
         return False
     ends_sooner = 0 < write.expires < (old.expires or math.inf)

@@ -44,7 +44,8 @@ class Session:
     """The causal payload as the client has received it: encoded, and with retired
     actors abbreviated (R20)."""
     groups: int = 1
-    """The number of groups (shards) of the machine that has issued the payload."""
+    """The number of groups (shards) of the machine that has issued the causal payload
+    of this client session."""
     knows: VersionVector = field(default_factory=dict)
     """A vector of all writes that the client has made or read, with their causal
     pasts."""
@@ -71,8 +72,8 @@ class Asking:
     options: RequestOptions
     sent: float
     since: float
-    """When the request was sent, plus the time for which its node was suspended
-    since."""
+    """The time from which the client's wait for the answer is measured: when the
+    request was sent, plus the time for which its node was suspended since."""
     given: Payload
     token: str
     """The causal payload of the request, encoded as the client sends it."""
@@ -82,8 +83,9 @@ class Asking:
     """The fault that allows the answer to be marked as stale; None if it must be
     fresh."""
     forwards: int | None
-    """How many requests the node had forwarded when this request arrived; None if it
-    forwards this request, too."""
+    """The number of requests that the node had forwarded when this request arrived;
+    None if it forwards this request, too.  If the number is unchanged at the answer,
+    the node has answered by itself."""
 
     @property
     def node(self) -> Node:
@@ -274,8 +276,9 @@ class ReadChecks:
 
     def _earliest(self, asking: Asking, said: float) -> float:
         """
-        Return the earliest true time that the clocks behind an answer may take for
-        ``said``.
+        Return the earliest true time that ``said`` can mean, the time up to which an
+        answer claims to be fresh.  It is earlier by the pauses of virtual machines that
+        the nodes' clocks do not show.
 
         These are the clocks of the asked node, and of one replica if it has forwarded.
         """
@@ -290,7 +293,8 @@ class ReadChecks:
 
     def _hidden_s(self, process: Process, since: float) -> float:
         """
-        Return the seconds of a pause that neither clock of a process shows (R25).
+        Return the seconds of a virtual machine's pause that neither the monotonic clock
+        nor the wall clock of its process shows (R25).
 
         A wall clock that was set back hides as much of a pause of its machine.
         """

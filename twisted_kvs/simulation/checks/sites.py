@@ -23,23 +23,32 @@ from .facts import Facts
 
 _LOSSES = Cause.LOST_DISK, Cause.OLD_DISK
 _LEFT_BEHIND = Cause.ROLLBACK, Cause.TWIN, Cause.REMOVED
-"""The faults after which a node of release 0.3.0 may no longer hold the protocol
-version back."""
+"""The faults after which the cluster may agree on a newer protocol version although the
+affected node still runs release 0.3.0."""
 
 
 class SiteChecks:
-    """Says which nodes share an order or hold the data, and checks local replies."""
+    """
+    The checker for clusters at several sites: it says which nodes share a primary and
+    which are replicas, and checks that no Redis reply waits for another site.
+    """
 
     def __init__(self, facts: Facts) -> None:
         self._cluster, self._oracle = facts.cluster, facts.oracle
         self._timeline, self._verdicts = facts.timeline, facts.verdicts
         self._slow_at = -math.inf
-        """When a disk or the network was last slow enough to look like distance."""
+        """The last time at which a disk or the network was so slow that nodes may take
+        a near peer for a distant one.  Slow Redis replies are excused for a while after
+        it."""
         self._upgrading_at = -math.inf
-        """When a member last ran release 0.3.0, or could not announce its upgrade."""
+        """The last time at which a member ran release 0.3.0, or a fault may have kept
+        it from announcing its upgrade.  Sites are not checked for a while after it."""
 
     def look(self) -> None:
-        """Record upgrades, slow disks and slow messages after a simulation step."""
+        """
+        Record upgrades, slow disks and slow messages after a simulation step; they
+        suspend the check that no Redis reply waits for another site.
+        """
         cluster, now = self._cluster, self._timeline.now
         if cluster.sites and self.is_upgrading:
             is_down = cluster.disks.keys() - cluster.nodes.keys()
@@ -69,7 +78,10 @@ class SiteChecks:
         return self._cluster.sites.get(one) == self._cluster.sites.get(other)
 
     def is_remote(self, one: Name, other: Name) -> bool:
-        """Return whether the Redis clients of one node never wait for the other."""
+        """
+        Return whether the Redis commands at one node never wait for the other node: the
+        two are at different sites, or far apart with ``KVS_REDIS_LOCAL``.
+        """
         is_far = self._cluster.network.distance_s(one, other) > FAR_S
         by_distance = is_far and self._cluster.settings.redis_local
         return by_distance or not self.are_together(one, other)
@@ -137,7 +149,10 @@ class SiteChecks:
             raise Violation("sites", f"{node} took {waited:.3f} s: {what}")
 
     def _lost_write(self) -> Cause | None:
-        """Return the loss, if any, of a write that nodes still search at all sites."""
+        """
+        Return the fault that has lost a write which no running node has; None if there
+        is none.  Nodes search all sites for such a write, which excuses a slow reply.
+        """
         loss = self._timeline.find(_LOSSES, since=0.0)
         if loss is None:
             return None

@@ -37,13 +37,15 @@ from .facts import Facts
 from .lost_writes import LostWriteChecks
 
 _APART = (Cause.REMOVED, Cause.NOT_ADDED)
-"""The faults in which a new replica is no member, so that the others do not wait for
-it."""
+"""The faults that excuse a new replica for serving without all writes because it is not
+a member, so that the other nodes do not wait for it."""
 _LOSSES = (Cause.LOST_DISK, Cause.OLD_DISK)
 _GONE = (*_LOSSES, Cause.DOWN, Cause.REMOVED)
-"""The faults after which the replicas that had a write may be gone."""
+"""The faults after which the replicas that had a write may be gone, which can excuse a
+new replica for serving without that write."""
 _UNREACHED = (Cause.CUT, Cause.LOST_MESSAGE, Cause.STALL, Cause.PAUSE, Cause.SPLIT)
-"""The faults in which a new replica may not reach the remaining replicas."""
+"""The faults that may keep a new replica from reaching the remaining replicas, and so
+from catching up with them."""
 
 
 class StabilityChecks:
@@ -61,7 +63,7 @@ class StabilityChecks:
         merges: CrdtChecks,
     ) -> None:
         """
-        Watch a cluster.
+        Start to check compaction and the catching up of replicas in a cluster.
 
         :param exists: whether a write is still on a disk or in a running process.
         """
@@ -78,8 +80,10 @@ class StabilityChecks:
         """By boot id: the writes that the process took for confirmed by all members
         (stable) at the last check, so that only new ones are checked."""
         self._seen: dict[int, tuple[VersionVector | None, ...]] = {}
-        """By boot id: the version vector and the peers' reports at the last check.
-        These are replaced, never modified."""
+        """By boot id: the process's version vector and those that its peers had
+        reported at the last check, so that an unchanged process is skipped.  Nodes
+        replace these vectors and never modify them, so they are compared by
+        identity."""
         self._settled: VersionVector = {}
         """The vector of the writes that all serving replicas have had at the same
         moment; a new replica must get them before it serves."""
@@ -251,7 +255,10 @@ class StabilityChecks:
     def _excuse_for_missing(
         self, process: Process, owed: VersionVector
     ) -> Cause | None:
-        """Return the fault, if any, that may keep ``owed`` writes from a replica."""
+        """
+        Return the fault, if any, that excuses a new replica for serving without the
+        writes ``owed``, which it had to catch up with.
+        """
         since = self._promoted_at[process.boot_id] - SETTLED_S
         find = self._timeline.find
         excuse = find(_APART, since=since, node=process.name)

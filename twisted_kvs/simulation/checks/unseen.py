@@ -32,9 +32,10 @@ class UnseenChecks:
         self._oracle = oracle
         self._events = events
         self._had: dict[Dot, VersionVector] = {}
-        """For each write, what its node had at the end of that step, and what the
-        node's second actor had written before: later writes of that actor come after
-        that, too."""
+        """For each write, a vector of the writes that it may rightly replace because
+        its node had them at the end of that simulation step.  For a write of the node's
+        second actor (writer identity), this includes that actor's previous write and
+        its causal past."""
 
     def minted(self, node: Node, version: Version) -> None:
         """

@@ -142,10 +142,11 @@ class Timeline:
         """When each cause last affected each node; the node None stands for all
         nodes."""
         self._delayed_at: dict[float, float] = {}
-        """For each longest round trip of a slow network, when it last held."""
+        """For each longest round trip, in seconds, that a slow network has caused: the
+        last time at which the network was that slow."""
         self._disks: set[SimulatedDisk] = set()
         self._speaks: dict[Name, int] = {}
-        """The protocol version of the last process under each name."""
+        """The protocol version of each node's last process, to notice a rollback."""
         self._paused_at: dict[Name, float] = {}
         """When the last pause of each node began."""
         self._down: set[Name] = set()
@@ -153,9 +154,12 @@ class Timeline:
         """The nodes that were killed in the current simulation step."""
         self._stopping: set[Process] = set()
         self._new: set[Process] = set()
-        """Processes that were started without a view, and have none yet."""
+        """The processes that were started without a view (a list of members), and have
+        not got one yet."""
         self._unsaved: set[Process] = set()
-        """The same, until the view is on disk: a failed commit takes it back."""
+        """The processes that were started without a view (a list of members), and have
+        none on disk yet.  They count as not added to the cluster, because a failed
+        commit takes a view back that is only in memory."""
         self._removed: set[Name] = set()
         """Nodes whose removal an operator has ever asked for."""
         self._replica_since: dict[Process, float] = {}
@@ -179,12 +183,18 @@ class Timeline:
 
     @property
     def far_s(self) -> float:
-        """The round trip between sites, if time limits grow by it; else 0 (R40)."""
+        """
+        The round trip between sites in seconds, by which the time limits of replies
+        grow; 0 if the sites are too near to count as far (R40).
+        """
         round_trip_s = self._cluster.network.round_trip_s
         return round_trip_s if round_trip_s > FAR_S else 0.0
 
     def round_trip_s(self, *, since: float) -> float:
-        """Return ``far_s`` with what a slow network has added to it since a time."""
+        """
+        Return the round trip between sites in seconds, plus the most that a slow
+        network has added since the time ``since``; 0 if the sum does not count as far.
+        """
         added = [trip_s for trip_s, at in self._delayed_at.items() if at >= since]
         round_trip_s = self._cluster.network.round_trip_s + max(added, default=0.0)
         return round_trip_s if round_trip_s > FAR_S else 0.0
@@ -210,7 +220,11 @@ class Timeline:
         return process in self._replica_since
 
     def steady_primary(self, *, since: float) -> Name | None:
-        """Return the only primary if it has been one since a time, and has no twin."""
+        """
+        Return the name of the primary if it is the only one, has been so since the time
+        ``since``, and has not been told to stop or run as two processes since then;
+        else None.
+        """
         if len(self._primary_since) != 1:
             return None
         [(process, began)] = self._primary_since.items()

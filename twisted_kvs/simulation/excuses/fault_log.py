@@ -10,11 +10,15 @@ from twisted_kvs.core.causality import Name
 from .events import Cause, Timeline
 
 PERIOD_S = 0.05
-"""The shortest period that the log tells apart."""
+"""The time resolution of the log of faults, in seconds: the faults within one such
+period are recorded together."""
 
 
 class FaultLog:
-    """Keeps the faults of each short period; a ``Timeline`` has only the latest."""
+    """
+    A log of the faults that were active in each short period of a simulation run.  A
+    ``Timeline`` keeps only the latest time of each fault.
+    """
 
     def __init__(self, timeline: Timeline) -> None:
         self._timeline = timeline
@@ -22,7 +26,10 @@ class FaultLog:
         self._causes: list[list[tuple[Cause, Name | None]]] = [[]]
 
     def look(self) -> None:
-        """Record the faults since the last period; call this after every step."""
+        """
+        Log the faults of the period that has just ended, if one has; call this after
+        every simulation step.
+        """
         if (now := self._timeline.now) >= self._ends[-1] + PERIOD_S:
             self._causes.append(self._timeline.all_since(self._ends[-1]))
             self._ends.append(now)
@@ -54,7 +61,8 @@ class FaultLog:
         nodes: Container[Name | None] | None = None,
     ) -> float:
         """
-        Return when ``seconds`` without ``causes`` have first passed since a time.
+        Return the end of the first stretch of ``seconds`` without any of the faults
+        ``causes``, from the time ``start`` on.
 
         :param nodes: count only causes that have affected one of these; None: any node.
         """
@@ -69,7 +77,10 @@ class FaultLog:
     def end_of(
         self, causes: Container[Cause], start: float, end: float, node: Name | None
     ) -> float:
-        """Return when the last cause ended that a node had between two times, or 0."""
+        """
+        Return the time at which the last of the faults ``causes`` ended that affected a
+        node between ``start`` and ``end``; 0 if none did.
+        """
         ends = self._ends
         for at in reversed(ends[bisect_left(ends, start) : bisect_left(ends, end) + 1]):
             if self.find(causes, at, at, node):

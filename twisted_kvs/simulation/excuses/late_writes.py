@@ -35,7 +35,8 @@ class LateWrites:
         """For each node that is removed from the view, the time of its removal."""
         self._minted_at: dict[Dot, float] = {}
         self._last_join: tuple[list[VersionVector], VersionVector] = [], {}
-        """Version vectors of disks and their join, which few steps change."""
+        """A cache of the last version vectors of disks that were joined, and their join
+        (pointwise maximum).  Few simulation steps change them."""
 
     def excuse(self, dot: Dot) -> Event | None:
         """
@@ -161,7 +162,9 @@ class LateWrites:
         self, vv: VersionVector, had: VersionVector, event: Event, *, late: bool
     ) -> None:
         """
-        Record the writes in ``vv`` that the members' version vector ``had`` lacks.
+        Record ``event`` as the reason why no member has the writes that ``vv`` covers
+        and the members' version vector ``had`` does not.  With ``late``, also excuse
+        compaction for not waiting for them.
         """
         for actor, counter in vv.items():
             for number in range(had.get(actor, 0) + 1, counter + 1):

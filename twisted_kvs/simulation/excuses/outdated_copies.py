@@ -37,13 +37,14 @@ class OutdatedCopies:
         self._told: set[Name] = set()
         """The removed nodes that have learned of their own removal."""
         self._astray_at: dict[Name, float] = {}
-        """For each node, the last time at which others could drop history without
-        it."""
+        """For each node, the last time at which the other nodes could drop CRDT history
+        without waiting for it."""
         self._left_at: dict[Name, float] = {}
         """For each node, the last time at which it had been removed for 30 s or
         more."""
         self._kept_until: dict[Name, float] = {}
-        """When the others could first drop any history that a node needs."""
+        """For each node that the other nodes have not waited for, the earliest time at
+        which they could drop CRDT history that it still needs."""
         self.revivable: dict[Effect, float] = {}
         """The removed additions and increments that an outdated copy still contains,
         each with the time from which the history of its removal may be dropped."""

@@ -19,8 +19,9 @@ SILENT_S = 3.0
 """Seconds after a replica has fallen silent in which nodes still send requests to
 it."""
 WAITS_S = 7.0
-"""A Redis write that has waited this long for a replica with all data gets ``UNKNOWN``
-instead of ``TRYAGAIN`` if one of its tries may have run."""
+"""Seconds of waiting for a replica with all data after which a Redis write may get
+``UNKNOWN`` instead of ``TRYAGAIN``, if one of the node's attempts to forward it may
+have run."""
 DISK_RETRY_S = 1.5
 """Seconds after a disk was full or slow in which writes may still be refused: a node
 retries a full disk once a second."""
@@ -80,8 +81,9 @@ NO_REPLICA = NO_ORDER
 needs the primary gets 503 or ``TRYAGAIN``."""
 
 HANDOVER = (Cause.STOP, Cause.START, Cause.VIEW_CHANGE)
-"""The orderly acts that may change the primary.  Between far nodes that takes longer
-than the second of an HTTP request, so a conditional write may get 503 or 504."""
+"""The planned events that may change the primary: stops, starts and view changes.
+Between far nodes that change takes longer than the one second that an HTTP request may
+take, so a conditional write may get 503 or 504."""
 
 STALE = (
     # NEW_REPLICAS may last beyond convergence, so its own causes are listed instead.
@@ -124,18 +126,20 @@ NO_DELIVERY = (*BELIEVED_DEAD, Cause.KILL, Cause.NOT_ADDED, Cause.DUPLICATE)
 neither count that subscriber nor wait for it."""
 
 CONFIRMED_S = 0.5
-"""Seconds after its reply by which a healthy cluster has confirmed a pop (R43)."""
+"""Seconds after the reply to a pop by which a healthy cluster has recorded that the
+reply was delivered, so that the popped elements are not put back (R43)."""
 REQUEUED_S = 2.0
-"""Seconds after an orderly change of the primary by which the new one has all blocked
-clients in their order (R44)."""
+"""Seconds after a planned change of the primary by which the new primary knows all
+clients that are blocked in BLPOP or the like, in their order (R44)."""
 
 POPPED_TWICE = TWO_WINNERS
-"""The faults around a pop after which its elements may be handed out again.  A kill of
-the client's node counts, too."""
+"""The faults that, near the time of a pop from a list, excuse handing its elements out
+a second time.  A kill of the client's node counts, too."""
 
 DELAYS = (Cause.PAUSE, Cause.SLOW_NETWORK, Cause.SLOW_DISK, Cause.BUSY)
-"""The faults that only delay pops, their replies and their confirmations."""
+"""The faults that only slow down pops from job queues: the commands, their replies, and
+the confirmations that the replies were delivered."""
 
 NO_TURN = tuple(cause for cause in NO_ORDER if cause not in DELAYS)
-"""The faults after which blocked clients may be served out of their order: partitions,
-and those that change the primary."""
+"""The faults after which clients blocked in BLPOP or the like may be served out of
+their order: partitions, and the faults that change the primary."""

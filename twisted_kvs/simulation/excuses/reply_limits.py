@@ -14,17 +14,18 @@ FAILOVER_S = 12.0
 """Seconds within which a conditional write or an increment gets its reply while the
 primary changes or cannot be reached."""
 BUSY_S = 60.0
-"""Seconds within which any Redis command gets its reply while a node is busy with
-it."""
+"""Seconds within which any Redis command must get its reply while a node is busy with
+CPU work or has a slow disk."""
 TRIPS = 8
-"""The round trips between far nodes by which the limits of replies grow while a
-node may have to wait for a new primary (R40)."""
+"""The number of round trips between far nodes that is added to the time limit of a
+Redis reply while a node may have to wait for a new primary (R40)."""
 STEADY_TRIPS = 3
-"""The round trips by which the limits of replies grow in a healthy cluster, and at a
-node that remains the primary."""
+"""The number of round trips between far nodes that is added to the time limit of a
+Redis reply in a healthy cluster, and at a node that remains the primary."""
 UNMEASURED_S = 0.3
-"""The round trip that a node assumes for another site until it has measured one, and
-the longest by which limits grow."""
+"""The round trip in seconds that a node assumes for another site until it has measured
+one.  It is also the longest round trip that counts for the time limit of a Redis
+reply."""
 _NEW_PEERS = (Cause.START, Cause.VIEW_CHANGE)
 _RECENT_S = 5.0
 _BUSY = (Cause.SLOW_DISK, Cause.BUSY)

@@ -1,4 +1,7 @@
-"""Narrows the excuses for job queues to the elements that a fault has touched."""
+"""
+Tracks which elements of job queues a fault has touched, so that the checker excuses the
+loss or duplication of only those.
+"""
 
 from __future__ import annotations
 
@@ -16,24 +19,34 @@ from twisted_kvs.simulation.world.disk import SimulatedDisk
 
 
 class StoredJobs:
-    """Records which elements were on lost and on old disks, and which were put back."""
+    """
+    Records which elements of job queues were on lost disks or on restored copies of
+    disks, and which were put back into their list after a pop.
+    """
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         self._cluster = cluster
         self._disks: set[SimulatedDisk] = set()
         self.lost: set[int] = set()
-        """The elements that were on a disk that is gone, and on no other one."""
+        """The elements of job queues that were on a disk that is gone, and on no other
+        disk; their loss is excused."""
         self.copied: set[int] = set()
-        """The elements on the copies of disks from which processes were started."""
+        """The elements of job queues that were on a backup or clone of a disk from
+        which a process was started; they may be handed out twice."""
         self.pushed: Counter[int] = Counter()
-        """How often the push of each element was executed."""
+        """For each element of a job queue, how often nodes have executed its push."""
         self.put_back: dict[int, list[float]] = {}
-        """When a pop of each element was undone (R43)."""
+        """For each element of a job queue, the times at which a node put it back into
+        its list because the reply to its pop was not confirmed as delivered (R43)."""
         self.primaries: dict[int, list[Name]] = {}
-        """The node that has run each pop of an element, or undone it, in order."""
+        """For each element of a job queue, the nodes that have popped it or put it
+        back, in that order of events."""
 
     def look(self) -> None:
-        """Notice the disks that have come or gone; call this after every step."""
+        """
+        Record the elements of job queues on the disks that have appeared or were lost;
+        call this after every simulation step.
+        """
         cluster = self._cluster
         disks = {*cluster.disks.values(), *[p.disk for p in cluster.twins.values()]}
         if gone := self._disks - disks:
@@ -45,7 +58,10 @@ class StoredJobs:
     def minted(
         self, process: Process, batch: OpenBatch, before: Mapping[str, Antichain]
     ) -> None:
-        """Note what a batch pushes, pops and puts back; ``before``: old versions."""
+        """
+        Record the elements of job queues that a node's batch of writes pushes, pops and
+        puts back.  ``before`` has the versions of its keys before the batch.
+        """
         moved = jobs_in([value for key, value, _ in batch.values if key[0] == RECEIPTS])
         moved = [*{*moved, *jobs_in([one.replies for one in batch.accepted])}]
         steps = [s for one in batch.accepted for s in one.request.options.steps]
@@ -63,7 +79,10 @@ class StoredJobs:
 
 
 def _jobs_on(disks: set[SimulatedDisk]) -> set[int]:
-    """Return the stored elements; a partly received delta is no copy of them (R7)."""
+    """
+    Return the elements of job queues that are stored on these disks.  Those in a
+    transfer from a peer (a delta) that has arrived only in part do not count (R7).
+    """
     values = [
         row.version.value
         for content in [one.content for one in disks]

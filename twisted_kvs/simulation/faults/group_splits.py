@@ -70,10 +70,11 @@ class GroupSplits:
         self._testbed, self._clients, self._injector = testbed, clients, injector
         self._cluster = testbed.cluster
         self._wanted = 1
-        """The number of groups that all machines have in the end."""
+        """The number of groups (shards) that all machines have after the last split."""
         self._due: list[_Due] = []
         self._awaited: list[tuple[str, int, int]] = []
-        """The arguments of each ``split_at_state`` whose moment has not come yet."""
+        """The arguments of each ``split_at_state`` operation that still waits for a
+        machine to reach the state in which it is to be split into more groups."""
         self._held = False
 
     @operation
@@ -139,8 +140,8 @@ class GroupSplits:
     @contextmanager
     def beside(self, operation: str) -> Iterator[None]:
         """
-        Let scheduled splits happen during an operation, or hold them if it cannot bear
-        them.
+        Let scheduled splits into more groups (shards) happen during a simulator
+        operation, or postpone them if that operation does not expect a restart.
         """
         if operation in UNDIVIDED:
             self._level(max(self._cluster.groups.values(), default=1))

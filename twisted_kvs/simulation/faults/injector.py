@@ -29,12 +29,13 @@ from twisted_kvs.simulation.world.disk import SimulatedDisk
 DELAY_S = (0.0002, 0.002)
 """Shortest and longest time of a message in a healthy cluster."""
 AMBUSH_S = 2.5
-"""The most seconds to wait for a certain message or state: some rounds of gossip."""
+"""The longest wait, in seconds, of a fault or scenario for the message or state at
+which it is to strike: some rounds of gossip."""
 RELIEVED_S = 3.6
-"""Seconds after which a silent replica is believed dead, and a proxy replaces it."""
+"""Seconds to wait until a dead replica is noticed and replaced by a proxy."""
 DEMOTED_S = 5.0
-"""Seconds after a replica's return by which its substitute may have dropped its data
-again, with ``histories.SMALL``."""
+"""Seconds to wait after a replica's return, so that the proxy which stood in for it may
+drop its data again (with the settings ``histories.SMALL``)."""
 READD_TRIES = 60
 """The number of tries, one each half second, to make all removed nodes members
 again."""

@@ -97,7 +97,9 @@ class Moves:
 
     def _move_twice(self, at: int, theirs: View) -> None:
         """
-        Move members twice at one node, so that its own entry outranks a single change.
+        Move members to the end of the view twice at one node, so that its own entry in
+        the view outranks a single change.  Check that this does not undo its removal in
+        the view ``theirs``.
         """
         name, nodes = self._testbed.at(at), self._cluster.nodes
         for last in (False, True):

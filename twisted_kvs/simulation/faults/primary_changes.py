@@ -65,7 +65,10 @@ class PrimaryChanges:
         self._end_race(draw)
 
     def _begin_race(self, draw: int) -> int:
-        """Let Redis and HTTP clients begin to race; return the primary, or any node."""
+        """
+        Pause the faults, and start concurrent requests of Redis and HTTP clients.
+        Return the number of the primary, or of any node if there is no primary.
+        """
         self._redis_races.finish()
         self._quiet_periods.suspend_faults()
         self._race(draw)

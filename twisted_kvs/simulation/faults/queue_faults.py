@@ -1,4 +1,7 @@
-"""Faults and orderly acts that hit a node while producers and consumers are at work."""
+"""
+Faults, graceful stops and removals that hit a simulated node while producers and
+consumers of job queues are at work.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,10 @@ class QueueFaults:
 
     @operation
     def restart_at_work(self, after_primary: int, draw: int, drains: bool) -> None:
-        """The primary or a later node is stopped in order, and started again."""
+        """
+        Stop the primary, or the node ``after_primary`` places after it, gracefully and
+        start it again, while clients push and pop jobs.
+        """
         node = self.primary() + after_primary
         self._clients.work_queue(draw)
         self._injector.stop_during(
@@ -31,7 +37,10 @@ class QueueFaults:
 
     @operation
     def remove_at_work(self, after_primary: int, at: int, draw: int) -> None:
-        """An operator removes the primary or a later node, and time passes."""
+        """
+        Remove the primary, or the node ``after_primary`` places after it, from the view
+        while clients push and pop jobs; then let time pass.
+        """
         node = self.primary() + after_primary
         self._clients.work_queue(draw)
         self._injector.view(at, node)
@@ -48,7 +57,7 @@ class QueueFaults:
 
     @operation
     def hold_primary(self, milliseconds: int) -> None:
-        """CPU work, such as a slow script, holds the primary."""
+        """Block the primary with simulated CPU work, as a slow script does."""
         process = self._testbed.main(self._testbed.at(self.primary()))
         if process is not None and process.paused_at is None:
             self._testbed.timeline.note(Cause.BUSY)

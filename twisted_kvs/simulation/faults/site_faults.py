@@ -11,7 +11,10 @@ from .quiet_periods import QuietPeriods
 
 
 class SiteFaults:
-    """The operations that only histories with sites have."""
+    """
+    The simulator's faults of a whole site: its partition from the other sites, and a
+    rolling restart of its nodes.
+    """
 
     def __init__(
         self,

@@ -54,8 +54,8 @@ class Effect:
     """Whether the command is an increment, rather than a write of a number."""
     origin: Write
     latest_us: int
-    """The latest timestamp that the effect may rank with; the earliest is that of its
-    write."""
+    """The latest timestamp, in microseconds, that this addition or increment may have
+    when last writer wins decides; the earliest is that of its write."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +85,8 @@ class ModelVersion:
 
     write: Write
     latest_us: int = 0
-    """The latest timestamp that the effects of this version may rank with."""
+    """The latest timestamp, in microseconds, that the additions and increments of this
+    CRDT version may have when last writer wins decides."""
     made_at: float = 0.0
     """When the version was made, in virtual time."""
     started_at: float = 0.0
@@ -94,19 +95,23 @@ class ModelVersion:
     passed_us: int = 0
     """The latest time that any wall clock had shown when the version was made."""
     is_behind: bool = True
-    """Whether the wall clock of the writing node may have been behind ``passed_us``."""
+    """Whether the wall clock of the node that wrote this version may have been behind
+    the latest time that any wall clock had shown (``passed_us``)."""
     added: set[Effect] = field(default_factory=set)
     removed: set[Effect] = field(default_factory=set)
     unsure: set[Effect] = field(default_factory=set)
-    """The effects that may be missing from the value although they were not removed."""
+    """The additions and increments that may be missing from this version of a CRDT
+    although no command has removed them, because a fault or an expiry excuses it."""
     undone: set[Effect] = field(default_factory=set)
-    """The effects that were removed in versions which this one replaced without having
-    them."""
+    """The additions and increments of a CRDT whose removal may be lost: it was made in
+    versions that this version replaced without having received them."""
     missed: set[ModelVersion] = field(default_factory=set)
-    """The versions that became stable (confirmed by all members) at a node that lacked
-    this one."""
+    """The versions of the key that became stable (confirmed by all members) at a node
+    that lacked this version.  The CRDT may have dropped the history that is needed to
+    merge this version with them."""
     ttls: set[Ttl] = field(default_factory=lambda: {NO_TTL})
-    """The TTLs that the version may have; it has one of them."""
+    """The TTLs that the model allows for this version of a CRDT; the real version must
+    have one of them."""
     ttls_seen: set[Ttl] = field(default_factory=set)
 
     @property

@@ -99,14 +99,20 @@ def _is_left(sibling: ModelVersion, bounds: Bounds) -> bool:
 
 
 def _has_changed(other: ModelVersion, ttl: Ttl, holder: ModelVersion) -> bool:
-    """Return whether a sibling has certainly seen the TTL of another and changed it."""
+    """
+    Return whether the sibling ``other`` has certainly seen ``ttl``, the TTL of the
+    sibling ``holder``, and changed it.
+    """
     # Joins may have led each of two siblings to drop the TTL of the other one.
     is_mutual = any(_may_have_changed(holder, own) for own in other.ttls - {NO_TTL})
     return _has_seen(other, ttl) and ttl not in other.ttls and not is_mutual
 
 
 def _has_seen(other: ModelVersion, ttl: Ttl) -> bool:
-    """Return whether a sibling has seen a TTL, or a later renewal of its value."""
+    """
+    Return whether a sibling of a CRDT has seen a TTL, or a later change of the TTL of
+    the same plain value.
+    """
     # A renewal is concurrent with its value if that comes after a lost write.
     renewed = ttl.origin
     return ttl in other.ttls_seen or (

@@ -10,18 +10,24 @@ from enum import Enum, auto
 from twisted_kvs.core.causality import Name
 
 QUEUE, LINE, MOVED, SCORED = "queue", "line", "moved", "scored"
-"""The keys: a list with a backlog, a mostly empty one, the target of moves, and a
-sorted set."""
+"""The keys of simulated job queues: a list with a backlog, a mostly empty list, the
+destination list of BLMOVE, and a sorted set."""
 _JOB = re.compile(rb"<job (\d+)>")
 
 
 def job(number: int, size: int = 0) -> bytes:
-    """Return an element that ``jobs_in`` recognizes, also inside a stored value."""
+    """
+    Return the numbered element of a simulated job queue, padded to ``size`` bytes.
+    ``jobs_in`` recognizes it, also inside a stored value.
+    """
     return (b"<job %d>" % number).ljust(size, b".")
 
 
 def jobs_in(found: object) -> list[int]:
-    """Return the numbers of the elements in a reply or stored value, in their order."""
+    """
+    Return the numbers of the job queue elements in a reply or stored value.  They keep
+    their order.
+    """
     if isinstance(found, list):
         return [number for one in found for number in jobs_in(one)]
     return [*map(int, _JOB.findall(found))] if isinstance(found, bytes) else []
@@ -33,11 +39,13 @@ class Act(Enum):
     PUSH = auto()
     POP = auto()
     TAKE = auto()
-    """Reads elements and removes them in one transaction, which has no receipt."""
+    """A transaction that reads elements of a list and removes them.  Unlike a pop, it
+    is not undone if its reply is lost."""
     CLEAR = auto()
-    """Removes elements without reading them."""
+    """A command that removes elements of a list without reading them: DEL or LTRIM."""
     FINISH = auto()
-    """Removes an element that its client has moved."""
+    """The LREM with which a consumer removes a finished job from the list to which it
+    had moved the job with BLMOVE."""
     READ = auto()
 
 
@@ -49,21 +57,23 @@ class QueueCall:
     key: str
     commands: list[list[bytes]] = field(repr=False)
     left: bool = True
-    """The end of the list that the call uses."""
+    """Whether the call uses the left end of its list, rather than the right one."""
     timeout_s: float | None = None
-    """How long the call may block; None if it does not."""
+    """The timeout in seconds of a blocking call such as BLPOP, infinity if it waits
+    forever; None if the call does not block."""
     connection: int = 0
     node: Name | None = None
     sent: float = 0.0
     ended: float = math.inf
-    """When the reply came, or the connection was closed."""
+    """The time at which the call got its reply, or its connection was closed."""
     answered: bool = False
     """Whether the call has got a reply that is no error."""
     error: str = ""
     missed: bool = False
     """Whether the reply is 0: the call has found nothing to remove."""
     jobs: list[int] = field(default_factory=list)
-    """The elements in the arguments, or else in the reply."""
+    """The numbers of the queue elements that the call sends as arguments, or else of
+    those in its reply."""
 
     def __str__(self) -> str:
         names = " ".join([words[0].decode() for words in self.commands])

@@ -92,7 +92,7 @@ class RedisState(NamedTuple):
     held: frozenset[tuple[str, tuple[Value, int]]] = frozenset()
     """Each key with its value and its time to live."""
     watches: frozenset[tuple[int, str]] = frozenset()
-    """Clients, and the keys that they watch."""
+    """The keys that clients WATCH in the model of Redis, as pairs of client and key."""
     spoilt: frozenset[int] = frozenset()
     """The clients whose next EXEC fails because a watched key has changed."""
 
@@ -254,7 +254,10 @@ def execute(
 
 
 def _spoilt(state: RedisState, client: int) -> RedisState:
-    """Return the state after a change of a key that a client watches, if it does."""
+    """
+    Return the state of the model of Redis as if a key that the client watches had
+    changed, so that its next EXEC fails; unchanged if the client watches no key.
+    """
     watchers = {watcher for watcher, _ in state.watches if watcher == client}
     return state._replace(spoilt=state.spoilt | watchers)
 
@@ -262,7 +265,10 @@ def _spoilt(state: RedisState, client: int) -> RedisState:
 def _moves(
     state: RedisState, calls: Mapping[int, RaceCall], *, may_abort: bool
 ) -> list[tuple[int, RedisState]]:
-    """Return the clients whose call may be the next one, with the state after it."""
+    """
+    Return the possible next moves of the search for a linearizable order: each client
+    whose call may take effect next, with the state of the model after it.
+    """
     moves = []
     for client, call in calls.items():
         later, reply = execute(state, client, call)

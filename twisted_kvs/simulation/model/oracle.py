@@ -30,7 +30,8 @@ class Write:
     expires: int = 0
     """When the value expires, by the wall clock of the node that is asked; 0: never."""
     evicted: tuple[tuple[Actor, int, int], ...] = ()
-    """For an eviction: actor, counter and timestamp of the writes that it names."""
+    """If this write is the tombstone of an eviction: the actor, counter and timestamp
+    of each evicted write that it records."""
 
     @property
     def dot(self) -> Dot:
@@ -101,7 +102,11 @@ def shown_of(live: Sequence[Write]) -> Write | None:
 
 
 def _ts_among(write: Write, live: Sequence[Write]) -> int:
-    """Return the timestamp with which a write competes against its siblings (R45)."""
+    """
+    Return the timestamp with which a write competes against its siblings by last writer
+    wins.  The tombstone of an eviction ranks just below the latest evicted write that
+    no other sibling has replaced (R45).
+    """
     stamps = [-1 if write.evicted else write.ts]
     for named in write.evicted:
         actor, counter, ts = named

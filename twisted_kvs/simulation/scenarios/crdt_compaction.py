@@ -10,8 +10,8 @@ from twisted_kvs.simulation.workloads.crdt_clients import CrdtClients
 from .replication import COMPACTED_S, HEARD_S, REPORTED_S
 
 PULLED_S = 2.0
-"""Seconds after which the replicas have pulled the writes that a cut-off proxy has
-made."""
+"""Seconds that a scenario waits after it has healed a partition, so that the replicas
+fetch by gossip the writes that a proxy made while it was cut off."""
 
 
 class CrdtScenarios:

@@ -1,4 +1,7 @@
-"""Operations in which nodes evict keys, as they would at their cap (R45)."""
+"""
+Simulator operations in which nodes evict keys, as they would at the limit of their data
+size (R45).
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,10 @@ from twisted_kvs.simulation.workloads.clients import Clients
 
 
 class EvictionScenarios:
-    """Lets any node evict any key at any time, which covers every policy."""
+    """
+    The simulator's eviction scenarios.  They let any node evict any key at any time,
+    which covers every eviction policy.
+    """
 
     def __init__(
         self, testbed: Testbed, clients: Clients, injector: FaultInjector
@@ -52,7 +58,10 @@ class EvictionScenarios:
 
     @operation
     def evict_beside_slow_clock(self, node: int, key: int) -> None:
-        """A node evicts a new value, which a node with a slow clock replaces."""
+        """
+        A node evicts a new value, while across a partition a node whose wall clock is
+        behind overwrites it.  Check that the eviction does not hide the overwrite.
+        """
         testbed, clients = self._testbed, self._clients
         nodes = testbed.cluster.nodes
         if any(one.protocol.agreed < EVICTED_PROTOCOL for one in nodes.values()):

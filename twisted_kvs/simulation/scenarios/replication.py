@@ -21,28 +21,29 @@ from twisted_kvs.simulation.violation import Violation, checking
 from twisted_kvs.simulation.workloads.clients import Clients
 
 HEARD_S = 0.3
-"""Seconds within which a write reaches all connected nodes, and is acknowledged."""
+"""Seconds a scenario waits for a write to be acknowledged and reach connected nodes."""
 READ_MS = 60
-"""Milliseconds within which a read is answered."""
+"""Milliseconds that a scenario waits for the answer to a read."""
 SLOW_MS = 250
 SLOW_DISK_MS = 900
 FROZEN_MS = 2000
 SUCCEEDED_S = 2.0
-"""Seconds within which a new replica has asked all other nodes, even over slow
-links."""
+"""Seconds that a scenario waits until a new replica has asked all other nodes for their
+writes, even over slow links."""
 REPLACED_S = 5.0
-"""Seconds after which unreachable replicas are believed dead, and replaced."""
+"""Seconds a scenario waits for unreachable replicas to be believed dead and
+replaced."""
 REPORTED_S = 3.0
-"""Seconds within which all members report their writes to every node that they can
-reach."""
+"""Seconds that a scenario waits until all members have reported their writes to every
+node that they can reach."""
 COMPACTED_S = 6.0
-"""Seconds within which the other nodes have compacted a delete."""
+"""Seconds that a scenario waits for the nodes to compact a delete's tombstone."""
 COPIED_PARTS = 6
 """How often the snapshots are closed while a node copies all data from its peers."""
 WHOLE = 2
-"""The number of the change feed reader whose pages hold all keys."""
+"""The index of the simulated change feed reader that gets all keys in large pages."""
 PAGES = 3
-"""The number of pages after which the change feed reader ``WHOLE`` has all keys."""
+"""The number of pages that a scenario lets a change feed reader fetch to catch up."""
 
 
 class Scenarios:
@@ -589,7 +590,7 @@ class Scenarios:
         self.cluster.advance(heard_s)
 
     def _until_said(self, link: tuple[Name, Name], *kinds: str) -> None:
-        """Wait for a message of one of these kinds over a link, but not forever."""
+        """Wait up to ``AMBUSH_S`` until a link carries a message of these kinds."""
         last_sent = self.cluster.network.last_sent
         last_sent.pop(link, None)
         self.cluster.advance(AMBUSH_S, until=lambda: last_sent.get(link) in kinds)

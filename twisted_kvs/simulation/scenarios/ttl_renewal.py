@@ -7,7 +7,8 @@ from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.redis_races import RedisRaces
 
 FORGOTTEN_S = 12.0
-"""Seconds within which a healthy cluster has compacted a delete."""
+"""Seconds that a scenario waits so that a healthy cluster compacts the tombstone of a
+delete."""
 
 
 class RenewalScenarios:
@@ -37,7 +38,10 @@ class RenewalScenarios:
 
     @operation
     def lock_in_partition(self, node: int, key: int) -> None:
-        """A client that knows writes of the other side takes a lock with a TTL."""
+        """
+        A Redis client writes on one side of a partition, takes its session to the other
+        side, and takes a lock there with SET and EXPIRE.
+        """
         ask = self._redis_races.ask
         self._injector.partition(1 << node % len(self._testbed.names))
         ask(node + 1, "SET key value", key + 1)
@@ -46,7 +50,10 @@ class RenewalScenarios:
         ask(node, "EXPIRE key life", key)
 
     def _carry(self, node: int, other: int) -> None:
-        """Give the clients of another node the session of those of a node."""
+        """
+        Copy the causal session of the Redis clients at ``node`` to those at ``other``,
+        with ``KVS.SESSION``.
+        """
         session = self._redis_races.ask(node, "KVS.SESSION", 0)
         if isinstance(session, bytes):
             self._redis_races.ask(other, f"KVS.SESSION {session.decode()}", 0)

@@ -392,7 +392,10 @@ class Clients:
         return node.standing.serves and not spread
 
     def _lost_write(self, session: Session, operation: Operation) -> Event | None:
-        """Return the excuse of an answer that depends on a write which may be gone."""
+        """
+        Return ``LOST_WRITE`` as the excuse for an answer if it depends on a write that
+        may have been lost with a disk or a node; else None.
+        """
         causes = Cause.LOST_DISK, Cause.OLD_DISK, Cause.REMOVED, Cause.DOWN
         if not self.testbed.timeline.find(causes, since=0.0):
             return None
@@ -401,7 +404,11 @@ class Clients:
         )
 
     def _lost_past(self, operation: Operation) -> Event | None:
-        """Return the excuse of a key listing while a write comes after a lost one."""
+        """
+        Return ``LOST_WRITE`` as the excuse for a request that lists keys, if the nodes
+        have a write whose causal past includes a write that none of them has; else
+        None.
+        """
         if operation is Operation.KEYS and self.monitor.lost:
             known, writes = self.testbed.known(), self.monitor.oracle.writes.values()
             if not all(leq(w.past, known) for w in writes if covered(w, known)):
@@ -410,7 +417,8 @@ class Clients:
 
     def _can_be_had(self, session: Session) -> bool:
         """
-        Return whether running nodes have all that a payload names, and can expand it.
+        Return whether running nodes have all writes that a session's causal payload
+        names, and one of them can expand the payload's abbreviations.
         """
         nodes = list(self.cluster.nodes.values())
         durable = [node.replica.durable for node in nodes]

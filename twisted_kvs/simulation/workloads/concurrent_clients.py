@@ -24,7 +24,8 @@ from .redis_races import RedisRaces
 LIMIT_S = 2 * BUSY_S
 """Seconds within which all calls of one set of concurrent clients must end."""
 _HARMLESS = frozenset({"GET", "PUBLISH", "READONLY"})
-"""Commands that every running member must serve."""
+"""The Redis commands that need neither a disk nor the primary, so that every running
+member must serve them."""
 
 
 class _RacingClient(NamedTuple):
@@ -55,12 +56,13 @@ class ConcurrentClients:
         self._clients: list[_RacingClient] = []
         self._sent: dict[RacingClient, float] = {}
         self._unqueued: dict[RacingClient, object] = {}
-        """The error of a command in MULTI, which says why EXEC will be aborted."""
+        """For each client, the error that a command got between MULTI and EXEC; it says
+        why EXEC will be aborted."""
 
     def awake(self) -> list[Process]:
         """
-        Return the processes that run and are not suspended, without second ones under a
-        name.
+        Return the processes that run and are not suspended.  Leave out second processes
+        that run under the name of another node.
         """
         processes = map(self._testbed.main, self._testbed.names)
         return [one for one in processes if one is not None and one.paused_at is None]

@@ -81,7 +81,8 @@ class _Connection:
     process: Process
     line: SimulatedRedisClient
     awaited: deque[tuple[Words, Sequence[Words]]] = field(default_factory=deque)
-    """Each command that has no reply yet, with the commands that it runs."""
+    """The commands of this client that have no reply yet, each with the commands that
+    run when it does: itself, none within MULTI, or the whole transaction for EXEC."""
     since: float = 0.0
     pauses: int = 0
     """How often the node had been suspended when the client sent its commands, to tell
@@ -89,7 +90,8 @@ class _Connection:
     reply: object = None
     began: float = 0.0
     needs: Requires = Requires.NOTHING
-    """What the pending commands require together, because they may run as one
+    """What the client's unanswered commands need, such as a working disk; this decides
+    which errors they may get.  Their needs are combined, because they may run as one
     request."""
 
 
@@ -111,7 +113,8 @@ class CrdtClients:
         self._replies: dict[Words, object] = {}
         """The reply to each increment that was sent; None while it has none."""
         self._token = ""
-        """The session that was last handed from one node to another."""
+        """The causal payload (``KVS.SESSION``) that a client last took from one node to
+        another; HTTP writes of CRDT keys send it, too."""
 
     @operation
     def change_crdt(self, node: int, draw: int) -> None:

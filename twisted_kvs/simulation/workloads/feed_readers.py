@@ -57,8 +57,8 @@ class Reader:
     feed: Feed = field(default_factory=lambda: Feed(""))
     """The reader's position in the feed of its node."""
     waits: bool = True
-    """Whether the reader waits until its node has all writes that it may have
-    received."""
+    """Whether this change feed reader gets no page until its node has all writes that
+    the reader may have received before."""
 
 
 class Readers:

@@ -30,8 +30,8 @@ from .concurrent_clients import ConcurrentClients
 from .redis_races import RedisRaces
 
 RIVALS = 6
-"""The number of clients that share a key.  Each one that gets no result may double the
-search for a linearizable order."""
+"""The most clients that share a key in the overload workload.  Each one that gets no
+result may double the search for a linearizable order."""
 
 
 class Overload:
@@ -45,8 +45,8 @@ class Overload:
         self._testbed, self._clients, self._redis_races = testbed, clients, redis_races
         self._serial = count(1).__next__
         self._suspected: set[tuple[Name, Name]] = set()
-        """The pairs of a node and a running peer that it has believed dead under this
-        load."""
+        """The pairs of a node and a running peer that the node has believed dead while
+        slow scripts overloaded the cluster.  Without a fault there must be none."""
 
     @operation
     def busy(self, clients: int, ms: int, draw: int) -> None:
@@ -83,14 +83,20 @@ class Overload:
         self._check([*races.values()], since)
 
     def _with_primary_of(self, home: Process, some: list[Process]) -> list[Process]:
-        """Return the processes whose scripts share one order with those of ``home``."""
+        """
+        Return those processes in ``some`` whose Lua scripts run at the same primary as
+        the scripts of ``home``.
+        """
         sites = self._testbed.monitor.sites
         if self._testbed.cluster.settings.redis_local or not sites.have_primaries:
             return some
         return [one for one in some if sites.are_together(one.name, home.name)]
 
     def _members(self, crowd: ConcurrentClients) -> list[Process]:
-        """Return the processes that take clients, but no store that was never added."""
+        """
+        Return the running processes that are not suspended, except nodes that are not
+        yet added to the cluster.
+        """
         timeline = self._testbed.timeline
         return [
             process
@@ -113,7 +119,10 @@ class Overload:
                     demand_order([_without_errors(one.calls) for one in racers])
 
     def _script(self, key: str, ms: int, rounds: int) -> list[list[RaceCall]]:
-        """Return calls that count in a plain value, and then try to take a lock."""
+        """
+        Return one client's calls: ``rounds`` slow Lua scripts that increment the number
+        in ``key``, and then a ``SET NX`` that tries to take a lock.
+        """
         adding = [("EVAL", "add", "1", key, str(ms))] * rounds
         locking = ("SET", f"{key}.lock", f"holder {self._serial()}", "NX")
         return [[RaceCall((words,))] for words in (*adding, locking)]
@@ -135,7 +144,10 @@ class Overload:
 
 
 def _without_errors(calls: Sequence[RaceCall]) -> Sequence[RaceCall]:
-    """Mark a refused call as not run, and one with ``UNKNOWN`` as not answered."""
+    """
+    Prepare calls for the linearizability check: mark a refused call as not run, and one
+    with ``UNKNOWN`` as not answered.
+    """
     for call in calls:
         if isinstance(call.reply, RefusedCommand):
             if kind_of(call.reply) == ErrorKind.UNKNOWN:

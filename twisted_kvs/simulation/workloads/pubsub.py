@@ -27,8 +27,8 @@ from .redis_races import RedisRaces
 CHANNEL, PATTERN = "news", "n*"
 SUBSCRIPTIONS = (("SUBSCRIBE", CHANNEL), ("PSUBSCRIBE", PATTERN))
 PUBLISHERS, PIPELINES = 3, 3
-"""The number of publishers in a round, and the number of pipelines of each
-publisher."""
+"""The number of publishing clients in one pub/sub operation of the simulator, and the
+number of pipelines that each of them sends."""
 ARRIVAL_S = 0.5
 """Seconds within which a message must arrive if its publisher does not wait for
 that."""
@@ -55,8 +55,8 @@ class PubSubClients:
         command."""
         self._messages: dict[str, Message] = {}
         self._readers: dict[Process, RacingClient] = {}
-        """For each process, the client that reads the key which a received message
-        announces."""
+        """For each process, the client that reads a key as soon as a subscriber there
+        gets a pub/sub message which announces a write of that key."""
         self._reads: list[tuple[Message, RaceCall]] = []
 
     @operation

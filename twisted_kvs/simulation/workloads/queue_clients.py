@@ -36,19 +36,27 @@ from twisted_kvs.simulation.world.redis_client import (
 from .clients import Clients
 
 Script: TypeAlias = Generator[QueueCall | float, object, None]
-"""A client: it yields a call and gets the reply, or yields the seconds of a pause."""
+"""The behaviour of a producer or consumer, as a generator: it yields a Redis call and
+is sent the reply, or yields the seconds of a pause."""
 SIZES = (0, 0, 200, 200, 900, 900, 2100)
-"""Bytes of elements, from each size class of lanes.  The largest fits no head (R42)."""
+"""The sizes in bytes to which pushed elements are padded: some from each size class in
+which lists store elements.  The largest does not fit into the value under the list's
+own key (its head), and so always goes to an internal key (R42)."""
 PAUSES_S = (0, 0, 0.002, 0.02, 0.15, 0.6)
 TIMEOUTS_S = (0, 0, 0.01, 0.2, 1.5)
 BURST = 12
-"""The jobs of ``work_off``: cheap cases for the checker, far from any fault."""
+"""The number of jobs that the operation ``work_off`` pushes at once.  They give the
+checker cheap cases that are far from any fault, and so not excused."""
 FINISH_S = 70.0
-"""Seconds within which a client must end in a healed cluster, unless it blocks."""
+"""Seconds within which a producer or consumer must finish its commands in a healed
+cluster, unless it is blocked in a pop without a timeout."""
 
 
 def call_of(act: Act, key: str, *commands: str, left: bool = True) -> QueueCall:
-    """Return a call of commands with short arguments; several make a transaction."""
+    """
+    Return the call of a producer or consumer, made from commands whose arguments are
+    separated by spaces.  Several commands become one MULTI/EXEC transaction.
+    """
     lines = commands if len(commands) == 1 else ("MULTI", *commands, "EXEC")
     return QueueCall(act, key, [line.encode().split() for line in lines], left)
 
@@ -60,15 +68,20 @@ class _Worker:
     process: Process
     line: SimulatedRedisClient
     patience_s: float
-    """The client closes its connection if a reply takes longer."""
+    """Seconds that this producer or consumer waits for a reply before it closes its
+    connection."""
     due: float = 0.0
-    """When the pause or the patience of the client ends."""
+    """The time at which this client's pause ends, or at which it gives up waiting for a
+    reply."""
     call: QueueCall | None = None
     replies: list[object] = field(default_factory=list)
 
 
 class QueueClients:
-    """The operations that start producers and consumers; it records all their calls."""
+    """
+    The simulator operations that start producers and consumers of job queues, and the
+    record of all their calls.
+    """
 
     def __init__(self, testbed: Testbed, clients: Clients) -> None:
         self._testbed, self._cluster, self._http = testbed, testbed.cluster, clients
@@ -78,7 +91,7 @@ class QueueClients:
 
     @operation
     def produce(self, node: int, draw: int) -> None:
-        """A client pushes a backlog, and reads the list."""
+        """Start a client that pushes several jobs to a list, and may then read it."""
         self.connect(node, self._producer(Random(draw), QUEUE, (2, 5, 9)))
         self._cluster.advance(0.02)
 
@@ -97,7 +110,10 @@ class QueueClients:
 
     @operation
     def line_up(self, draw: int) -> None:
-        """Three clients block one after the other; later, two elements are pushed."""
+        """
+        Three clients block in pops of one list, one after the other; later, two
+        elements are pushed.  This tests that waiting clients are served in order.
+        """
         rng, trip_s = Random(draw), self._cluster.network.round_trip_s
 
         def trickle() -> Script:
@@ -112,7 +128,7 @@ class QueueClients:
 
     @operation
     def work_off(self, draw: int) -> None:
-        """Two workers block again after each job, until a burst of jobs is done."""
+        """Two consumers repeat BRPOP until they have taken a burst of pushed jobs."""
         rng = Random(draw)
 
         def work() -> Script:
@@ -126,7 +142,7 @@ class QueueClients:
 
     @operation
     def clear_queue(self, node: int, draw: int) -> None:
-        """A client deletes or trims the list, with or without reading it."""
+        """A client deletes or trims the job queue, with or without reading it first."""
         calls = (
             call_of(Act.CLEAR, QUEUE, f"DEL {QUEUE}"),
             call_of(Act.CLEAR, QUEUE, f"LTRIM {QUEUE} 1 -3"),
@@ -174,7 +190,10 @@ class QueueClients:
             yield QueueCall(Act.FINISH, MOVED, [words], jobs=call.jobs)
 
     def connect(self, node: int, script: Script, patience_s: float = math.inf) -> None:
-        """Start a client at a node, or at its twin, unless it does not run."""
+        """
+        Connect a producer or consumer to a node, or to a second process under its name.
+        Do nothing if that process does not run or is suspended.
+        """
         name, number = self._testbed.at(node), next(self._numbers)
         running = [p for p in self._cluster.processes if p.name == name]
         if running and (process := running[number % len(running)]).paused_at is None:
@@ -183,7 +202,10 @@ class QueueClients:
             self.look()
 
     def look(self) -> None:
-        """Take replies and send the next calls; call this after every step."""
+        """
+        Let all producers and consumers take their replies and send their next calls;
+        call this after every simulation step.
+        """
         now = self._cluster.clock.seconds()
         for client in tuple(self._clients):
             self._receive(client)
@@ -236,14 +258,20 @@ class QueueClients:
         client.line.hang_up()
 
     def lost_with(self, process: Process) -> None:
-        """End the clients of a process that is about to end; they keep what it sent."""
+        """
+        End the producers and consumers of a process that is about to end; they still
+        get the replies that it has sent.
+        """
         for client in [one for one in self._clients if one.process is process]:
             self._receive(client)
             self._end_call(client)
             self._clients.remove(client)
 
     def finish(self, linger_s: float = 0.0) -> None:
-        """Let all clients end; those that block for ever hang up after ``linger_s``."""
+        """
+        Wait until all producers and consumers have finished; those that are blocked in
+        a pop without a timeout disconnect after ``linger_s``.
+        """
 
         def all_block() -> bool:
             return all(c.call and c.call.timeout_s == math.inf for c in self._clients)

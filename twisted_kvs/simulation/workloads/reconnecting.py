@@ -102,7 +102,10 @@ class ReconnectingClients:
         return process, SimulatedRedisClient(self._cluster, port)
 
     def _dots(self, value: bytes) -> list[Dot]:
-        """Return the writes of a value; more than one if a node has repeated it."""
+        """
+        Return the dots (ids) of the writes that have stored a value; more than one if a
+        node has executed its request again.
+        """
         stored = msgspec.json.encode(value.decode())
         return self._monitor.reads.values.get(stored, [])
 

@@ -47,8 +47,8 @@ from twisted_kvs.simulation.world.redis_client import (
 from .clients import Clients
 
 PIPELINES, POLLS = 4, 20
-"""The pipelines that each client sends in a race, and the reads of the client that
-polls."""
+"""The number of pipelines that each concurrent Redis client sends in a race, and the
+number of reads of the one client that only polls the keys."""
 RACE_S = 600.0
 """Seconds within which a race of Redis clients must end; each reply has its own
 limit."""
@@ -69,15 +69,16 @@ class _Connected:
     process: Process
     line: SimulatedRedisClient
     since: float
-    """When the client last sent or received something."""
+    """The time at which this Redis client last sent or received something; its wait for
+    a reply is measured from then."""
     pauses: int
     """How often the client's process had been suspended when it connected, to tell
     whether it was suspended since."""
     sent: float = 0.0
     """When the client sent its last pipeline."""
     lacked_at: float = -1.0
-    """When the client's node was last a proxy or a new replica, which may wait for data
-    (R15)."""
+    """The last time at which this client's node was a proxy or a new replica.  Such a
+    node may wait for data, so its replies may get a longer time limit (R15)."""
 
 
 class RedisRaces:
@@ -95,8 +96,9 @@ class RedisRaces:
         self._cluster, self._monitor = testbed.cluster, testbed.monitor
         self._tick = count().__next__
         self._stages: deque[list[tuple[Name, RacingClient]]] = deque()
-        """The coming phases of the race: clients, each with its node, that begin when
-        those before them are done."""
+        """The remaining phases of the current race of Redis clients.  Each is a list of
+        clients with their nodes, which begin when those of the previous phase are
+        done."""
         self._connected: list[_Connected] = []
         self._calls: list[list[RaceCall]] = []
         """The calls of each client of this race; empty if linearizability is not
@@ -140,7 +142,10 @@ class RedisRaces:
         self._begin(rng, scripts, apart=apart, quiet=True)
 
     def race_beside(self, node: Name, draw: int) -> None:
-        """Begin a race at the site of a node; the history goes on meanwhile."""
+        """
+        Start a race of concurrent Redis clients at the site of a node, and return at
+        once, so that it runs beside the next operations.
+        """
         self.finish()
         rng = Random(f"{draw} {self._clients.serial}")
         keys = SCRIPTED_KEYS if draw % 2 else OWN_KEYS

@@ -160,8 +160,8 @@ class SimulatedCluster:
         self.latest_us: dict[Name, int] = {}
         """The latest time that the wall clock of each node has shown."""
         self.k_given: dict[Name, int] = {}
-        """The replication factor K of nodes that are started with another one than the
-        rest."""
+        """For each node that is started with a replication factor K other than the
+        cluster's, that factor."""
         self.speaks: dict[Name, int] = {}
         """The protocol version of each node that is started with an older release."""
         self.seeds: dict[Name, tuple[Name, ...]] = {}
@@ -176,16 +176,17 @@ class SimulatedCluster:
         """Fatal errors and failed checks; the first one is raised by the step in which
         it came."""
         self.after_step: Callable[[], None] = lambda: None
-        """Called after every step of time."""
+        """A hook that the simulated cluster calls after every step of virtual time."""
         self.committing: Callable[[Name, Commit], None] = lambda name, commit: None
-        """Called with every commit of a node when it begins."""
+        """A hook that is called whenever a node begins a commit to its disk."""
         self.started: Callable[[Process], None] = lambda process: None
-        """Called with every new process."""
+        """A hook that is called with each newly started process of a node."""
         self.minted: Callable[..., None] = lambda process, batch, before: None
-        """Called when a node has made a batch of writes, with the process and the
-        arguments of ``on_minted``."""
+        """A hook that is called when a node has made a batch of writes, with the
+        process, the batch, and the versions that the batch's keys had before."""
         self.ends: Callable[[Process, bool], None] = lambda process, keep_disk: None
-        """Called with every process just before it ends."""
+        """A hook that is called with each process of a node just before it ends, and
+        with whether its disk is kept."""
 
     def locate(
         self, sites: Mapping[Name, str], *, round_trip_s: float, named: bool = True
@@ -482,7 +483,8 @@ class SimulatedCluster:
 
     def _step_s(self, end: float) -> float:
         """
-        Return the time to the next event, at least a step; nothing happens in between.
+        Return the seconds by which virtual time can jump to the next timer or other
+        event, but at least ``STEP_S``; nothing happens in between.
         """
         coming = end
         if self.clock.calls:

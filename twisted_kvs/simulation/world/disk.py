@@ -21,7 +21,7 @@ from twisted_kvs.storage.memory import MemoryStorage
 from twisted_kvs.storage.narrowing import narrow_memory
 
 SLOW_S = 0.02
-"""The seconds from which a commit is counted as slow."""
+"""A simulated commit that takes at least this many seconds is counted as slow."""
 
 
 class SimulatedDisk(MemoryStorage):

@@ -24,7 +24,11 @@ class SimulatedPorts(Service):
     """The ports of one process: for peers, and for Redis clients."""
 
     def __init__(self, node: Node, network: Network, *, beside: bool) -> None:
-        """:param beside: whether another process answers under the same node name."""
+        """
+        Create the ports of a simulated process.
+
+        :param beside: whether another process answers under the same node name.
+        """
         self.node, self._network, self._beside = node, network, beside
         self.state = PortState(node.settings, node.runtime.clock)
 

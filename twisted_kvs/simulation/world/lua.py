@@ -24,7 +24,7 @@ _sandbox = lru_cache(1)(load_sandbox)
 
 
 class _Ended(Exception):
-    """Leaves the loop of the sandbox, which would wait for the next script."""
+    """Raised to leave the Lua sandbox's loop, which would wait for the next script."""
 
 
 class SimulatedLua(LuaProcess):
@@ -46,7 +46,10 @@ class SimulatedLua(LuaProcess):
         *,
         since_s: float,
     ) -> object:
-        """Run a script; ``add`` takes as many milliseconds as its argument says."""
+        """
+        Run a Lua script.  The simulator's script ``add`` blocks the node for as many
+        virtual milliseconds as its argument says.
+        """
         source, _, _, arguments = script
         if source not in _SOURCES:
             return super().run(script, call, since_s=since_s)
@@ -60,7 +63,11 @@ class SimulatedLua(LuaProcess):
     def _converse(
         self, first: bytes, call: Callable[[list[bytes], int], object]
     ) -> object:
-        """Play the node's part in the messages of ``sandbox.lua``."""
+        """
+        Run one script in the Lua sandbox (``sandbox.lua``) within this process: send it
+        the message ``first``, answer its requests as a node does, and return the
+        result.
+        """
         waiting = [first]
         results: list[object] = []
         errors: list[Exception] = []

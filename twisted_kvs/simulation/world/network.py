@@ -40,7 +40,8 @@ REORDER_S = 0.1
 """The most seconds that the network holds a message back, so that others overtake
 it."""
 LATE_S = 0.015
-"""The seconds from which a message counts as delayed; a healthy network is faster."""
+"""A simulated message that takes at least this many seconds is counted as delayed; a
+healthy network is faster."""
 
 _FORWARDING = frozenset({Forward.__name__, ForwardGets.__name__})
 
@@ -66,8 +67,8 @@ class Faults:
     cuts: set[Link] = field(default_factory=set)
     """Directed links that carry nothing."""
     causes: dict[Link, str] = field(default_factory=dict)
-    """The name of the fault that has cut each link, under which its lost messages
-    count."""
+    """For each broken link, the name of the fault that has broken it.  The statistics
+    count the link's lost messages under that name."""
 
 
 @dataclass(slots=True)
@@ -105,7 +106,10 @@ class _Port:
 
 @dataclass(slots=True)
 class _Order:
-    """Numbers of the last message that was sent and that has arrived over a link."""
+    """
+    The sequence numbers of the last message that was sent over a link, and of the last
+    that has arrived, to notice reordering.
+    """
 
     sent: int = 0
     arrived: int = 0
@@ -471,7 +475,10 @@ class _Asking:
         self._refuse(PeerTimedOut(f"{self._peer} closed the connection"))
 
     def _refuse(self, error: Exception) -> None:
-        """Let the request fail, without a sign of life of the peer."""
+        """
+        Let a request to a peer fail with a connection error instead of an answer,
+        unless the network loses that error on its way back.
+        """
         if self._network.carries(self._peer, self._me):
             self._return(lambda: self.fail(error))
 

@@ -223,8 +223,9 @@ class RacingClient:
         self.pipelines = deque(pipelines)
         self.calls = [call for pipeline in self.pipelines for call in pipeline]
         self.awaited: deque[RaceCall | None] = deque()
-        """For each outstanding reply, the call that it completes; None within a
-        transaction."""
+        """For each reply that the Redis client still awaits, the call that it
+        completes; None for the replies to MULTI and to the commands queued before
+        EXEC."""
         self.sent: Sequence[RaceCall] = ()
         """The calls of the pipeline that the client sent last."""
         self.readonly = readonly

@@ -5,19 +5,21 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 FAR_S = 0.05
-"""The round trip above which a peer is far.  A local reply is faster than this."""
+"""The round trip in seconds above which a peer counts as far.  A Redis reply that has
+not waited for another site must be faster than this."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sites:
-    """Where the machines of one simulation run stand."""
+    """The placement of one simulation run's machines at sites (data centers)."""
 
     letters: str
-    """The site of each node, in the order of the first view: ``"aabb"`` is 2 + 2.
-    Further nodes begin again with the first letter."""
+    """The site of each node as a letter, in the order of the first view: ``"aabb"`` is
+    two sites of two nodes each.  Further nodes begin again with the first letter."""
     round_trip_ms: int
     named: bool = True
-    """Whether the nodes have ``KVS_SITE``; else only the distance is there."""
+    """Whether the nodes are told their sites by ``KVS_SITE``; if not, they only
+    experience the delay between the sites."""
 
     def __str__(self) -> str:
         unnamed = "" if self.named else " without KVS_SITE"
