@@ -19,7 +19,10 @@ from twisted_kvs.replication.replica_set import ReplicaSet
 
 @dataclass(slots=True)
 class _Unsent:
-    """The reads that one process of a peer has not heard of."""
+    """
+    The read times of keys that are still to be sent to one running process of another
+    replica, for its LRU eviction.
+    """
 
     actor: Actor | None
     reads: ReadTimes = field(default_factory=lambda: ReadTimes(READS_SENT_MAX))
@@ -28,7 +31,10 @@ class _Unsent:
 
 @dataclass(eq=False, repr=False)
 class ReadSharing:
-    """Sends the times of reads to each live replica, once in each round of gossip."""
+    """
+    Sends the times at which keys were read to each live replica, once in each round of
+    gossip, so that LRU eviction there spares these keys.
+    """
 
     runtime: Runtime
     members: Members
@@ -40,7 +46,10 @@ class ReadSharing:
         self._unsent: dict[Name, _Unsent] = {}
 
     def beat(self) -> None:
-        """Send the reads since the last call, if the policy is LRU."""
+        """
+        Tell the other replicas which keys were read here since the last call, if the
+        eviction policy is LRU.
+        """
         reads, members = self.replica_set.replica.recent_reads, self.members
         if reads is None:
             return

@@ -37,8 +37,8 @@ LOADS_MAX = 16
 a few MiB, and more of them at once would not be faster."""
 TOO_LATE = "overloaded: this node gets more requests than it can answer in time"
 TURN_LEAST_S = 0.025
-"""The least time for serving HTTP clients in one reactor turn, to which lasting
-overload shrinks it."""
+"""The lower bound of the time budget for serving HTTP clients in one reactor turn.
+Lasting overload shrinks the budget down to this."""
 TURN_S = 0.2
 """The most time for serving HTTP clients in one reactor turn; later requests get 503.
 A request may wait for one turn, for the rest of the next, and for the disk.  With 0.5 s
@@ -56,7 +56,9 @@ class Limited:
         self.used = 0
 
     def check(self, more: int) -> None:
-        """Raise ``Overloaded`` if ``more`` would exceed the limit."""
+        """
+        Raise ``Overloaded`` if ``more`` units of the resource would exceed its limit.
+        """
         if self.used + more > self._most:
             raise Overloaded(
                 f"overloaded: the limit of {self._most} {self._what} is reached"
@@ -82,7 +84,10 @@ class Turn:
 
     @property
     def spent(self) -> bool:
-        """Whether this turn has taken so long that further requests are refused."""
+        """
+        Whether this reactor turn has used up its time budget for HTTP clients, so that
+        further requests are refused.
+        """
         began = self._began
         return began is not None and self._clock.seconds() - began > self._budget_s
 
@@ -102,7 +107,8 @@ class Turn:
 
     def shorten_next(self) -> None:
         """
-        Give the next turn less time, because too many requests are in flight.
+        Halve the next reactor turn's time budget for HTTP clients, because too many
+        requests are in flight.
 
         A write needs several turns until its answer, so long turns would make it late.
         """

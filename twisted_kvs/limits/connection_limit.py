@@ -27,13 +27,15 @@ class Activity(enum.Enum):
     IDLE = "idle"
     """No request is in progress."""
     RECEIVING = "receiving"
-    """From the first byte of a request to its last."""
+    """The state of a connection from the first byte of a request to its last."""
     ANSWERING = "answering"
-    """From the last byte of a request to its answer."""
+    """The state of a connection from the last byte of a request to its answer."""
     LINGERING = "lingering"
-    """The last answer is sent; further input is dropped."""
+    """The state of a connection that has sent its last answer, but stays open and drops
+    input, so that a TCP reset does not destroy that answer."""
     CLOSING = "closing"
-    """Input is dropped; the last answers are being sent."""
+    """The state of a connection that drops input, and closes when its last answers are
+    sent."""
 
 
 class CountedConnection(Protocol):
@@ -73,7 +75,8 @@ class ConnectionLimit:
         self._clients: dict[CountedConnection, None] = {}
         self._peers: dict[CountedConnection, None] = {}
         self.surplus: dict[CountedConnection, None] = {}
-        """Connections above the limit, the oldest first."""
+        """The connections that were accepted although the connection limit was reached,
+        the oldest first.  They serve only peers and probes."""
         # The one that has been idle longest comes first.
         self._idle: dict[CountedConnection, None] = {}
 

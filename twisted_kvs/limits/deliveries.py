@@ -16,27 +16,37 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from .outbox import Outbox, reading_limit_s
 
 POLL_S = 0.05
-"""How often the send buffers are checked while they hold the reply to a pop."""
+"""How often a connection checks whether the reply to a Redis pop command has left its
+send buffers, after which the pop is confirmed."""
 RESET_S = 0.3
-"""A closed socket answers data with a TCP reset within this time.  Nothing else tells
-it from a client that has only ended its input, and still reads."""
+"""How long to wait for a TCP reset after replying to a pop, if the client has ended its
+input.  A closed socket answers data with a reset within this time; nothing else
+distinguishes it from a half-closed one that still reads."""
 
 
 class _Delivery(Struct):
-    """The unconfirmed pops of one reply."""
+    """
+    A reply with popped elements that may not have left this machine yet; the pops are
+    undone if it never does.
+    """
 
     outcome: object
     settle: Callable[[bool], None]
     end: int = 0
-    """The offset after the reply in the socket's output.  Until the reply is written,
-    it counts back from the end of the replies that are written with it."""
+    """The byte offset in the socket's output at which a reply to a pop ends; the pop is
+    confirmed when the socket has sent that much.  Until the reply is written, the
+    offset counts back from the end of the replies that are written with it."""
     not_before: float = 0.0
-    """Until when a reset may come, if the client's input had ended before the reply."""
+    """The time before which a pop is not confirmed, because its client had ended its
+    input before the reply, and a TCP reset may still show that it is gone; else 0."""
     deadline: float = 0.0
 
 
 class Deliveries:
-    """The pops of one connection whose replies have not left this machine."""
+    """
+    Tracks one connection's replies to Redis pop commands until they have left this
+    machine, so that the pops are undone if the connection breaks before.
+    """
 
     def __init__(self, outbox: Outbox, clock: IReactorTime) -> None:
         self._outbox, self._clock = outbox, clock
@@ -46,11 +56,17 @@ class Deliveries:
         self._then: Callable[[], None] | None = None
 
     def add(self, outcome: object, settle: Callable[[bool], None]) -> None:
-        """Track a reply with pops; ``settle`` is told once whether it has left."""
+        """
+        Track a reply that contains popped elements; ``settle`` is called once, with
+        whether the reply has left this machine.
+        """
         self.unwritten.append(_Delivery(outcome, settle))
 
     def place(self, outcomes: Sequence[object], sizes: Sequence[int]) -> None:
-        """Note the size of each reply of a pipeline, which may be cut off anywhere."""
+        """
+        Record where each reply to a pop ends among the replies of a Redis pipeline.
+        The connection may break between them, so each pop is confirmed separately.
+        """
         ends, end = {}, -sum(sizes)
         for outcome, size in zip(outcomes, sizes, strict=True):
             ends[id(outcome)] = end = end + size
@@ -58,7 +74,10 @@ class Deliveries:
             one.end = ends.get(id(one.outcome), 0)
 
     def send(self, replies: bytes) -> None:
-        """Send the replies to the pops that were added since the last call."""
+        """
+        Send encoded replies, and watch the socket until those to the newly tracked pop
+        commands have left this machine.
+        """
         outbox, now = self._outbox, self._clock.seconds()
         not_before = now + RESET_S if outbox.closed_by_peer() else 0.0
         outbox.put(replies, counted=len(replies))
@@ -73,7 +92,10 @@ class Deliveries:
             self._poll()
 
     def confirm_sent(self) -> None:
-        """Confirm the pops whose replies have left; the socket must still be open."""
+        """
+        Make the Redis pops final whose replies have left this machine; the socket must
+        still be open.
+        """
         if not self._written:
             return
         socket, now = self._outbox.socket, self._clock.seconds()
@@ -97,7 +119,10 @@ class Deliveries:
             self._then()
 
     def when_settled(self, then: Callable[[], None]) -> None:
-        """Call ``then`` as soon as no reply to a pop is on its way."""
+        """
+        Call ``then`` as soon as no reply to a Redis pop command waits for confirmation
+        that it has left this machine.
+        """
         if self._written:
             self._then = then
         else:

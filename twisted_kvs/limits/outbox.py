@@ -43,7 +43,8 @@ class Outbox:
         sender = sender_of(transport)
         self._send, self.closed_by_peer = sender.send, sender.closed_by_peer
         self.socket = sender.sender if isinstance(sender, TlsConnection) else sender
-        """The sender below TLS, which knows how much has left this machine."""
+        """The connection's TCP-level sender, underneath any TLS layer; it knows how
+        many bytes have left this machine."""
         self._all, self._now = unread, now
         self._waiting: list[bytes] = []
         self._full_since = 0.0
@@ -80,7 +81,10 @@ class Outbox:
                 self._full_since = self._now()
 
     def forget(self) -> None:
-        """Release the unread bytes: the client has read them, or has disconnected."""
+        """
+        Stop counting this connection's answers against the memory limit for unread
+        answers: the client has read them, or has disconnected.
+        """
         if self.unread_bytes:
             self._all.used -= self.unread_bytes
             self.unread_bytes = 0

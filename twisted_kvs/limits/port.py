@@ -28,7 +28,8 @@ class Port:
     def __init__(self, state: PortState, reactor: IReactorTime) -> None:
         self.state, self.reactor = state, reactor
         self.closing = False
-        """Whether each connection closes after its next answer."""
+        """Whether the port is shutting down; each connection then closes after its next
+        answer."""
         self._swept = reactor.seconds()
         self._open: dict[CountedConnection, None] = {}
         self._sending: list[CountedConnection] = []

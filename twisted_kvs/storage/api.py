@@ -84,7 +84,10 @@ def part_bytes(version: Version) -> int:
 
 
 class Outline(Struct, frozen=True, order=True, gc=False):
-    """A stored version without its value and past: what eviction chooses by."""
+    """
+    The metadata of a stored version, without its value and causal history.  Eviction
+    chooses its victims from these.
+    """
 
     key: str
     length: int
@@ -100,12 +103,16 @@ class Outline(Struct, frozen=True, order=True, gc=False):
 
 
 OUTLINES_MAX, OUTLINED_BYTES_MAX = 128, 4 * 2**20
-"""Limits for one query of outlines.  SQLite passes over a value to reach the rest of
-its row."""
+"""Limits for one query that lists versions without their values, for eviction: the
+number of versions, and the bytes of their values.  The bytes matter because SQLite must
+pass over a value to reach the rest of its row."""
 
 
 def first_outlines(outlines: Iterable[Outline]) -> list[Outline]:
-    """Return as many outlines as one query may."""
+    """
+    Return the first entries of a scan of version metadata, up to the limits for one
+    query: ``OUTLINES_MAX`` versions and ``OUTLINED_BYTES_MAX`` bytes of values.
+    """
     found, room = [], OUTLINED_BYTES_MAX
     for one in islice(outlines, OUTLINES_MAX):
         found.append(one)
@@ -218,7 +225,10 @@ class Storage(VersionReader, Protocol):
 
     @property
     def usage(self) -> Usage:
-        """The size of the visible versions, as of the same commit as ``result``."""
+        """
+        The bytes of data and of tombstones in the store, without partly received
+        deltas, as of the last commit whose Deferred has fired.
+        """
 
     @property
     def staged_bytes(self) -> int:
@@ -229,10 +239,18 @@ class Storage(VersionReader, Protocol):
         return None
 
     def by_counter(self, actor: Actor, above: int, upto: int) -> list[Outline]:
-        """Return an actor's first versions in a range of counters, visible or not."""
+        """
+        Return the metadata of one writer's (actor's) versions with
+        ``above < counter <= upto``, ascending, up to the limits for one query.
+        Versions that reads do not see are included.
+        """
 
     def by_expiry(self, after: Expiry) -> list[Outline]:
-        """Return the first versions that expire after ``after``, visible or not."""
+        """
+        Return the metadata of the versions that follow ``after`` in the order of
+        expiry, up to the limits for one query.  Versions that reads do not see are
+        included.
+        """
 
     @property
     def damaged(self) -> int:
@@ -332,7 +350,10 @@ class Storage(VersionReader, Protocol):
         return
 
     def end_preload(self, value: bytes) -> None:
-        """End ``preload``: free the value's space, unless a commit has used it."""
+        """
+        Free the disk space of a large value that ``preload`` has written ahead of its
+        commit, unless a commit has used it.
+        """
         return
 
     def snapshot(self) -> Snapshot:

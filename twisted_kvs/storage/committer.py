@@ -79,8 +79,9 @@ class Committer:
         self._starting: IDelayedCall | None = None
         self._gathering: IDelayedCall | None = None
         self._answered_after_s = 0.0
-        """Seconds from the last writes' commit to their answer to the clients.  Added
-        to the time that the next commit waits for these clients' next writes."""
+        """How many seconds the last writes waited between their commit and the answer
+        to their clients.  The next group commit waits that much longer for the same
+        clients to write again."""
         self._crowd = 0
         """How many writes the next commit waits for: as many as were in progress at the
         last commit, or 0 if that was small."""
@@ -119,7 +120,8 @@ class Committer:
 
     def gather(self, mint: Callable[[], None]) -> bool:
         """
-        Defer ``mint`` to the end of this reactor turn, so that writes form a batch.
+        Schedule the callback ``mint``, which turns clients' writes into versions, for
+        the end of this reactor turn, so that the turn's writes form a batch.
 
         This happens only if a write would wait anyway: for the commit in progress, or
         for the writes of other clients.
@@ -166,7 +168,8 @@ class Committer:
 
     def _start(self, waited: int, until: float) -> None:
         """
-        Start a commit, or wait one more turn while expected writes keep arriving.
+        Start a group commit, or delay it by one more reactor turn while the expected
+        writes keep arriving.
 
         :param waited: how many writes were waiting at the previous check.
         :param until: the time after which the commit waits no longer.

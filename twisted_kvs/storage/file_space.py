@@ -19,11 +19,13 @@ CHECKPOINT_BYTES = 16_000_000
 the pages are scattered over a file of 40 MB.  Small commits change the same pages again
 and again, so most of them are copied only once."""
 PIECE_WEIGHT = 8
-"""The pieces of large values count this many times towards a checkpoint: each of their
-pages must be copied, and 16 MB of them would take 50 ms."""
+"""When the size of the write-ahead log is estimated to schedule a checkpoint, the bytes
+of large values, which are stored in pieces, count this many times.  Each of their pages
+must be copied, and 16 MB of them would take 50 ms."""
 WAL_BYTES_MAX = 2**30
 CAPPED_WAL_BYTES_MIN = 20 * 2**20
-"""The least limit for the log of a store with a cap: above its usual size."""
+"""A store with a cap on its data limits its write-ahead log to a share of that cap, but
+never to less than this, which is above the log's usual size."""
 FREE_PAGES = 128
 """A busy store keeps up to this many free pages for new rows; see ``FREE_SHARE``."""
 FREE_SHARE = 10
@@ -60,7 +62,8 @@ class Due(enum.IntEnum):
     CUT = 5
     """Copy the write-ahead log into the database file, and truncate the log."""
     REST = 6
-    """The store is idle: schedule ``GIVE_BACK``, ``PACK`` and ``CUT`` as needed."""
+    """Maintenance of an idle store: flush the write buffer, and schedule a vacuum and
+    the truncation of the write-ahead log as needed."""
     MOVE = 7
     """Move the rows of small commits from the write buffer to the main table."""
     PIECES = 8
@@ -83,7 +86,8 @@ class FileSpace:
         """Pages written to the write-ahead log since the last checkpoint, estimated;
         decides when the next checkpoint is due."""
         self._free_max: int | None = None
-        """The vacuum in progress ends at this many free pages; None: there is none."""
+        """The number of free database pages at which the running incremental vacuum
+        stops; None if no vacuum is running."""
         self._given_back_pages = GIVEN_BACK_PAGES
         self._removed = removed
         """Rows that were removed or became smaller since the file was rewritten;
@@ -101,7 +105,10 @@ class FileSpace:
         self._removed += removed
 
     def count_piece(self, size: int) -> None:
-        """Account for a piece of a large value with this many bytes."""
+        """
+        Count a written or deleted piece of a large value, of ``size`` bytes, towards
+        the next checkpoint of the write-ahead log.
+        """
         self._pages += PIECE_WEIGHT * size // self._page_bytes
 
     @property

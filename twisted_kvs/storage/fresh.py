@@ -23,7 +23,8 @@ FRESH_MAX = 3000
 """The write buffer (``fresh`` and ``replaced``) is flushed to the main table when it
 has this many rows."""
 LARGE_STORE_ROWS = 50_000
-"""From this many rows on, a store flushes its write buffer at ``LARGE_FRESH_MAX``."""
+"""A store with at least this many rows counts as large, and flushes its write buffer
+earlier: at ``LARGE_FRESH_MAX`` rows."""
 LARGE_FRESH_MAX = 1000
 """The write buffer of a large store is flushed at this many rows.  There few rows share
 a page, so a flush takes longer, and commits wait for it."""
@@ -78,8 +79,9 @@ _NO_ROW = (0,) * 9
 ARRIVAL_COLUMNS = len(_NO_ROW) + 2
 _ARRIVAL = f"({', '.join('?' * ARRIVAL_COLUMNS)})"
 _STEP = 8
-"""The INSERT of a larger commit is padded with empty rows to a multiple of this, so
-that there are few lengths, and Python keeps a prepared statement for each."""
+"""A commit's INSERT into the write buffer, unless it is short, is padded with empty
+rows to a multiple of this.  So there are few different statements, and Python keeps
+each of them prepared."""
 
 
 def select_stored(columns: str, where: str) -> str:

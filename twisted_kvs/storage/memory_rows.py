@@ -129,7 +129,10 @@ class Rows:
             self.drop(dot)
 
     def forget_empty_actors(self) -> None:
-        """Forget actors without rows; call it only while no cursor is in use."""
+        """
+        Drop the index entries of writers (actors) that have no stored versions left;
+        call it only while no scan cursor is in use.
+        """
         if self._emptied:
             self._actors = {a: rows for a, rows in self._actors.items() if rows.rows}
             self._emptied = False
@@ -156,7 +159,8 @@ class Rows:
 
     def after(self, upto: VersionVector, after: Cursor) -> Iterator[tuple[Cursor, Row]]:
         """
-        Yield position and row of each version behind ``after`` that ``upto`` covers.
+        Yield scan position and row of each stored version after the cursor ``after``
+        that the version vector ``upto`` covers.
         """
         for first, actor, of_actor in self.ordered(upto):
             for counter, row in of_actor.between(after - first, upto[actor]):
@@ -186,7 +190,10 @@ class Rows:
         return None
 
     def within(self, pasts: Pasts, loses: Callable[[Version], bool]) -> list[Dot]:
-        """Return the dots of the versions whose causal history a range would drop."""
+        """
+        Return the dots (write ids) of the versions in the range ``pasts`` whose causal
+        history compaction would drop.
+        """
         of_actor = self._actors.get(pasts.actor, ActorRows(0))
         rows = [row for _, row in of_actor.between(pasts.above, pasts.last)]
         return [r.version.dot for r in rows if loses(r.version) and not r.stage]

@@ -74,7 +74,10 @@ class _Count:
         self._hash ^= version_hash & HASH_MASK
 
     def tally(self, whole: Tally) -> Tally:
-        """Return checksum and counts for a store with only these rows of ``whole``."""
+        """
+        Return the checksum and version counts for one part of a split store, from the
+        rows added so far; ``whole`` has those of the original store.
+        """
         fenced = whole.active_fences
         return Tally(
             serial=whole.serial,

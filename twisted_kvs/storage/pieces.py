@@ -26,19 +26,23 @@ from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import merges
 
 Prefetched: TypeAlias = dict[tuple[int, bytes], bytes | None]
-"""Large values by reference and ``row_label``; None if damaged or just deleted."""
+"""Large values that were read ahead on another thread, by their id (reference) and the
+``row_label`` of their row; None for one that is damaged or was just deleted."""
 
 PIECES_FORMAT = 6
 PIECE_BYTES = 2**20
 SPARE_BYTES = 17 * 2**20
-"""A busy store keeps this much garbage, whose pages the next large value takes over.
-Otherwise it would vacuum the file after each overwrite, and then enlarge it again."""
+"""A busy store keeps up to this many bytes of deleted large values on disk, and the
+next large value takes over their pages.  Otherwise it would vacuum the file after each
+overwrite, and then enlarge it again."""
 _NUMBER_SHIFT = 27
 _CRDT_BIT = 2**26
 _LENGTH_MASK = _CRDT_BIT - 1
 _LABEL = -1
-"""The position of the piece that repeats dot, expiry and hash of the value's row.  A
-read compares these and the CRC of each piece, in a third of the time of the hash."""
+"""A large value is stored in pieces by byte position.  This special position holds an
+extra piece that repeats dot (write id), expiry and hash of the value's row.  A read
+compares these and the CRC of each piece, in a third of the time that hashing the value
+would take."""
 
 LENGTH = (
     f"CASE typeof(value) WHEN 'integer' THEN value & {_LENGTH_MASK}"
@@ -76,7 +80,10 @@ _FORGET_EMPTY = (
 
 
 def row_label(dot: int, expires: int, hash_: int | None) -> bytes:
-    """Return the bytes that tie the pieces of a value to the columns of its row."""
+    """
+    Return the label that is stored with the pieces of a large value: dot (write id),
+    expiry and hash of its row.  A read compares it with the row to detect damage.
+    """
     return f"{dot} {expires} {hash_}".encode()
 
 
@@ -107,7 +114,10 @@ def read_values_of(connection: sqlite3.Connection, key: str) -> Prefetched:
 
 
 def copy_pieces(connection: sqlite3.Connection) -> None:
-    """Copy the pieces of this database's rows from the attached database ``whole``."""
+    """
+    Copy the pieces of the large values that this database's rows refer to from the
+    store that is being split, which is attached as ``whole``.
+    """
     if _has_tables(connection, "whole"):
         for statement in _SCHEMA:
             connection.execute(statement)
@@ -131,21 +141,28 @@ class PieceWriter:
     def __init__(
         self, connection: sqlite3.Connection, count: Callable[[int], None]
     ) -> None:
-        """:param count: gets the bytes of each piece that is written or deleted."""
+        """
+        Continue with the large values that the database has, and find the unused ones.
+
+        :param count: gets the bytes of each piece that is written or deleted.
+        """
         self._connection, self._execute = connection, connection.execute
         self._count = count
         self._number = 0
-        """The greatest number of a value; 0 while the store has never had one."""
+        """The greatest serial number given to a large value, from which the next one's
+        id is made; 0 if the store has never had a large value."""
         self._preloaded: dict[int, tuple[bytes, int]] = {}
-        """The values that are written before their commit, by ``id``, each with its
-        reference."""
+        """The large values that are written to disk ahead of their commit, by Python
+        ``id``; each with the integer (reference) by which its row will refer to it."""
         self._complete: set[int] = set()
-        """The references of those preloaded values whose pieces are all durable."""
+        """The ids (references) of the large values that were written ahead of their
+        commit and are completely on disk."""
         self._garbage: Sequence[int] = ()
         self._deletable: Sequence[int] = ()
         self._spare_bytes = 0
         self.has_excess = False
-        """Whether there is more garbage than the store keeps."""
+        """Whether deleted large values take more disk space than the store keeps for
+        reuse, so that maintenance must remove their pieces."""
         if _has_tables(connection):
             [(last,)] = self._execute("SELECT ifnull(max(reference), 0) FROM piece")
             self._number = (last >> _NUMBER_SHIFT) + 1
@@ -155,10 +172,10 @@ class PieceWriter:
 
     def preload(self, value: bytes) -> Iterator[bool]:
         """
-        Write the pieces of a value before its commit, one with each step.
+        Write a large value to disk ahead of its commit, one piece per iteration.
 
-        Run each step in a transaction of its own, and none after one has failed.  The
-        pieces are kept until a commit inserts the same object, or ``end_preload``.
+        Run each iteration in a transaction of its own, and none after one has failed.
+        The pieces are kept until a commit inserts the same object, or ``end_preload``.
         """
         if id(value) in self._preloaded or not self._is_allowed():
             return
@@ -172,12 +189,18 @@ class PieceWriter:
         self._complete.add(reference)
 
     def end_preload(self, value: bytes) -> None:
-        """Turn a preloaded value into garbage, unless a commit has used it."""
+        """
+        Give up a large value that was written ahead of its commit, so that its pieces
+        are deleted; nothing happens if a commit has used it.
+        """
         self._take(value)
         self.find_garbage()
 
     def attach(self, value: bytes, label: bytes) -> bytes | int:
-        """Return what a new row holds in place of a large value; write its pieces."""
+        """
+        Store a large value in pieces, and return the integer (reference) that its new
+        row holds instead.  In an older on-disk format, return the value itself.
+        """
         assert len(value) > LARGE_BYTES
         if not self._is_allowed():
             return value
@@ -194,7 +217,10 @@ class PieceWriter:
         return bool(format_ >= PIECES_FORMAT)
 
     def _take(self, value: bytes) -> int:
-        """Forget a preloaded value; return its reference if it is complete, else 0."""
+        """
+        Stop tracking a large value that was written ahead of its commit; return its id
+        (reference) if all its pieces are on disk, else 0.
+        """
         _, reference = self._preloaded.pop(id(value), (b"", 0))
         if reference not in self._complete:
             return 0
@@ -227,7 +253,10 @@ class PieceWriter:
     # Garbage.
 
     def find_garbage(self) -> None:
-        """Look for values without a row; call it after rows may have been deleted."""
+        """
+        Find the large values that no row refers to any more, to delete their pieces
+        later; call it after rows may have been deleted.
+        """
         if self._number and _has_tables(self._connection):
             preloaded = {reference for _, reference in self._preloaded.values()}
             loose = self._execute("SELECT reference FROM loose LIMIT 100")
@@ -237,7 +266,7 @@ class PieceWriter:
 
     def release(self) -> None:
         """
-        Allow the garbage found so far to be deleted.
+        Allow the pieces of the unused large values found so far to be deleted.
 
         The reading thread calls this between reads, because a read fetches a row and
         its pieces in two transactions.
@@ -245,11 +274,14 @@ class PieceWriter:
         self._deletable = self._garbage
 
     def keep_no_spare(self) -> None:
-        """Have all garbage deleted, until the next large value is written."""
+        """
+        Have the pieces of all unused large values deleted, and keep none for reuse,
+        until the next large value is written.
+        """
         self._spare_bytes = 0
 
     def sweep(self) -> None:
-        """Delete one piece of garbage."""
+        """Delete one stored piece of a large value that no row refers to any more."""
         self._delete_piece()
         # Some builds of SQLite overwrite deleted pages.
         self._count(PIECE_BYTES)

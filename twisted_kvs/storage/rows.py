@@ -34,8 +34,9 @@ HASH_MASK = 2**64 - 1
 Row: TypeAlias = tuple[int, str, bytes, int, bytes | None, int, int, int, int]
 """The columns of the table ``version``, in its order."""
 Columns: TypeAlias = tuple[int, bytes | int, int, bytes | None, int, int | None]
-"""The columns that make a version, without its key: dot, value, ts, past, expires and
-hash.  An integer in place of the value refers to its pieces."""
+"""The SQLite columns that make a version, without its key: dot (write id), value,
+timestamp, past (causal history), expiry and hash.  An integer in place of the value
+refers to a large value that is stored separately, in pieces."""
 
 _encode_past = msgspec.msgpack.Encoder().encode
 _decode_past = msgspec.msgpack.Decoder(list[int]).decode
@@ -68,8 +69,10 @@ class ActorNumbers:
         self._numbers: dict[Actor, int] = {}
         self._names: dict[int, Actor] = {}
         self._last = self._stored = self._settled = 0
-        """Three actor numbers: the greatest that is assigned, the greatest in the
-        table, and the greatest in the table when ``find_stored`` last looked."""
+        """Three positions in the numbering of actors (writing processes), which show
+        the numbers that are still to be stored: the greatest that is assigned, the
+        greatest in the table ``actor``, and the greatest there when ``find_stored``
+        last looked."""
         self._last_past: tuple[VersionVector, bytes | None] = {}, None
         """The last past (causal history) that was encoded, and its encoding.  A cache:
         the versions of a batch have the same past."""
@@ -77,7 +80,10 @@ class ActorNumbers:
         self.refresh()
 
     def offer(self, prefetched: Prefetched) -> None:
-        """Let ``unpack`` use these large values, in place of those offered before."""
+        """
+        Cache large values that another thread has read ahead, so that ``unpack`` need
+        not read them from disk.  They replace the values cached before.
+        """
         self._prefetched = prefetched
 
     def refresh(self) -> None:
@@ -92,7 +98,9 @@ class ActorNumbers:
             self._last = max(number, self._last)
 
     def name(self, number: int) -> Actor:
-        """Return the actor of a number that a stored row contains."""
+        """
+        Return the actor (writing process) for which a number in a stored row stands.
+        """
         if number not in self._names:
             self.refresh()
         return self._names[number]

@@ -1,4 +1,7 @@
-"""SQL that surveys a store: its versions without values (R45), its size and stages."""
+"""
+SQL scans of a store: its versions without their values, for eviction (R45); the size of
+its data; and the incoming deltas (stages) that have rows.
+"""
 
 from __future__ import annotations
 
@@ -29,13 +32,19 @@ _SIZES = select_stored(f"CAST(key AS BLOB), {LENGTH}, expires, stage", "1")
 def scan(
     connection: sqlite3.Connection, query: str, bounds: tuple[int, int]
 ) -> list[Outline]:
-    """Return the first rows of ``BY_DOT`` or ``BY_EXPIRY``."""
+    """
+    Run a query that lists version metadata by write id (``BY_DOT``) or by expiry
+    (``BY_EXPIRY``); return its first rows, up to the limits for one query.
+    """
     with closing(connection.execute(query, bounds)) as rows:
         return first_outlines(Outline(*row) for row in rows)
 
 
 def with_usage(connection: sqlite3.Connection, record: Record) -> Record:
-    """Return a record with the size of its versions; read all rows if it lacks that."""
+    """
+    Return a commit's metadata record with the size of the store's versions filled in;
+    if the record lacks it, measure it by reading all rows.
+    """
     visible = {0, *dict(record.valid)}
     usage = record.usage or measure(
         (key.decode(errors="replace"), length, expires)
@@ -46,7 +55,7 @@ def with_usage(connection: sqlite3.Connection, record: Record) -> Record:
 
 
 def stored_stages(connection: sqlite3.Connection) -> list[int]:
-    """Return the stages that have rows."""
+    """Return the numbers of the incoming deltas (stages) that have rows on disk."""
     # Each query jumps to the next stage in the index.  SELECT DISTINCT would read
     # all rows, and a stage may have a million.
     found: list[int] = []

@@ -127,10 +127,12 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     number (stage), how far the removal has come (``ActiveFence.searched``), and the
     sender's version vector."""
     usage: Usage | None = None
-    """The size of the visible versions; None if it must be measured: after a split, or
-    a commit of release 0.3.0."""
+    """The bytes of data and of tombstones in the store, without partly received deltas.
+    None if they must be measured: after a split into groups, or a commit by release
+    0.3.0."""
     staged_bytes: int = 0
-    """The size of the partly received deltas; they do not outlast their process."""
+    """The bytes of the deltas that were only partly received from peers at this commit;
+    a restart discards those deltas."""
 
     def tally(self, fences: Mapping[int, Fence]) -> Tally:
         """
@@ -385,7 +387,10 @@ def read_meta(connection: sqlite3.Connection, name: str) -> bytes:
 
 
 def complete_state(connection: sqlite3.Connection, record: Record) -> ReplicaState:
-    """Return the replica's whole state: the record's, plus view and retired actors."""
+    """
+    Return the replica's whole stored state: that in the commit's metadata record, plus
+    the view and the retired actors (ended writers), which have rows of their own.
+    """
     return msgspec.structs.replace(
         record.state,
         retired=read_meta(connection, "retired"),

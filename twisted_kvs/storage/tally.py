@@ -67,7 +67,8 @@ class Tally:
     live_hash: int = 0
     visible: int = 0
     usage: Usage = NO_USAGE
-    """The size of the visible versions."""
+    """The bytes of data and of tombstones in the store, without partly received
+    deltas."""
     valid: dict[int, int] = field(default_factory=dict)
     """For each completely received delta (valid stage), the oldest first: how many of
     its versions are not merged into the ordinary ones yet."""
@@ -157,13 +158,17 @@ class Tally:
             self._fill(stage, -1, version_hash, -usage)
 
     def mark_incomplete(self, stage: int) -> None:
-        """Record that a partly received delta has lost versions to another transfer."""
+        """
+        Record that another transfer has taken over versions of a partly received delta,
+        which therefore must never become visible.
+        """
         if stage in self.filling:
             self.filling[stage] = replace(self.filling[stage], incomplete=True)
 
     def count_folded(self, stage: int, rows: int) -> None:
         """
-        Count versions of a received delta that became ordinary ones or were removed.
+        Record progress in merging a received delta into the store: ``rows`` of its
+        versions have become ordinary ones, or were removed.
         """
         self.valid[stage] -= rows
         assert self.valid[stage] >= 0

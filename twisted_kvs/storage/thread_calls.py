@@ -31,7 +31,7 @@ def write_commit(
 
 
 def maintain_slice(writer: CommitWriter, due: Due) -> Due:
-    """Do one step of maintenance, and return the next."""
+    """Do one step of database maintenance, and return the kind that is due next."""
     writer.maintain(due)
     return writer.due
 

@@ -35,8 +35,9 @@ _NO_EVICTION = (
     "CASE WHEN EXISTS (SELECT 1 FROM meta WHERE name = 'evictions')"  # noqa: S608  # constant
     f" THEN NOT EXISTS ({_TOMBSTONES}) ELSE 1 END"
 )
-"""The SQL condition that the key of the row ``own`` has no tombstone that might name
-evicted versions (R45).  A store that never had such a tombstone saves the search."""
+"""The SQL condition that a row's key has no tombstone that might list evicted versions;
+only then does compaction drop the row's causal history by range.  The row has the alias
+``own``.  A store that never had such a tombstone skips the search (R45)."""
 
 
 def _select(columns: str, where: str) -> str:
@@ -107,7 +108,10 @@ class UnsettledRows:
         return None
 
     def note_evictions(self) -> None:
-        """Record that the store may have tombstones that name evicted versions."""
+        """
+        Record in the database that it may have tombstones that list evicted versions;
+        from then on compaction checks for them before it drops causal history by range.
+        """
         self._execute("INSERT OR IGNORE INTO meta VALUES ('evictions', x'')")
 
     def forget_range(self, pasts: Pasts) -> int:

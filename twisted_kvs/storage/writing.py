@@ -59,11 +59,13 @@ _Present: TypeAlias = tuple[int, int, int, str]
 """What a commit looks up about a version that is already stored: its dot (write id),
 the number of the transfer that brought it (stage), its hash and its key."""
 _Sized: TypeAlias = tuple[int, int, int, str, int, int]
-"""``_Present``, and the length of the version's value and its expiry."""
+"""What a commit looks up about a stored version, to update the store's counts: dot
+(write id), transfer number (stage), hash, key, length of the value, and expiry."""
 
 SWEEP_ROWS = 1000
 FOLD_BYTES = 2 * 2**20
-"""Limit for the staged values that one commit folds: SQLite writes them again."""
+"""Limit for the bytes of a received delta that one commit merges into the store's
+ordinary versions, because SQLite writes these rows again."""
 EXAMINED_PER_REMOVED = 20
 """Bounds one step of removing the versions that a full resynchronisation found deleted:
 it examines at most this many versions per version that it may remove, since usually
@@ -138,7 +140,10 @@ class CommitWriter:
         return record
 
     def write_piece(self, steps: Iterator[bool]) -> tuple[bool, Due]:
-        """Run a step of ``preload``; return whether one follows, and ``due``."""
+        """
+        Write the next piece of a large value ahead of its commit; return whether to
+        call again, and the database maintenance that is due.
+        """
         return self._in_transaction(lambda: next(steps, False)), self.due
 
     def close(self) -> None:
@@ -324,7 +329,7 @@ class CommitWriter:
         )
 
     def _is_ordinary(self, commit: Commit) -> bool:
-        """Whether a commit can be counted without a look at the stored rows."""
+        """Whether a commit can update the checksum without reading stored rows."""
         tally = self._tally
         return (
             self._state is not None
@@ -546,7 +551,7 @@ class CommitWriter:
         return msgspec.json.decode(rows, type=list[_Sized])
 
     def _count_gone(self, dots: list[int]) -> list[_Sized]:
-        """Take the rows of these dots out of the counts; return those that exist."""
+        """Deduct the rows of these write ids from checksum and counts; return them."""
         rows = self._present(dots)
         for _, stage, hash_, key, length, expires in rows:
             usage = measure([(key, length, expires)])
@@ -580,7 +585,7 @@ class CommitWriter:
         self.space.count(_pages(rows) + self._scattered(len(rows)))
 
     def _attach(self, row: Row) -> tuple[object, ...]:
-        """Return the row of a large value with the reference to its pieces."""
+        """Store a row's large value in pieces; return the row that refers to them."""
         label = row_label(row[0], row[7], row[6])
         return *row[:2], self.pieces.attach(row[2], label), *row[3:]
 

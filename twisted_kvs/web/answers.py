@@ -115,7 +115,10 @@ class Answers:
         """How many answers were flagged as stale."""
 
     def completing(self, complete: Callable[[str], str]) -> Answers:
-        """Return a copy whose causal payloads keep the parts of other groups (G5)."""
+        """
+        Return a copy of this answer builder for a cluster with groups (shards): its
+        causal payloads also keep what the client has seen of the other groups (G5).
+        """
         # Runs for each request.  A copy made with ``vars`` has slow attributes.
         answers, encode = object.__new__(Answers), self._encode
         answers._node, answers._lines = self._node, self._lines
@@ -143,7 +146,10 @@ class Answers:
         return self.write(found, Operation.GET, (Write(key),), options)
 
     def _fits(self, token: str) -> bool:
-        """Whether a client can send back a payload that it gets in a header."""
+        """
+        Whether an encoded causal payload is short enough for a request header, so that
+        a client that gets it in a header can send it back.
+        """
         return len(token) <= self._header_bytes_accepted
 
     def watch(
@@ -187,9 +193,10 @@ class Answers:
         client_left: Callable[[], bool] | None = None,
     ) -> Deferred[Answer]:
         """
-        Write: PUT answers 201 or 200, DELETE 200 or 404, BATCH 200.
+        Execute an HTTP write request, and return its answer.
 
-        412 if a condition fails.
+        The status is 201 or 200 for PUT, 200 or 404 for DELETE, and 200 for a batch.
+        It is 412 if a condition fails.
         """
         changing = self._node.writes.change(
             operation, writes, payload, options, client_left=client_left
@@ -204,9 +211,12 @@ class Answers:
         when_sent: Callable[[Callable[[bool], None]], None],
     ) -> Answer:
         """
-        Run commands: 200; 412 if a condition fails, 400 if a command does.
+        Run the Redis commands of ``POST /v1/commands``, and return the HTTP answer.
 
-        :param when_sent: takes a function that must learn whether the answer has left.
+        The status is 200; 412 if a condition fails, 400 if a command does.
+
+        :param when_sent: registers a callback that must learn whether the answer has
+            left this machine; if it has not, the commands' pops are undone.
         """
         step, conditions = planned
         result, settle = await self._node.steps.run_one(
@@ -383,7 +393,10 @@ class Answers:
 
 
 def _staleness(seconds: float) -> str:
-    """Return a staleness as clients see it: never too small; ``inf`` if unknown."""
+    """
+    Format a read's staleness in seconds for the header ``KVS-Staleness``: rounded up,
+    or ``inf`` if it is unknown.
+    """
     return f"{math.ceil(seconds * 1000) / 1000}" if seconds < math.inf else "inf"
 
 

@@ -13,8 +13,9 @@ class Answer(NamedTuple):
     status: int
     body: bytes
     headers: tuple[tuple[str, str], ...] = ()
-    """Further headers: ``KVS-*``, ``ETag``, ``Allow``, ``Retry-After``,
-    ``WWW-Authenticate``, and for browsers those of ``INERT``."""
+    """The headers of an HTTP answer besides the standard ones: ``KVS-*``, ``ETag``,
+    ``Allow``, ``Retry-After``, ``WWW-Authenticate``, and those that keep a browser from
+    running a stored file (``INERT``)."""
     content_type: str = JSON
 
 
@@ -23,7 +24,7 @@ class Chunks(Protocol):
 
     async def next(self) -> bytes | None:
         """
-        Return the next piece, or None at the end; wait as long as there is none.
+        Wait for the next piece of a streamed HTTP body; return None at its end.
 
         The port asks for a piece when the client has taken the last one, never for two
         at once.  A client receives a piece completely, or its connection breaks.  Keep
@@ -34,7 +35,8 @@ class Chunks(Protocol):
 
     def close(self) -> None:
         """
-        Release everything; the port calls this once, however the stream has ended.
+        Release the resources of a streamed HTTP body.  The port calls this once,
+        however the stream has ended.
 
         Before this, the port cancels a ``next`` that is still waiting.
         """

@@ -21,15 +21,16 @@ from .kinds import KindName, kind_named, parse_content, parse_excerpt
 from .names import Database, key_of
 
 BODY_BYTES_MAX = 22 * 2**20
-"""Limit for the body of a batch, whatever the limit of values; the largest value fits
-in base64."""
+"""Size limit for the body of ``POST /v1/batch``, independent of the configured limit
+for values.  The largest possible value fits into it in base64."""
 DEPTH_MAX = parsing.JSON_DEPTH_MAX + 2
 """Limit for JSON nesting in a batch, whose values are two levels deeper."""
 _ELEMENT_ITEMS = ITEMS_MAX // ELEMENTS_MAX
 _ETAG = re.compile("[!#-~]+")
 _PLACE = re.compile(r"\$\[([0-9]+)\]")
 STAMP = r"[0-9]{1,13}(?:\.[0-9]{1,6})?"
-"""Pattern of a time in seconds since the epoch; it fits every time of a version."""
+"""The regular expression for an expiry time that a client sends, in seconds since the
+epoch.  It has enough digits for any time that a version can hold."""
 
 
 class KeyWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -37,19 +38,25 @@ class KeyWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     key: str | msgspec.UnsetType = msgspec.UNSET
     key_base64: bytes | msgspec.UnsetType = msgspec.UNSET
-    """In place of ``key``: a name of any bytes."""
+    """The key to write, in base64, for a name of any bytes; sent in place of
+    ``key``."""
     db: Database | msgspec.UnsetType = msgspec.UNSET
-    """The database, 0 by default.  With it, ``key`` may be any text."""
+    """The number of the Redis database to write to, 0 by default.  If a client sends
+    it, ``key`` may be any text."""
     value: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
     """The value to write: any JSON value, also null."""
     kind: KindName | msgspec.UnsetType = msgspec.UNSET
-    """Makes ``value`` a counter, a hash, a set, a sorted set, a list or a stream."""
+    """The data type as which the JSON in ``value`` is stored: a counter, hash, set,
+    sorted set, list or stream.  Without it, the value is a plain one."""
     length: int | msgspec.UnsetType = msgspec.UNSET
-    """The length of a list or stream; the write is refused if it lacks elements."""
+    """The full length of the list or stream that a client writes, as a read reported
+    it.  The write is refused if it has another number of elements, so that writing back
+    a truncated read does not lose the rest."""
     last_id: str | msgspec.UnsetType = msgspec.UNSET
-    """The greatest id that a stream has had, if that entry was deleted."""
+    """The greatest entry id that the written Redis stream has ever had; needed only if
+    that entry was deleted."""
     base64: bytes | msgspec.UnsetType = msgspec.UNSET
-    """In place of ``value``: a binary value."""
+    """A binary value to write, in base64; sent in place of the JSON field ``value``."""
     content_type: str | msgspec.UnsetType = msgspec.UNSET
     """The media type of a binary value."""
     ttl: Annotated[int, msgspec.Meta(ge=1, le=TTL_S_MAX)] | msgspec.UnsetType = (
@@ -57,19 +64,21 @@ class KeyWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     )
     """After how many seconds the value expires."""
     expires: str | msgspec.UnsetType = msgspec.UNSET
-    """In place of ``ttl``: when it expires, in seconds since the epoch."""
+    """When the written value expires, in seconds since the epoch; sent in place of
+    ``ttl``."""
     deleted: bool = False
-    """Delete the key; there is no value then."""
+    """Whether the write deletes its key; it must not have a value then."""
 
 
 class BatchWrite(KeyWrite, frozen=True):
     """One write of a batch: ``value``, ``base64``, ``deleted`` or only a condition."""
 
     if_match: str | msgspec.UnsetType = msgspec.UNSET
-    """Only if the key has this ETag; ``*``: any value.  Null is refused: a client that
-    has no ETag must not write without a condition by accident."""
+    """A condition of a batch write: the key must have this ETag, or for ``*`` any
+    value.  Null is refused: a client that has no ETag must not write without a
+    condition by accident."""
     if_none_match: str | msgspec.UnsetType = msgspec.UNSET
-    """``*``: only if the key has no value."""
+    """A condition of a batch write: if it is ``*``, the key must have no value."""
 
 
 OPTIONS = frozenset(BatchWrite.__struct_fields__) - {
@@ -80,8 +89,9 @@ OPTIONS = frozenset(BatchWrite.__struct_fields__) - {
     "length",
     "last_id",
 }
-"""Fields of a batch write that a request about one key refuses.  It ignores the other
-fields, as 0.2.0 did."""
+"""The JSON fields of a batch write, such as ``ttl`` and ``if_match``, that are an error
+in the body of a single-key request.  Any other extra field is ignored there, as in
+release 0.2.0."""
 _OBJECTS = msgspec.json.Decoder(list[dict[str, msgspec.Raw]])
 _LIST = msgspec.json.Decoder(list[msgspec.Raw])
 _WRITE = msgspec.json.Decoder(BatchWrite)
@@ -238,7 +248,11 @@ def parse_value(
 
 
 def _complete(excerpt: Excerpt, item: KeyWrite) -> Excerpt:
-    """Refuse what a read has shown of a long list: writing it would lose the rest."""
+    """
+    Raise ``BadRequest`` if a written list or stream does not have its stated
+    ``length``, or if a list is empty.  A read shows only the beginning of a long list,
+    and writing that back would lose the rest.
+    """
     count = excerpt.before + len(excerpt.contents)
     if item.length not in (msgspec.UNSET, count):
         raise BadRequest(

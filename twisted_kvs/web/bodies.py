@@ -22,7 +22,7 @@ from .names import Database, fields_of
 
 _T = TypeVar("_T")
 Optional: TypeAlias = _T | UnsetType
-"""A field that is there only where it applies."""
+"""The type of a JSON field that is left out of an answer where it does not apply."""
 OnlyTrue: TypeAlias = Annotated[bool, msgspec.Meta(extra_json_schema={"const": True})]
 
 
@@ -52,7 +52,8 @@ class DetailedError(Error, frozen=True):
 
     code: str
     at: Optional[int] = UNSET
-    """Number of the item that is to blame, if there are several."""
+    """Which item of the request caused the error, if it has several: the index of a
+    write or command, or the line number in a bulk load."""
 
 
 class ValueFields(TypedDict, total=False):
@@ -72,31 +73,32 @@ class KeyState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A key with its value and metadata, as listings and the change feed show it."""
 
     db: Optional[Database] = UNSET
-    """The database, unless it is 0."""
+    """The number of the key's Redis database; absent for database 0."""
     key: Optional[str] = UNSET
     key_base64: Optional[bytes] = UNSET
-    """In place of ``key``: a name that is no printable text.  Only in answers to
-    requests with ``db`` or ``all=true``."""
+    """The key in base64, sent in place of ``key`` if it is not printable text.  Only in
+    answers to requests with ``db`` or ``all=true``."""
     etag: Optional[str] = UNSET
     timestamp: Optional[str] = UNSET
-    """Seconds since the epoch, with six decimals."""
+    """When the key's value was written, in seconds since the epoch with six
+    decimals."""
     node_id: Optional[int] = UNSET
     kind: Optional[KindName] = UNSET
     """The CRDT type of the value; absent for a plain value."""
     length: Optional[int] = UNSET
     """The length of a list or stream; ``value`` may have fewer elements, or none."""
     last_id: Optional[str] = UNSET
-    """The greatest id that a stream has had."""
+    """The greatest entry id that the key's Redis stream has ever had."""
     value: Optional[msgspec.Raw] = UNSET
-    """The JSON that was written."""
+    """The key's value as JSON; absent if the value is binary."""
     base64: Optional[bytes] = UNSET
-    """In place of ``value``: a binary value."""
+    """The key's binary value in base64, sent in place of the JSON field ``value``."""
     content_type: Optional[str] = UNSET
     """The media type of a binary value."""
     deleted: Optional[OnlyTrue] = UNSET
     """True if the key has no value."""
     expires: Optional[str] = UNSET
-    """When the value expires; like ``timestamp``."""
+    """When the value expires, in seconds since the epoch with six decimals."""
     siblings: Optional[int] = UNSET
     """The number of concurrent versions, if there are several."""
 
@@ -105,9 +107,11 @@ class KeyLine(KeyState, frozen=True, kw_only=True, tag_field="type", tag="key"):
     """A line of the feed: the state of a key."""
 
     hidden: Optional[list[ValueFields]] = UNSET
-    """With ``all=true``: the concurrent versions that have lost, the greatest first."""
+    """The key's concurrent versions that have lost against the shown one, the highest
+    ranked first.  Only in a change feed that was opened with ``all=true``."""
     omitted: Optional[int] = UNSET
-    """How many losing siblings ``hidden`` lacks, because the line would be too long."""
+    """How many of the key's losing concurrent versions this line of the change feed
+    leaves out of its list ``hidden``, because the line would be too long."""
 
 
 class ResetLine(msgspec.Struct, frozen=True, tag_field="type", tag="reset"):
@@ -137,9 +141,11 @@ class Listing(Success, frozen=True, kw_only=True):
     prefixes: list[str]
     """The folders: common prefixes of keys, up to the delimiter."""
     prefixes_base64: Optional[list[bytes]] = UNSET
-    """With ``db``: the folders whose names are no printable text."""
+    """In a key listing with ``db``: the folders (common key prefixes) that are not
+    printable text, in base64."""
     next: str | None
-    """``after`` of the next page; null on the last one."""
+    """The cursor for the next page of a key listing, which the client sends as the
+    parameter ``after``; null on the last page."""
     causal_payload: str
 
 
@@ -154,17 +160,18 @@ class VersionState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     length: Optional[int] = UNSET
     """The length of a list or stream; ``value`` may have fewer elements, or none."""
     last_id: Optional[str] = UNSET
-    """The greatest id that a stream has had."""
+    """The greatest entry id that the Redis stream in this version has ever had."""
     value: Optional[msgspec.Raw] = UNSET
-    """The JSON that was written."""
+    """The value of this version as JSON; absent if the value is binary."""
     base64: Optional[bytes] = UNSET
-    """In place of ``value``: a binary value."""
+    """This version's binary value in base64, sent in place of the JSON field
+    ``value``."""
     content_type: Optional[str] = UNSET
     """The media type of a binary value."""
     deleted: Optional[OnlyTrue] = UNSET
     """True if this version is a tombstone."""
     expires: Optional[str] = UNSET
-    """When the value expires; like ``timestamp``."""
+    """When this version expires, in seconds since the epoch with six decimals."""
     shown: bool
     """Whether reads show this version, alone or as a part of ``merged``."""
 
@@ -175,14 +182,17 @@ class Fate(msgspec.Struct, frozen=True, kw_only=True):
     dot: str
     fate: FateName
     held_by: list[int]
-    """Numbers of the replicas known to have the write, or its replacement."""
+    """The node numbers of the replicas that are known to have the write that the client
+    asks about, or a later write that has replaced it."""
 
 
 class Versions(Success, frozen=True, kw_only=True):
     """The answer of ``GET /v1/versions/KEY``."""
 
     decided_by: Reason | None
-    """Why the first version is shown, or ``merge``; null if there are not several."""
+    """How the conflict between a key's concurrent versions was resolved: by
+    ``timestamp``, by the writer's ``address`` if those are equal, or by a CRDT
+    ``merge``.  Null if there are not several versions."""
     etag: str | None
     """The ETag of the key; null if the key has no value."""
     causal_payload: str
@@ -210,7 +220,7 @@ class Found(Stored, frozen=True, kw_only=True):
     length: Optional[int] = UNSET
     """The length of a list or stream; ``value`` may have fewer elements, or none."""
     last_id: Optional[str] = UNSET
-    """The greatest id that a stream has had."""
+    """The greatest entry id that the key's Redis stream has ever had."""
 
 
 class WriteResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -225,7 +235,8 @@ class BatchStored(Success, frozen=True, kw_only=True):
     """The answer of ``POST /v1/batch``."""
 
     node_id: int | None
-    """Null, like the timestamp, if nothing had to be written."""
+    """Number of the node that first stored the batch; null, like the batch's timestamp,
+    if nothing had to be written."""
     causal_payload: str
     timestamp: str | None
     writes: list[WriteResult]
@@ -246,10 +257,10 @@ class Loaded(Success, frozen=True, kw_only=True):
     lines: int
     written: int
     skipped: int
-    """Lines that changed nothing; ``lines`` contains them."""
+    """How many lines of a bulk load changed nothing; they are included in ``lines``."""
     omitted: Optional[int] = UNSET
-    """How many losing siblings were not written, because not all members are
-    updated."""
+    """How many losing concurrent versions in a bulk load were not written, because some
+    members still ran an older release.  This release never sets the field."""
     causal_payload: str
 
 
@@ -285,7 +296,7 @@ def line_of(entry: Entry) -> KeyState:
 
 
 def state_of(entry: Entry, body: type[KeyState] = KeyState) -> KeyState:
-    """Return the state of a key."""
+    """Convert a listed key to its JSON object, with its value and metadata."""
     if entry.value is None:
         return body(**fields_of(entry.key), deleted=True)
     return body(
@@ -299,7 +310,7 @@ def state_of(entry: Entry, body: type[KeyState] = KeyState) -> KeyState:
 
 
 def listing_of(page: Listed, token: str) -> Listing:
-    """Return a page of keys."""
+    """Convert one page of listed keys to the JSON body of ``GET /v1/keys``."""
     folders = [fields_of(folder) for folder in page.folders]
     odd = [one["key_base64"] for one in folders if "key_base64" in one]
     return Listing(

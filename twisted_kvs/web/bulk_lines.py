@@ -35,7 +35,8 @@ class BulkLine(KeyWrite, frozen=True):
     """A line of a bulk load that writes or deletes one key."""
 
     offset: Annotated[int, msgspec.Meta(ge=0)] = 0
-    """Appends to a list or stream: how many elements the lines before have had."""
+    """For a long list or stream that a bulk load sends in several lines: how many
+    elements the earlier lines had.  Above 0, this line appends to them."""
     type: str = ""
     etag: msgspec.Raw = msgspec.Raw()
     timestamp: msgspec.Raw = msgspec.Raw()
@@ -46,7 +47,10 @@ class BulkLine(KeyWrite, frozen=True):
 
 
 class HiddenWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A losing sibling in a line's ``hidden``; the fields are as in ``KeyWrite``."""
+    """
+    A concurrent version that has lost, from the list ``hidden`` in a line of a bulk
+    load.  Its fields mean the same as those of an ordinary write (``KeyWrite``).
+    """
 
     value: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
     kind: KindName | msgspec.UnsetType = msgspec.UNSET
@@ -159,7 +163,8 @@ class LineSplitter:
     def __init__(self) -> None:
         self._begun: list[bytes] = []
         self.begun_bytes = 0
-        """Length of the last line, whose end has not arrived."""
+        """Bytes received so far of the bulk load's current line, which has not ended
+        yet."""
 
     def feed(self, data: bytes) -> list[bytes]:
         """Return the lines that end in ``data``, without their ends."""

@@ -30,7 +30,8 @@ from .names import Database, key_in
 from .parsing import Fields
 
 COMMANDS_MAX, WORDS_MAX = 1000, 50_000
-"""Limits for the commands and arguments of a request; they fit the largest hash."""
+"""Limits for one ``POST /v1/commands``: the number of Redis commands, and of their
+names and arguments together.  They allow writing the largest hash in one request."""
 _EXPECTED = "expected one for keys, strings, counters, hashes, sets, lists or streams"
 
 
@@ -52,13 +53,15 @@ class Commands(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ]
     """The Redis commands, each as a list of its name and its arguments."""
     if_match: Annotated[dict[str, str], msgspec.Meta(max_length=WRITES_MAX)] = {}
-    """Only if these keys have these ETags; ``*``: any value."""
+    """A condition for running the commands: each of these keys must have the given
+    ETag, or for ``*`` any value."""
     if_none_match: Annotated[
         dict[str, Literal["*"]], msgspec.Meta(max_length=WRITES_MAX)
     ] = {}
-    """Only if these keys have no value."""
+    """A condition for running the commands: none of these keys may have a value."""
     db: Database | msgspec.UnsetType = msgspec.UNSET
-    """The database, 0 by default.  With it, keys may be any bytes."""
+    """The number of the Redis database that the commands use, 0 by default.  If a
+    client sends it, keys may be any bytes."""
     causal_payload: str | None = None
 
 
@@ -164,7 +167,10 @@ def results_of(packed: bytes) -> list[object] | KVSError | None:
 
 
 def _result(reply: Reply) -> object:
-    """Return a reply in the shape that RESP2 has, so an object is always ``Bytes``."""
+    """
+    Convert a Redis reply to JSON in its RESP2 shape: maps become flat lists, so a JSON
+    object in the result always stands for binary data (``Bytes``).
+    """
     match reply:
         case bytes():
             return reply.decode() if is_readable(reply) else Bytes(reply)

@@ -1,4 +1,7 @@
-"""Lists the names of a database; database 0 has two ranges of stored keys (R35)."""
+"""
+Lists the keys of one Redis database, page by page.  Those of database 0 are stored in
+two key ranges, with and without a database marker, and the listing joins them (R35).
+"""
 
 from __future__ import annotations
 

@@ -34,7 +34,9 @@ class FeedLines:
         return Stream(_Pages(watch, self.of), LINES)
 
     def of(self, page: Watched) -> bytes:
-        """Return the lines of a page; the last one is its checkpoint."""
+        """
+        Encode a page of the change feed as JSON lines; the last is its checkpoint.
+        """
         text = self._texts.get(page)
         if text is None:
             keys, end = self._write(page)
@@ -42,7 +44,10 @@ class FeedLines:
         return text
 
     def parts_of(self, page: Watched) -> tuple[bytes, CheckpointLine]:
-        """Return the lines about the keys of a page, and its checkpoint."""
+        """
+        Return a page of the change feed in two parts: the JSON lines of its keys, and
+        its checkpoint.
+        """
         parts = self._parts.get(page)
         if parts is None:
             parts = self._parts[page] = self._write(page)

@@ -46,7 +46,8 @@ KindName: TypeAlias = Literal[
 ]
 _BASE64 = "+base64"
 _EXCERPT_MAX = VALUE_BYTES_MAX - 2**20
-"""Limit for the elements of one write together; the rest is left for positions."""
+"""Limit in bytes for all elements of a list or stream in one HTTP write.  It is 1 MiB
+below the limit of a stored value, to leave room for the elements' positions."""
 _INFINITE = {math.inf: "inf", -math.inf: "-inf"}
 _EXPECTED = {
     ValueKind.COUNTER: "a number of at most 5,000 digits",
@@ -67,12 +68,13 @@ class Shown(NamedTuple):
     """A value as HTTP clients get it."""
 
     value: bytes
-    """The content, encoded like a plain value: JSON text, or binary."""
+    """The value to show to an HTTP client, as JSON text or binary; a CRDT is converted
+    to the encoding of a plain value."""
     kind: KindName | None = None
     length: int | None = None
     """The length of a list or stream, of which ``value`` may be only the beginning."""
     last_id: str | None = None
-    """The greatest id that a stream has had."""
+    """The greatest entry id that a Redis stream has ever had; None for other types."""
 
 
 def show(value: bytes) -> Shown:
@@ -122,7 +124,7 @@ def _show_excerpt(excerpt: Excerpt) -> Shown:
 
 
 def kind_named(name: KindName) -> ValueKind:
-    """Return the kind that the JSON field ``kind`` names."""
+    """Return the data type, such as hash or set, that the JSON field ``kind`` names."""
     return ValueKind[name.removesuffix(_BASE64).upper()]
 
 

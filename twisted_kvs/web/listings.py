@@ -77,7 +77,10 @@ def parse_selection(query: bytes) -> tuple[Selection, str]:
 
 
 def _delimiters(fields: Mapping[str, str], *, ascii_only: bool) -> str:
-    """Return the characters that end a folder."""
+    """
+    Return the delimiters in a listing's query: the characters, such as ``/``, at which
+    keys are grouped into folders.
+    """
     one, several = fields.get("delimiter"), fields.get("delimiters")
     if one is not None and several is not None:
         raise BadRequest("delimiter and delimiters exclude each other")

@@ -33,10 +33,13 @@ class LoadTarget(Protocol):
     """
 
     stale: bool
-    """Whether any result so far was marked as stale."""
+    """Whether any read or write of this bulk load or listing was marked as stale."""
 
     def token(self) -> str:
-        """Return a payload that covers the client's, and all that was written."""
+        """
+        Return the encoded causal payload for the answer: it covers the one that the
+        client has sent, and all writes of the bulk load so far.
+        """
 
     def divide(self, writes: tuple[Write, ...]) -> Iterable[tuple[Write, ...]]:
         """Split writes into batches that ``change`` can each write atomically."""

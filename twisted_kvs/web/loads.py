@@ -55,12 +55,13 @@ from .load_window import LoadBatch, LoadedSequence, LoadLine, LoadWindow
 from .port.incoming import IncomingBody
 
 LONG_BYTES = 4 * 2**20
-"""Only one bulk load at a time may hold a longer line, which bounds memory."""
+"""A line of a bulk load with more bytes than this counts as long.  Only one load of a
+node at a time may hold a long line, which bounds memory."""
 IN_FLIGHT = 2
 """How many batches of a load are written at once, so that the node works while one
 waits for the disk or for another node."""
 RETRY_S = 30.0
-"""How long a batch is tried again while the node is overloaded."""
+"""How long a bulk load retries a batch while the node is overloaded."""
 RETRY_FIRST_S = 0.05
 RETRY_WAIT_MAX_S = 1.0
 _AGAIN = frozenset({503, 504})
@@ -104,13 +105,16 @@ class Load:
         self._number = self._written = self._skipped = 0
         self._window = LoadWindow(0)
         self._sequence: LoadedSequence | None = None
-        """What the last line about a key has written, if a list or stream."""
+        """The list or stream that the bulk load's last line about a key has written,
+        and that the next line may continue; None if that line had another type of
+        value."""
         self._in_flight: deque[tuple[LoadBatch, Deferred[list[None]]]] = deque()
         self._failed: KVSError | None = None
         """The error of the earliest failed batch; it names that batch's first line."""
         self._own: set[tuple[int, int]] = set()
-        """With ``only_new``: node number and timestamp of each written batch, by which
-        the load recognizes its own writes.  It grows by some bytes per batch."""
+        """For a bulk load that skips existing keys (``only_new``): node number and
+        timestamp of each batch that it has written, by which it recognizes its own
+        writes.  The set grows by some bytes per batch."""
 
     async def run(self) -> Answer:
         """Write all lines, or those before the first error; return the HTTP answer."""
@@ -151,7 +155,7 @@ class Load:
     # Lines.
 
     async def _read(self) -> None:
-        """Read to the end, or raise an error that names a line."""
+        """Read and process all lines of a bulk load; an error names the failed line."""
         splitter, usual = LineSplitter(), self._settings.small_body_bytes_max
         bytes_max = max(usual, LINE_BYTES_MAX)
         while True:
@@ -177,7 +181,10 @@ class Load:
                 await self._begin_long_line()
 
     async def _begin_long_line(self) -> None:
-        """Wait until no other load has a long line."""
+        """
+        Take the node's lock for holding a bulk load line of more than ``LONG_BYTES`` in
+        memory; wait while another load has it.
+        """
         try:
             await self._long_line.acquire().addTimeout(RETRY_S, self._clock)
         except LockTimeoutError:
@@ -186,7 +193,10 @@ class Load:
         self._has_long_line = True
 
     async def _end_long_line(self) -> None:
-        """Wait for all batches in flight, then release the lock for long lines."""
+        """
+        Wait for a bulk load's batches in flight, then release the lock that lets only
+        one load at a time hold a very long line in memory.
+        """
         await self._wait(0)
         if self._has_long_line:
             self._has_long_line = False
@@ -223,7 +233,10 @@ class Load:
         self._number = number
 
     def _follow(self, write: Write) -> bool:
-        """Return whether a line continues a list or stream; raise if it cannot."""
+        """
+        Return whether a bulk load's line appends to the list or stream of the line
+        before; raise ``BadRequest`` if its offset does not match that line.
+        """
         begun, self._sequence = self._sequence, None
         if not (write.value and is_sequence(write.value)):
             return False
@@ -277,7 +290,7 @@ class Load:
                 self._failed = _at(batch.first, error, batch.appended)
 
     async def _try(self, batch: LoadBatch, writes: tuple[Write, ...]) -> None:
-        """Make writes of a batch; try again while the node is overloaded."""
+        """Execute writes of a bulk load's batch; retry while the node is overloaded."""
         until, wait_s = self._clock.seconds() + RETRY_S, RETRY_FIRST_S
         chosen: tuple[Write, ...] | None = None
         while True:
@@ -324,9 +337,11 @@ class Load:
         self, batch: LoadBatch, writes: tuple[Write, ...]
     ) -> tuple[Write, ...]:
         """
-        With ``only_new``, leave out the keys that have a value of another writer.
+        Return the writes of a batch that a bulk load executes.  A load of new keys only
+        (``only_new``) leaves out the keys that have a value of another writer.
 
-        Each write has a condition, so that this is still true when it is made.
+        Its writes then get a condition, so that this still holds when they are
+        executed.
         """
         if not self._only_new:
             return writes
@@ -356,7 +371,7 @@ def _too_long(bytes_max: int) -> KVSError:
 
 def _at(number: int, error: KVSError, begun: Iterable[str] = ()) -> KVSError:
     """
-    Return an error that names the first line which is not stored.
+    Return a bulk load's error with the number of the first line that is not stored.
 
     :param begun: the lists and streams that this line may continue.
     """

@@ -34,7 +34,7 @@ _NUMBERS = {b"%d" % number: number for number in range(DATABASES)}
 
 
 class NameFields(TypedDict, total=False):
-    """The fields that name a key."""
+    """The JSON fields that identify a key: its database, and its text or base64."""
 
     db: int
     key: str
@@ -42,7 +42,9 @@ class NameFields(TypedDict, total=False):
 
 
 class Named(Protocol):
-    """An object of JSON with ``NameFields``."""
+    """
+    A parsed JSON object that identifies a key by ``db``, ``key`` or ``key_base64``.
+    """
 
     @property
     def db(self) -> int | UnsetType: ...
@@ -53,7 +55,7 @@ class Named(Protocol):
 
 
 def fields_of(key: str) -> NameFields:
-    """Return how an answer names a stored key."""
+    """Return the JSON fields ``db``, ``key`` or ``key_base64`` for a stored key."""
     if not is_marked(key):
         return {"key": key}
     database, name = database_and_name(key)
@@ -66,7 +68,8 @@ def fields_of(key: str) -> NameFields:
 
 def key_of(item: Named, *, any_name: bool = False) -> str:
     """
-    Return the stored key that an object names.
+    Return the stored form of the key in a client's JSON object, from its fields ``db``
+    and ``key`` or ``key_base64``.
 
     :param any_name: whether ``key`` may be any text even without ``db``.
     :raises KVSError: if it names none, or an invalid one.
@@ -84,9 +87,11 @@ def key_of(item: Named, *, any_name: bool = False) -> str:
 
 def database_of(query: bytes) -> int | None:
     """
-    Return the parameter ``db`` of a query, which says how to read the rest; or None.
+    Return the Redis database number in a query's parameter ``db``; None without one.
 
-    :raises BadRequest: if it is no database.
+    It decides how the keys in the rest of the request are read.
+
+    :raises BadRequest: if it is no valid database number.
     """
     found = _PARAMETER.search(query)
     if found is None:
@@ -99,9 +104,12 @@ def database_of(query: bytes) -> int | None:
 
 def key_in(database: int | None, name: str) -> str:
     """
-    Return the stored key for a name in a database; lone surrogates stand for bytes.
+    Return the stored form of a client's key in a Redis database.
 
-    :raises KVSError: if it is too long, or without a database no key of HTTP.
+    Lone surrogates in the name stand for bytes that are not UTF-8.
+
+    :raises KVSError: if the name is too long, or if no database is given and the name
+        is not valid as a key of the HTTP API.
     """
     if database is None:
         return check_not_reserved(check_key(name))

@@ -165,7 +165,8 @@ PARAMETERS: Mapping[str, tuple[str, Schema, str]] = {
         "A request that is repeated with it is not executed twice.",
     ),
 }
-"""Where each parameter is, its schema and its meaning."""
+"""For the OpenAPI document: each request parameter's location (such as query or
+header), its schema and its description."""
 
 HEADERS: Mapping[str, tuple[Schema, str]] = {
     "KVS-Causal-Payload": (TOKEN, "To send with the next request; absent if long."),
@@ -191,7 +192,7 @@ HEADERS: Mapping[str, tuple[Schema, str]] = {
     "KVS-Repeated": (FLAG, "The request was executed before; this is its answer."),
     "Retry-After": ({"type": "integer"}, "Seconds to wait."),
 }
-"""Schema and meaning of each header of answers."""
+"""For the OpenAPI document: the schema and description of each response header."""
 
 
 class KindFacts(NamedTuple):
@@ -199,7 +200,8 @@ class KindFacts(NamedTuple):
 
     parameters: tuple[str, ...] = ()
     headers: tuple[str, ...] = ()
-    """The headers of successful answers, and of 404 and 412."""
+    """The response headers that the OpenAPI document lists for a route's successful
+    answers, and for its 404 and 412."""
     errors: tuple[type[KVSError], ...] = ()
 
 
@@ -313,7 +315,8 @@ class RouteFacts(NamedTuple):
     """The OpenAPI answers, parameters and request bodies of one method of one path."""
 
     answers: Mapping[int, type[msgspec.Struct] | str]
-    """Type of the body by status, or its media types."""
+    """For each HTTP status of a route: the type of its JSON body, or else the body's
+    media types."""
     parameters: tuple[str, ...] = ()
     bodies: Mapping[str, type[msgspec.Struct] | None] = {}
     """The type of the request body by media type; None: any bytes."""
@@ -484,7 +487,7 @@ def _content(types: Mapping[str, type[msgspec.Struct] | None]) -> Schema:
 def _failures(
     common: KindFacts, *, detailed: bool, is_open: bool
 ) -> Iterator[tuple[str, Schema]]:
-    """Yield each status of errors with its description."""
+    """Yield each HTTP error status of a route, with its OpenAPI response object."""
     for_tokens = () if is_open else (errors.Unauthorized, errors.Forbidden)
     possible: Sequence[type[KVSError]] = sorted(
         {*common.errors, *for_tokens, errors.InternalError},
@@ -505,6 +508,9 @@ def _failures(
 
 
 def _explain(error: type[KVSError]) -> str:
-    """Return code and meaning of an error, without the rules of the protocol."""
+    """
+    Return an error's code and description for the OpenAPI document, without references
+    to protocol rules such as R22.
+    """
     text = " ".join((error.__doc__ or "").split())
     return f"`{error.code}`: {re.sub(r' [(]R[0-9]+[)]', '', text)}"

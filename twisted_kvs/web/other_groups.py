@@ -17,7 +17,8 @@ from .port.request import HttpRequest
 
 class TokenParts(Protocol):
     """
-    Reads causal payloads and checkpoints with a part per group (``groups/parts.py``).
+    Splits the causal payloads and change feed checkpoints of a sharded cluster, which
+    have one part for each group (shard); see ``groups/parts.py``.
     """
 
     def open(self, tokens: Sequence[str]) -> tuple[Payload, Callable[[str], str]]:

@@ -36,8 +36,9 @@ from twisted_kvs.core.values import (
 FIELDS_MAX = 100
 """Limit for the number of fields in a form, a query or the JSON object of a body."""
 JSON_ENDS_MAX = 2_000_000
-"""Limit for the brackets and braces of a body, without the innermost ones: to count
-them takes 0.1 s."""
+"""Limit for the brackets and braces in a JSON request body, not counting those of the
+innermost arrays and objects.  It bounds the check of the nesting depth, which takes 0.1
+s for this many."""
 JSON_DEPTH_MAX = 100
 """Limit for nested arrays and objects, not counting the body's own object."""
 
@@ -317,7 +318,7 @@ def value_field(fields: Fields, *, bytes_max: int) -> bytes:
 
 def check_value(text: bytes, name: str, *, bytes_max: int) -> bytes:
     """
-    Return a value, which is JSON text, if it is not too large.
+    Return a value's JSON text unchanged, after checking it against the size limit.
 
     :param name: of the field, for the error message.
     :raises TooLarge: as ``value_field`` does.

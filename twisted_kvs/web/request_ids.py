@@ -18,7 +18,8 @@ def request_id(
     node: NodeApi, key: str, token: AccessToken, *, has_results: bool
 ) -> str:
     """
-    Return the id under which the nodes remember a request.
+    Return the id under which the nodes remember a request's result, so that a retry is
+    not executed twice.
 
     :param key: its ``Idempotency-Key``.
     :param has_results: whether its answer may contain values.

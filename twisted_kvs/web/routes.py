@@ -143,7 +143,10 @@ class Routes:
 
 
 def _is_browser(request: HttpRequest) -> bool:
-    """Whether the client asks for HTML; to programs, ``/`` is no path."""
+    """
+    Whether the client asks for HTML, as a browser does; for other clients the path
+    ``/`` does not exist.
+    """
     return b"text/html" in request.headers.get(b"accept", b"").lower()
 
 

@@ -26,7 +26,8 @@ from twisted_kvs.web.api import Answer, Stream
 from .request import HttpRequest, Reply, Right
 
 DETAILED = b"/v1/"
-"""Errors of these paths have the fields ``code`` and, if it is known, ``at``."""
+"""The path prefix under which HTTP error answers also have the JSON fields ``code``
+and, if it is known, ``at`` (the item of the request that failed)."""
 NOT_MODIFIED = 304
 # Attributes of an enum are slow before Python 3.12.
 _WRITE = Right.WRITE
@@ -127,7 +128,7 @@ def head_of(
 
 @lru_cache(maxsize=100)
 def _first_lines(status: int) -> str:
-    """Return what all answers with a status begin with."""
+    """Return the status line and ``Cache-Control`` header that begin an HTTP answer."""
     reason = RESPONSES.get(status, b"Unknown").decode()
     # A cache between client and node would return old payloads and values.
     return f"HTTP/1.1 {status} {reason}\r\nCache-Control: no-store\r\n"

@@ -51,7 +51,7 @@ from .request_log import log_request
 READ_AHEAD_BYTES = 16 * 1024
 """Reading pauses if more than this arrives while a request is being answered."""
 UNREAD_BYTES_MAX = 64 * 1024
-"""If a client has not read more than this of its answers, its next request waits."""
+"""Limit for a client's unread answers; above it, its next request has to wait."""
 REQUEST_S = 30.0
 """Time limit for receiving a request, from its first byte, plus one second per
 ``BYTES_PER_S_MIN`` received."""
@@ -67,7 +67,7 @@ SURPLUS_S = 2.0
 _MISLED = "refused a connection from {peer}: {reason}"
 _STOPPING = "this node is stopping; ask another node"
 MISLED_INTERVAL_S = 60.0
-"""How often the log names a client that uses TLS where it must not, or no TLS."""
+"""The least time between log warnings about a client's TLS or plain HTTP mismatch."""
 # Attributes of an enum are slow before Python 3.12.
 _IDLE, _RECEIVING, _ANSWERING, _LINGERING, _CLOSING = Activity
 
@@ -88,13 +88,13 @@ class Connection(Protocol):
     stream: OpenStream | None = None
     """The answer to the current request, if it is a stream that has started."""
     _token_due = 0.0
-    """When the access token of the stream is checked again."""
+    """The time at which the access token of a stream or bulk load is checked again."""
     _outlived_pause = False
     """Whether the connection predates the last suspension of this process or VM."""
     _input = b""
-    """What has arrived and was not read yet."""
+    """The bytes that have arrived on this HTTP connection and are not parsed yet."""
     _reads = False
-    """Whether ``_read_on`` is running; guards against reentry."""
+    """Whether the loop that parses buffered requests is running; prevents reentry."""
     _received = 0
     """Bytes that have arrived of the request being received."""
     _head_bytes = 0
@@ -114,7 +114,7 @@ class Connection(Protocol):
         self._body: list[bytes] = []
 
     def connectionMade(self) -> None:
-        """Start the time limits."""
+        """Set up a new HTTP connection's buffers, and start its time limits."""
         unread, now = self.site.state.answers, self.site.reactor.seconds
         self.outbox = Outbox(self.transport, unread, now=now)
         self._deliveries = Deliveries(self.outbox, self.site.reactor)
@@ -194,7 +194,7 @@ class Connection(Protocol):
             self._read_on()
 
     def _read(self, data: bytes) -> None:
-        """Read input of one request, and do what it asks for."""
+        """Parse received bytes of one HTTP request; admit, answer or refuse it."""
         read = self._reader.feed(data)
         if read is None:
             if data[0] == HANDSHAKE:
@@ -417,7 +417,7 @@ class Connection(Protocol):
         self.transport.pauseProducing()
 
     def resumeProducing(self) -> None:
-        """Release the answers and read on; Twisted calls this when all are sent."""
+        """Resume reading requests; Twisted calls this when its send buffer is empty."""
         self.outbox.full = False
         self.outbox.forget()
         self.site.state.connection_limit.idles(self, self.stage is _IDLE)
@@ -425,7 +425,10 @@ class Connection(Protocol):
         self.end_turn()
 
     def stopProducing(self) -> None:
-        """Confirm the last pops; Twisted closes the socket next."""
+        """
+        Confirm the Redis pops whose replies were sent, so that they are not undone;
+        Twisted closes the socket next.
+        """
         self._deliveries.confirm_sent()
 
     # Streams.
@@ -484,9 +487,8 @@ class Connection(Protocol):
 
     def _reason_to_end(self, now: float) -> KVSError | None:
         """
-        Return why a stream or a load must end now, if it must.
-
-        The node will stop, or the access token is not valid any more.
+        Return the error that ends a streamed answer or a bulk load now: the node will
+        stop, or the access token is no longer valid.  None if it may go on.
         """
         gate, request = self.site.client_gate, self.request
         assert request is not None

@@ -59,8 +59,8 @@ class Connections(Port):
         self.gate, self.client_gate = gate, client_gate
         self.certificates, self.logs_requests = certificates, logs_requests
         self.date = ""
-        """The header lines for every answer: ``Date``, updated each second, and
-        ``line``."""
+        """The header lines that every HTTP answer of this port gets: ``Date``, updated
+        each second, and the fixed line that was passed to the constructor, if any."""
 
     def beside(self, match: Match, line: str) -> Self:
         """Return a second listener with other routes that shares this one's limits."""
@@ -131,6 +131,6 @@ class Connections(Port):
         return self.date + self._origins.lines(request)
 
     def sweep(self) -> None:
-        """Check all connections, and update the date."""
+        """Check all connections' time limits, and update the cached ``Date`` header."""
         self.date = f"Date: {datetimeToString().decode()}\r\n{self._line}"
         super().sweep()

@@ -19,7 +19,11 @@ class IncomingBody:
     """A request body of any length that is read while it arrives, with backpressure."""
 
     def __init__(self, client: IPushProducer, clock: IReactorTime) -> None:
-        """:param client: what the body arrives from; it is paused and resumed."""
+        """
+        Start with an empty buffer for a request body.
+
+        :param client: the connection's transport; paused while the buffer is full.
+        """
         self._client, self._clock = client, clock
         self._pieces: list[bytes] = []
         self._held = 0
@@ -54,7 +58,9 @@ class IncomingBody:
         return data
 
     def waited_s(self) -> float:
-        """Return for how long the operation has waited for the client."""
+        """
+        Return how long the endpoint has been waiting for more of the request body.
+        """
         return 0.0 if self._awaited is None else self._clock.seconds() - self._since
 
     def feed(self, data: bytes) -> None:

@@ -51,7 +51,7 @@ class OpenStream:
         self._closed = False
 
     def ask(self) -> None:
-        """Ask for the next piece, unless one is awaited already."""
+        """Fetch and send the next piece of a streamed answer, unless one is awaited."""
         if self._awaited is None and not self._closed:
             self._awaited = ensureDeferred(self._pieces.next())
             self._awaited.addCallbacks(self._take, self._fail)
@@ -82,7 +82,9 @@ class OpenStream:
         self._end(True)
 
     def close(self) -> None:
-        """Release the pieces, and cancel the one that is awaited."""
+        """
+        Close the source of a streamed answer, and cancel the wait for its next piece.
+        """
         self._closed = True
         if self._awaited is not None:
             self._awaited.cancel()

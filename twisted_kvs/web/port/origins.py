@@ -36,7 +36,9 @@ class Origins:
     """The origins whose pages may use a node."""
 
     def __init__(self, allowed: Iterable[str]) -> None:
-        """Allow some origins; ``*``: all."""
+        """
+        Allow cross-origin (CORS) requests from these web origins; ``*``: from all.
+        """
         self._lines = {origin.encode(): _LINES % origin for origin in allowed}
 
     def lines(self, request: HttpRequest) -> str:

@@ -23,7 +23,8 @@ from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge
 from .request import HttpRequest
 
 HEAD_BYTES_MAX = 64 * 1024
-"""Limit for a request line and its headers; a causal payload fits into each."""
+"""Size limit for an HTTP request line and its headers together.  It leaves room for a
+causal payload both in the query and in a header."""
 _FIRST_LINE = re.compile(
     rb"(GET|HEAD|PUT|DELETE|POST) (/[!->@-~]*)(?:\?([!-~]*))? HTTP/1\.1\r\n"
 )
@@ -41,7 +42,8 @@ class Bad(Struct, gc=False):
 
 
 Event: TypeAlias = HttpRequest | bytes | Bad
-"""An ``HttpRequest`` is the head of a request.  Pieces of its body may follow."""
+"""What the HTTP parser reports: the head of a request (``HttpRequest``), a piece of its
+body (bytes), or invalid input (``Bad``)."""
 
 Events: TypeAlias = tuple[list[Event], bytes | None]
 """The events parsed from input up to the end of one request, and the input left over
@@ -177,6 +179,9 @@ class WebReader(HTTPChannel):
         self.events.append(Bad(error))
 
     def getPeer(self) -> None:
-        """Return no address; a request of twisted.web asks for it."""
+        """
+        Return None as the client's address: twisted.web's request class calls this
+        method, but this parser has no socket.
+        """
 
     getHost = getPeer

@@ -34,17 +34,19 @@ class Right(enum.StrEnum):
     """
 
     NONE = "none"
-    """Open to probes and monitoring.  Answered at once, even by an overloaded node."""
+    """The permission level of routes that need no token: probes and monitoring.  They
+    are answered at once, even by an overloaded node."""
     KNOWN = "known"
-    """Any client with a valid token."""
+    """The permission level of routes that any client with a valid token may use."""
     READ = "read"
     """Clients whose token has the right "read", and allows all keys of the request."""
     WRITE = "write"
     """Clients whose token has the right "write", and allows all keys of the request."""
     ADMIN = "admin"
-    """Clients whose token has the right "admin", which allows no keys."""
+    """The permission level of routes that need a token with the right "admin".  That
+    right gives no access to keys."""
     PEER = "peer"
-    """Nodes of the cluster, which sign their requests."""
+    """The permission level of routes for other nodes, which sign their requests."""
 
 
 Reply: TypeAlias = Answer | Stream
@@ -63,13 +65,15 @@ class Route(NamedTuple):
     kind: Kind
     right: Right
     body_bytes_max: int | None = None
-    """Limit for the body; None: that of a single write."""
+    """Size limit for this route's request body; None: the limit for writing one key."""
     names: Callable[[bytes], Iterable[str]] | None = None
-    """Returns the keys that a query names, or the prefix of them; None: the key in the
-    path.  A token must allow all of them."""
+    """A function that returns the keys or key prefixes in a request's query, all of
+    which the client's access token must allow.  None: the key in the path is
+    checked."""
     in_pieces: bool = False
-    """Whether the operation starts before the body, and reads it from
-    ``HttpRequest.incoming``.  Such a body has no limit, and may take hours."""
+    """Whether the endpoint is called before the request body has arrived, and reads it
+    as a stream from ``HttpRequest.incoming``.  Such a body has no size limit, and may
+    take hours."""
 
 
 Match: TypeAlias = "Callable[[HttpRequest], Route]"
@@ -88,9 +92,10 @@ class Asker(Protocol):
 
 class HttpRequest(Struct, eq=False):
     """
-    A request; its body is complete when the operation is called.
+    A parsed HTTP request; its body is complete when the endpoint is called.
 
-    Only a route with ``in_pieces`` gets ``incoming`` instead.
+    Only an endpoint that streams the body (``Route.in_pieces``) reads it from
+    ``incoming`` instead.
     """
 
     method: bytes
@@ -129,8 +134,9 @@ class HttpRequest(Struct, eq=False):
     """Bytes of the body charged to ``budget``; None while the request is not
     counted."""
     on_sent: Callable[[bool], None] | None = None
-    """Set if the answer has popped elements.  The port calls it once, with whether the
-    answer has left this machine (R43)."""
+    """A callback, set if the request's Redis commands have popped elements.  The port
+    calls it once, with whether the answer has left this machine; if it has not, the
+    pops are undone (R43)."""
 
     @classmethod
     def of(
@@ -154,11 +160,17 @@ class HttpRequest(Struct, eq=False):
         return b"%b?%b" % (self.path, self.query) if self.query else self.path
 
     def when_sent(self, settle: Callable[[bool], None]) -> None:
-        """Have the port tell ``settle`` whether the answer has left this machine."""
+        """
+        Register a callback that learns whether the HTTP answer has left this machine,
+        so that Redis pops are undone if it has not.
+        """
         self.on_sent = settle
 
     def settle(self, sent: bool) -> None:
-        """Confirm the pops in the answer, if it has any, or let them be undone."""
+        """
+        Confirm the Redis pops of this request, if any, when its answer was ``sent``;
+        otherwise let the popped elements be put back.
+        """
         on_sent, self.on_sent = self.on_sent, None
         if on_sent is not None:
             on_sent(sent)
@@ -169,7 +181,10 @@ class HttpRequest(Struct, eq=False):
             self.budget.enter(self.counted)
 
     def count(self, more: int) -> None:
-        """Count more of a body without a length, or raise ``Overloaded``."""
+        """
+        Charge more bytes of a chunked request body to the memory budget, or raise
+        ``Overloaded``.
+        """
         assert self.budget is not None and self.counted is not None
         self.budget.body_bytes.take(more)
         self.counted += more
