@@ -171,7 +171,10 @@ def versions(session: Session, key: Text, dot: str | None) -> Steps[Versions]:
 
 
 def versions_path(key: Text, dot: str | None, db: int | None) -> str:
-    """Return the path and query for the versions of a key."""
+    """
+    Return the URL path and query of the HTTP request that reads all concurrent versions
+    (siblings) of a key.
+    """
     query = [] if dot is None else [f"dot={quote(text('dot', dot))}"]
     query += [] if db is None else [f"db={db}"]
     return f"/v1/versions/{quote(key)}?{'&'.join(query)}".removesuffix("?")

@@ -102,11 +102,17 @@ class Mirror(Mapping[str, Value]):
         return len(self.copy())
 
     def items(self) -> ItemsView[str, Value]:
-        """Return the keys and values of a snapshot of the mirror."""
+        """
+        Return the keys and values of this local copy of a key prefix, as a snapshot
+        that later updates do not change.
+        """
         return self.copy().items()
 
     def values(self) -> ValuesView[Value]:
-        """Return the values of a snapshot of the mirror."""
+        """
+        Return the values of this local copy of a key prefix, as a snapshot that later
+        updates do not change.
+        """
         return self.copy().values()
 
     def __repr__(self) -> str:

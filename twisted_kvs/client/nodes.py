@@ -43,7 +43,9 @@ class NodeAddress(NamedTuple):
         return self.url.startswith("https:")
 
     def at_port(self, port: int) -> NodeAddress:
-        """Return this address with another port."""
+        """
+        Return a node's address with another port, such as that of a group (shard).
+        """
         url = f"{self.url.rpartition(':')[0]}:{port}"
         return NodeAddress(url, self.host, port, self.address)
 
@@ -114,7 +116,11 @@ class Nodes:
         return len(self._order)
 
     def found(self, node: NodeAddress, addresses: Iterable[str]) -> NodeAddress:
-        """Replace a host name by one entry for each IP address; return the first."""
+        """
+        Record a DNS result: replace a node's host name by one entry for each IP
+        address, at the front of the order in which nodes are tried.  Return the first
+        entry.
+        """
         each = [node._replace(address=address) for address in addresses]
         # Calls that begin together look up the same name, each for itself.
         replaced = {node, *each}
@@ -123,7 +129,10 @@ class Nodes:
         return each[0]
 
     def failed(self, node: NodeAddress) -> None:
-        """Move a failed node to the end of the order, if it is still the first."""
+        """
+        Make a node that has failed the last one that the client tries, if it is still
+        the first.
+        """
         if self.first == node:
             self._order = (*self._order[1:], node)
 

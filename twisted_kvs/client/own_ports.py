@@ -35,22 +35,26 @@ class OwnPorts:
 
     def __init__(self, url: str) -> None:
         """
-        Assume that the machine has one group, until an answer says otherwise.
+        Begin to track a machine's groups (shards); assume that it has only one, until
+        an answer says otherwise.
 
         :param url: the machine's public port, as the program has named it.
         """
         self._name = url.partition("//")[2].lower()
         port = self._name.rpartition(":")[2]
         self._port = int(port) if port.isdecimal() else _PORT_MAX
-        """The machine's public port, from which the ports of its groups are computed.
-        If the URL has a path or no port, as one of ``KVSClient`` may, this is the
-        highest port number, which leaves no room for group ports."""
+        """The machine's public HTTP port; the ports of its groups (shards) follow it.
+        If the URL has a path or no port, as with ``KVSClient`` it may, this is 65535,
+        so that no group port exists and all requests go to the URL."""
         self._share = SlotRange()
         self._reached: set[int] = set()
         self._avoided_until = float("-inf")
 
     def port_of(self, key: Text) -> int | None:
-        """Return the port of the group that stores a key; None without groups."""
+        """
+        Return the HTTP port of the group (shard) that stores a key; None if the machine
+        has only one group.
+        """
         groups = self._share.groups
         if groups == 1:
             return None
@@ -68,7 +72,8 @@ class OwnPorts:
 
     def begin_probe(self, now: float) -> bool:
         """
-        Return whether a group's port may be probed now.
+        Return whether the client may now send a probe, a request that tests whether it
+        can reach the separate port of a group (shard).
 
         If so, the probe counts as failed until ``end_probe`` accepts its answer.
         """
@@ -78,18 +83,27 @@ class OwnPorts:
         return True
 
     def end_probe(self, port: int, response: Response) -> None:
-        """Mark a port as usable if its answer names the expected machine and group."""
+        """
+        Mark the separate port of a group (shard) as usable if its answer to the
+        client's probe names the expected machine and group.
+        """
         expected = f"{self._share.groups}; {self._name}; {port - self._port - 1}"
         if response.headers.get("kvs-groups", "").lower() == expected:
             self._reached.add(port)
             self._avoided_until = float("-inf")
 
     def failed(self, now: float) -> None:
-        """Use the public port for a while: the port of a group has not answered."""
+        """
+        Record that the separate port of a group (shard) has not answered.  For
+        ``AVOID_S``, the client then uses only the machine's public port.
+        """
         self._reached, self._avoided_until = set(), now + AVOID_S
 
     def learn(self, response: Response) -> None:
-        """Update the number of groups from the ``KVS-Groups`` header of an answer."""
+        """
+        Update the number of groups (shards) on the machine from the ``KVS-Groups``
+        header of an answer.
+        """
         groups = self._groups_in(response)
         if groups != self._share.groups:
             self._share, self._reached = SlotRange(0, groups), set()

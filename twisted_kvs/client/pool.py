@@ -28,10 +28,12 @@ _VERIFY_CODES = {
 
 
 class Idle(Protocol):
-    """What the pool needs of an idle connection."""
+    """The methods that the client's connection pool needs of an idle connection."""
 
     def is_open(self) -> bool:
-        """Whether the connection can carry another request."""
+        """
+        Whether this idle connection to a node is still open, and so can be reused.
+        """
 
     def close(self) -> None:
         """Close the connection; do nothing if it is closed."""
@@ -47,7 +49,10 @@ class Pool(Generic[_C]):
         self._idle: dict[NodeAddress, list[tuple[_C, float]]] = {}
 
     def take(self, node: NodeAddress, now: float) -> _C | None:
-        """Take out a connection that was used shortly before; None if there is none."""
+        """
+        Take a connection to a node out of the pool, closing those that were idle for
+        too long; None if no usable one is left.
+        """
         idle = self._idle.get(node)
         while idle:
             try:
@@ -61,7 +66,7 @@ class Pool(Generic[_C]):
         return None
 
     def give(self, node: NodeAddress, connection: _C, now: float) -> None:
-        """Keep a connection for the next request."""
+        """Put a connection to a node into the pool, for reuse by a later request."""
         self._idle.setdefault(node, []).append((connection, now))
 
     def close(self) -> None:

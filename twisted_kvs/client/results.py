@@ -36,7 +36,8 @@ class Found(NamedTuple):
     siblings: int = 1
     """Number of concurrent versions; a read shows the latest."""
     stale: bool = False
-    """Whether a newer value may exist that this session should see."""
+    """Whether this read may be stale: the node may lack a newer value of the key that
+    the client's session should see."""
     kind: str = ""
     """The CRDT type, such as ``counter`` or ``list``; empty for a plain value."""
 
@@ -66,12 +67,13 @@ def with_length(found: Found, length: int | None) -> Found:
 
 
 class Written(NamedTuple):
-    """A write that is on disk."""
+    """The result of a put or delete that succeeded, and so is on a node's disk."""
 
     created: bool
-    """Whether the key had no value before."""
+    """Whether the write has created the key, which had no value before."""
     etag: str
-    """The ETag of the new value; empty after a delete."""
+    """The ETag of the value that the write has stored, for ``if_etag`` in a later
+    conditional write; empty after a delete."""
     dot: str
     """The unique id of the write; ``versions`` says what became of it."""
     timestamp: str
@@ -87,7 +89,8 @@ class Version(NamedTuple):
     timestamp: str
     node_id: int
     shown: bool
-    """Whether reads return this version."""
+    """Whether reads of the key return this version: it has won over its concurrent
+    versions (siblings), or is merged with them in a CRDT."""
     deleted: bool
     """Whether this version is a tombstone; its value is None then."""
     value: Value
@@ -99,30 +102,39 @@ class Fate(NamedTuple):
     """What became of an earlier write: whether it won, lost or was replaced."""
 
     fate: str
-    """``shown``, ``hidden`` (a concurrent write won), ``replaced`` or ``unknown``."""
+    """What became of an earlier write: ``shown`` (reads return it), ``hidden`` (a
+    concurrent write won), ``replaced`` (by a later write) or ``unknown`` (the node has
+    not received it)."""
     held_by: tuple[int, ...]
-    """Numbers of the replicas known to have the write, or its replacement."""
+    """The node numbers of the replicas that are known to have the write in question on
+    disk, or a later write that has replaced it."""
 
 
 class Versions(NamedTuple):
-    """All versions of a key, the shown one first."""
+    """
+    The result of ``versions``: all concurrent versions (siblings) of a key, beginning
+    with the one that reads return.
+    """
 
     versions: tuple[Version, ...]
     decided_by: str | None
-    """Why the first version won: ``timestamp`` or ``address``; ``merge`` for a CRDT
-    whose versions are merged; None if there is only one version."""
+    """Why reads return the first of a key's concurrent versions: ``timestamp`` (it is
+    the latest), ``address`` (the node's address broke a tie) or ``merge`` (a CRDT whose
+    versions are merged); None if there are not several versions."""
     etag: str
     write: Fate | None
-    """What became of the write named by ``dot``; None if none was named."""
+    """Whether the earlier write whose id was passed to ``versions`` as ``dot`` has won,
+    lost or was replaced; None if no id was passed."""
     merged: Value = None
-    """The value that the versions merge into, if the key holds a CRDT."""
+    """The merged value of a key's concurrent versions, if the key holds a CRDT."""
 
 
 class Changes(NamedTuple):
     """One batch of changes from the change feed: apply all of it, or nothing."""
 
     keys: dict[str, Found | None]
-    """The present state of each changed key; None if it is deleted."""
+    """The keys in this batch of the change feed, each with its present value and
+    metadata; None for a deleted key."""
     reset: bool
     """Whether the change feed starts over and lists all keys again, beginning with this
     batch; discard your local copy before you apply it."""
@@ -130,7 +142,8 @@ class Changes(NamedTuple):
     """Whether your local copy, after this batch of changes, equals what the node shows;
     otherwise more changes follow soon."""
     checkpoint: str
-    """The position in the feed; a watch can resume from it at any node."""
+    """The position in the change feed after this batch of changes; a watch can resume
+    from it at any node."""
     stale: bool
     """Whether the node may lack writes that this session should see."""
 
@@ -152,7 +165,10 @@ Write: TypeAlias = Mapping[str, Value]
 
 
 class JSONText(str):
-    """A value as JSON text, which is sent as it is."""
+    """
+    A value to write that is already JSON text, such as one from the command line.  The
+    client puts it into the request without encoding it again.
+    """
 
 
 def encode_fields(fields: Mapping[str, Value]) -> bytes:
@@ -198,7 +214,10 @@ def to_base64(content: bytes | bytearray | memoryview) -> str:
 
 
 def encode_value(value: Value, kind: str = "") -> dict[str, Value]:
-    """Return the fields that express a value in a request."""
+    """
+    Return the JSON fields that carry a value in a write request: ``value``, with
+    ``kind`` for a CRDT, or ``base64`` for bytes.
+    """
     if isinstance(value, bytes | bytearray | memoryview):
         return {"base64": to_base64(value), "content_type": "application/octet-stream"}
     if kind == "zset":
@@ -211,12 +230,18 @@ def encode_value(value: Value, kind: str = "") -> dict[str, Value]:
 
 
 def kind_of(fields: Mapping[str, Value]) -> str:
-    """Return the CRDT type in a key's JSON fields; empty for a plain value."""
+    """
+    Return a key's CRDT type, such as ``set``, from the JSON object in which a node
+    describes the key; empty for a plain value.
+    """
     return str(fields.get("kind", "")).removesuffix(_BASE64)
 
 
 def encode_key(name: str | bytes, db: int | None) -> dict[str, Value]:
-    """Return the JSON fields that identify a key in a request: name and database."""
+    """
+    Return the JSON fields that name a key in an HTTP request: ``key``, or
+    ``key_base64`` if it is no UTF-8, and ``db`` if a Redis database is given.
+    """
     fields: dict[str, Value] = {} if db is None else {"db": db}
     if isinstance(name, str):
         return fields | {"key": name}
@@ -228,8 +253,8 @@ def encode_key(name: str | bytes, db: int | None) -> dict[str, Value]:
 
 def decode_found(fields: dict[str, Value], *, stale: bool = False) -> Found | None:
     """
-    Decode a key's JSON fields, from a listing or the change feed, into a ``Found``;
-    None if the key has no value.
+    Decode the JSON object in which a listing or the change feed describes a key into a
+    read result (``Found``); None if the key has no value.
     """
     if fields.get("deleted"):
         return None
@@ -249,14 +274,20 @@ def decode_found(fields: dict[str, Value], *, stale: bool = False) -> Found | No
 
 
 def decode_names(page: Mapping[str, Value]) -> list[str]:
-    """Return the keys and folders of a page, in the order of their bytes."""
+    """
+    Return the names in one page of a key listing, sorted by their bytes: keys, and
+    folders (common prefixes up to the delimiter).
+    """
     odd = [{"key_base64": name} for name in page.get("prefixes_base64", ())]
     names = [*map(decode_key, [*page["keys"], *odd]), *page.get("prefixes", ())]
     return sorted(names, key=lambda name: name.encode(errors="surrogateescape"))
 
 
 def decode_key(fields: dict[str, Value]) -> str:
-    """Return the name of a key; bytes that are no UTF-8 become lone surrogates."""
+    """
+    Return a key's name from the JSON object in which a node describes the key; bytes
+    that are no UTF-8 become lone surrogates.
+    """
     if "key" in fields:
         return str(fields["key"])
     return a2b_base64(fields["key_base64"]).decode(errors="surrogateescape")
@@ -272,8 +303,8 @@ def lacks_elements(fields: Mapping[str, Value]) -> bool:
 
 def decode_value(fields: Mapping[str, Value]) -> Value:
     """
-    Decode the value in a key's JSON fields; None if the key is deleted, or if the
-    fields lack elements of its list or stream.
+    Decode a key's value from the JSON object in a node's answer; None if the key is
+    deleted, or if the object holds only a part of its list or stream.
     """
     if lacks_elements(fields):
         return None

@@ -66,7 +66,8 @@ PAYLOAD_HEADER_BYTES_MAX = 8 * 1024
 """Limit for a causal payload in a header; a longer one goes into the body, even of a
 GET."""
 PAYLOADS_MAX, PAYLOADS_BYTES_MAX = 16, 64 * 1024
-"""How many payloads nodes accept in a request, and how long they may be together."""
+"""How many causal payloads nodes accept in one request, and how many bytes these may
+have together."""
 
 _T = TypeVar("_T")
 _PAYLOAD = re.compile(r"[\w.,-]*", re.ASCII)
@@ -105,7 +106,8 @@ class Send(NamedTuple):
     node: NodeAddress
     request: bytes
     answer_s: float
-    """Limit for connecting and for the first byte of the response."""
+    """Timeout for connecting to the node and for the first byte of its HTTP
+    response."""
     total_s: float
     """Timeout for the whole request, up to the last byte of the response."""
 
@@ -121,7 +123,8 @@ class NoResponse(NamedTuple):
 
     reason: str
     sent: bool = True
-    """Whether the node may have received the request."""
+    """Whether the node may have received the unanswered request, so that a write may
+    have been executed."""
 
 
 Step: TypeAlias = Resolve | Send | Pause
@@ -138,7 +141,8 @@ class NodeAnswer(NamedTuple):
     error: KVSError | None
     payload: str
     covers: tuple[str, ...]
-    """The session's causal payloads that the payload of this answer replaces."""
+    """The causal payloads that the client's session held when it sent the request.  The
+    answer's payload includes their history, so the session can drop them."""
     worth: tuple[bool, str, int]
     """The sort key by which a read chooses among stale answers of several nodes:
     success before an error, then the latest value, then the longest body."""
@@ -155,7 +159,8 @@ class Call(NamedTuple):
     method: str
     path: str
     body: bytes | None = None
-    """A JSON body that is sent as it is, without the causal payload."""
+    """The complete JSON body of a request that needs no causal payload, such as a
+    change of the cluster's members."""
     members: bytes | None = None
     """The fields of the request's JSON body, encoded without the enclosing braces, so
     that the causal payload can be added as another field."""
@@ -164,8 +169,9 @@ class Call(NamedTuple):
     """Whether the client accepts a JSON answer without the field ``result``, by which
     it otherwise recognizes a node of this store."""
     prefix: Text = ""
-    """A prefix of the request's keys.  If the session has too many causal payloads for
-    one request, it first merges them by a short listing of this prefix."""
+    """A prefix of the request's keys.  If the session holds too many causal payloads
+    for one request, it first sends them with a one-key listing of this prefix, only to
+    get a single merged payload back."""
     key: Text = ""
     """The key that routes the request to a group (shard); empty: any group."""
     reads: bool = False
@@ -178,7 +184,10 @@ class Call(NamedTuple):
 
     @property
     def changes(self) -> bool:
-        """Whether the request may write."""
+        """
+        Whether this HTTP request may change data, so that a lost answer leaves its
+        effect unknown.
+        """
         return self.method != "GET" and not self.reads
 
 
@@ -222,7 +231,8 @@ class Session:
         self.nodes = nodes
         self.db = db
         self.in_db = "" if db is None else f"&db={db}"
-        """The suffix ``&db=N`` for query strings; empty without a database."""
+        """The suffix ``&db=N`` that selects the client's Redis database in a query
+        string; empty if the client was given none."""
         self._token = token
         self.timeout_s = timeout_s
         self.now = now
@@ -231,7 +241,8 @@ class Session:
         self._payloads = tuple(filter(None, payload.split(",")))
         self._lock = Lock()
         self.stale = False
-        """Whether any answer in this session was stale, including a "not found"."""
+        """Whether any answer to this client session, even a "not found", came from a
+        node that may have lacked writes which the session should see."""
 
     @property
     def payload(self) -> str:
@@ -241,7 +252,10 @@ class Session:
         return ",".join(self._payloads)
 
     def fresh(self, payload: str) -> Session:
-        """Return another session with the same nodes."""
+        """
+        Return a new client session with the same nodes and settings, whose causal
+        history begins with ``payload``.
+        """
         return Session(
             self.nodes,
             token=self._token,
@@ -254,7 +268,10 @@ class Session:
         )
 
     def name(self, parameter: str, given: object) -> Text:
-        """Check a key or prefix argument: text, or with a database any bytes."""
+        """
+        Validate a key or key prefix that a program passes to the client, and return it.
+        It must be text; a client with a Redis database (``db``) also accepts any bytes.
+        """
         if self.db is not None:
             if isinstance(given, bytes | bytearray | memoryview):
                 return bytes(given)
@@ -264,7 +281,10 @@ class Session:
         return text(parameter, given)
 
     def prefix(self, given: object) -> Text:
-        """Check a prefix argument as ``name`` does; None is the empty prefix."""
+        """
+        Validate a key prefix that a program passes to the client, by the rules for
+        keys, and return it; None becomes the empty prefix.
+        """
         return "" if given is None else self.name("prefix", given)
 
     def part(self, payload: str, until: float, nodes: Nodes | None = None) -> Session:
@@ -280,7 +300,10 @@ class Session:
         return part
 
     def join(self, prefix: Text) -> Steps[str]:
-        """Return the causal payload; a read first merges several payloads into one."""
+        """
+        Return the session's causal payload.  If concurrent calls have left several,
+        first have a node merge them into one, by a small read request.
+        """
         if len(self._payloads) > 1:
             with suppress(NoReplicaReached):
                 yield from self.request(self._joining(prefix))
@@ -291,7 +314,11 @@ class Session:
         return Call("GET", path, prefix=prefix)
 
     def request(self, call: Call) -> Steps[NodeAnswer]:
-        """Ask one node after the other until one answers or time is over."""
+        """
+        Send a client's request to one node after the other, with backoff between
+        rounds, until one answers or the call times out.  A read returns a stale answer
+        only if no node has a fresh one.
+        """
         until, pause_s, tries = self.now() + self.timeout_s, PAUSE_S, 0
         until += call.extra_s * (1 + len(self.nodes))
         doubt: Unanswered | None = None
@@ -406,7 +433,11 @@ class Session:
     def _find_port(
         self, key: Text, node: NodeAddress, until: float
     ) -> Steps[NodeAddress | None]:
-        """Return the address of the key's group (shard); None: ask the public port."""
+        """
+        Return the address at which a machine serves the group (shard) of a key
+        directly, after a probe if needed; None if the request must go to the machine's
+        public port.
+        """
         ports = self.nodes.own_ports[node.url]
         port = ports.port_of(key) if key else None
         if port is None:
@@ -447,7 +478,8 @@ class Session:
 
     def accept(self, answer: NodeAnswer) -> NodeAnswer:
         """
-        Adopt the causal payload of an answer, and return the answer.
+        Add the causal payload of a node's answer to the client's session, so that later
+        requests carry it; return the answer.
 
         :raises KVSError: if it is an error.
         """
@@ -457,7 +489,10 @@ class Session:
         return answer
 
     def _accept_stale(self, answer: NodeAnswer) -> NodeAnswer:
-        """Accept the best of the stale answers, because no node has a fresh one."""
+        """
+        Finish a read for which no node had a fresh answer: accept the best stale one,
+        and ask its node first from now on.
+        """
         # This node answers, and the others may be cut off.
         self.nodes.prefer(answer.node)
         if self._raise_unknown and "value" not in answer.fields:
@@ -469,7 +504,10 @@ class Session:
         return self.accept(answer)
 
     def learn(self, payload: str, *, instead_of: tuple[str, ...], stale: bool) -> None:
-        """Adopt the causal payload of an answer, in place of those that it covers."""
+        """
+        Store the causal payload of a node's answer in the client's session, and drop
+        the older payloads ``instead_of``, whose history it includes.
+        """
         self.stale = self.stale or stale
         if payload:
             with self._lock:
@@ -499,7 +537,10 @@ class Session:
 
 
 def _count_fitting(payloads: tuple[str, ...]) -> int:
-    """Return how many causal payloads, from the first, fit into one request."""
+    """
+    Return how many of a session's causal payloads, counted from the first, stay within
+    the number and size that nodes accept in one request.
+    """
     length = 0
     for count, payload in enumerate(payloads[:PAYLOADS_MAX]):
         length += len(payload) + 1

@@ -61,7 +61,9 @@ _T = TypeVar("_T")
 
 
 class Requests(Protocol):
-    """The part of ``treq.client.HTTPClient`` that is needed."""
+    """
+    The part of ``treq.client.HTTPClient`` with which ``KVSClient`` sends requests.
+    """
 
     def request(
         self,
@@ -72,7 +74,7 @@ class Requests(Protocol):
         headers: Headers,
         unbuffered: bool,
     ) -> Deferred[IResponse]:
-        """Send one request."""
+        """Send one HTTP request, as treq does; the Deferred fires with the response."""
 
 
 @dataclass(frozen=True, init=False, eq=False)
@@ -90,10 +92,10 @@ class Found(results.Found):  # type: ignore[misc]  # mypy forbids what works
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Stored:
-    """A write that is on disk."""
+    """The result of ``KVSClient.put``: the write is on a node's disk."""
 
     created: bool
-    """Whether the key had no value before."""
+    """Whether the write has created the key, which had no value before."""
     node_id: int
     """Number of the node that took the write."""
     timestamp: str
@@ -102,7 +104,7 @@ class Stored:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Deleted:
-    """A delete that is on disk."""
+    """The result of ``KVSClient.delete``: the delete is on a node's disk."""
 
     node_id: int
     timestamp: str
@@ -214,7 +216,10 @@ class KVSClient:
         return list(fields["replicas"])
 
     async def is_replica(self) -> bool:
-        """Return whether the node that answers is a replica."""
+        """
+        Return whether the node that answers is a replica, which stores the keys, and
+        not a proxy, which forwards requests.
+        """
         fields = await self._ask("GET", "/kv-store/get_node_details")
         return bool(fields["replica"] == "Yes")
 
@@ -245,8 +250,8 @@ class KVSClient:
 
     async def _in_order(self, call: Callable[[Session], Steps[_T]]) -> _T:
         """
-        Run a call after all earlier calls of this client have ended, and keep the
-        causal payload of its answer.
+        Run a read or write after all earlier ones of this client have ended, and keep
+        the causal payload of its answer for the next one.
         """
         async with self._order:
             session = self._session.fresh(self.payload)

@@ -110,7 +110,10 @@ class TwistedClient(
         return self._run(listing.get_many(self._session, keys))
 
     def mirror(self, prefix: Text = "") -> Deferred[Mirror]:
-        """Return a self-updating local copy of a prefix; see ``Client.mirror``."""
+        """
+        Return a local copy of the keys with a prefix, which the change feed keeps up to
+        date; see ``Client.mirror``.
+        """
         stream = AsyncWatchStream(self._carry_out, self._listen)
 
         async def fill() -> Mirror:
@@ -168,7 +171,10 @@ class TwistedClient(
     async def _connect(
         self, node: NodeAddress, limit_s: float, protocol: Callable[[], _C]
     ) -> _C:
-        """Connect; raise OSError if this fails."""
+        """
+        Open a connection to a node within ``limit_s``, with TLS if its URL asks for it;
+        raise ``OSError`` if this fails.
+        """
         connecting = ensureDeferred(self._begin_to_connect(node, protocol))
         try:
             # An endpoint that is cancelled does not fail with ``CancelledError``.
@@ -222,7 +228,10 @@ class TwistedConnection(Protocol):
             secured.callback(None)
 
     def exchange(self, step: Send, reactor: Any) -> Deferred[Response | NoResponse]:
-        """Send a request; fires with the outcome."""
+        """
+        Send an HTTP request on this connection to a node.  The Deferred fires with the
+        response, or with the reason why there is none.
+        """
         answered: Deferred[Response | NoResponse] = Deferred(lambda _: self.close())
 
         def done(outcome: Response | NoResponse) -> None:
@@ -259,7 +268,7 @@ class TwistedConnection(Protocol):
             self._pending.closed()
 
     def is_open(self) -> bool:
-        """Whether the connection can carry another request."""
+        """Whether this connection to a node is still open, and so can be reused."""
         return bool(self.connected)
 
     def close(self) -> None:
@@ -283,7 +292,7 @@ class TwistedStream(TwistedConnection):
         self._awaited: Deferred[None] | None = None
 
     def send(self, request: bytes) -> None:
-        """Send a request."""
+        """Send the HTTP request that starts the change feed on this connection."""
         self.transport.write(request)
 
     async def receive(self, limit_s: float) -> bytes:
@@ -300,13 +309,19 @@ class TwistedStream(TwistedConnection):
         return piece
 
     def dataReceived(self, data: bytes) -> None:
-        """Buffer bytes, and pause reading until ``receive`` has taken them."""
+        """
+        Buffer bytes of the change feed, and stop reading from the socket until
+        ``receive`` has taken them (backpressure).
+        """
         self._received += data
         self.transport.pauseProducing()
         self._arrived()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Wake a waiting ``receive``: the connection has closed."""
+        """
+        Wake a caller that waits for bytes of the change feed, because the connection
+        has closed.
+        """
         super().connectionLost(reason)
         self._arrived()
 
@@ -317,14 +332,20 @@ class TwistedStream(TwistedConnection):
 
 
 def _begin(work: Coroutine[Any, Any, None]) -> Deferred[None]:
-    """Run a coroutine that ends only when it is cancelled."""
+    """
+    Start the endless coroutine that updates a mirror (a local copy of a key prefix) in
+    the background.  Cancelling the returned Deferred stops it without an error.
+    """
     running = ensureDeferred(work)
     running.addErrback(lambda failure: failure.trap(CancelledError) and None)
     return running
 
 
 class _Connections(Factory):
-    """Makes connections, without a line in the log."""
+    """
+    The Twisted factory for the client's connections to nodes; unlike the default, it
+    does not log its start and stop.
+    """
 
     noisy = False
 
@@ -348,5 +369,8 @@ class _Addresses:
         self._found.append(address.host)  # type: ignore[attr-defined]  # it is TCP
 
     def resolutionComplete(self) -> None:
-        """Fire ``complete`` with the resolved addresses, each once."""
+        """
+        End a DNS lookup: fire the Deferred ``complete`` with the IP addresses found,
+        without duplicates.
+        """
         self.complete.callback(list(dict.fromkeys(self._found)))

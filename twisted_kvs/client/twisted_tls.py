@@ -56,7 +56,10 @@ def _trust(
 
 
 def explain(error: object) -> str:
-    """Say why a handshake has failed, in the words of the other clients."""
+    """
+    Describe why a TLS handshake with a node has failed, in the same words as the
+    blocking and asyncio clients.
+    """
     if isinstance(error, VerificationError):
         return f"{VERIFY_FAILED}: {OTHER_NAME}"
     # pyOpenSSL has only the texts of OpenSSL, which do not tell these two apart.
@@ -76,9 +79,11 @@ async def connect(
     clock: IReactorTime,
 ) -> IProtocol:
     """
-    Connect, and begin a handshake; return the protocol of ``factory``.
+    Connect to a node, and begin the TLS handshake; return the protocol that ``factory``
+    has built for the connection.
 
-    ``wrapClientTLS`` does the same, but always with the reactor that is installed.
+    Twisted's ``wrapClientTLS`` does the same, but always with the globally installed
+    reactor.
     """
     secured = TLSMemoryBIOFactory(trust(ca, host), True, factory, clock)
     connected = await endpoint.connect(secured)

@@ -99,7 +99,8 @@ class ChangeFeed:
         more: Mapping[str, str] | None = None,
     ) -> None:
         """
-        Connect when the first changes are wanted.
+        Prepare to read the change feed for a key prefix; the first call of ``next``
+        connects to a node.
 
         :param since: a checkpoint, or ``now``; None: begin with all keys.
         :param values: whether values are transferred, too.
@@ -121,10 +122,11 @@ class ChangeFeed:
         """Whether the feed has ever delivered a checkpoint.  From then on, failed
         connections are retried without a time limit."""
         self._failures = 0
-        """How many tries to connect failed since the last checkpoint; decides the
-        backoff."""
+        """How many connections of the change feed have failed since it last delivered a
+        checkpoint; decides the backoff before the next try."""
         self._node: NodeAddress | None = None
-        """The node that sends the current stream; None while there is no stream."""
+        """The node from which the change feed is being received; None while the feed is
+        not connected."""
         self._response = Response()
         self._rest = b""
         """The received start of a line of the change feed whose end has not arrived."""
@@ -133,9 +135,12 @@ class ChangeFeed:
         """Whether the node has restarted the feed since the last checkpoint, so that
         the next changes tell the caller to discard its copy."""
         self._groups: deque[tuple[Changes, str]] = deque()
-        """Batches of changes that are ready to return, with their causal payloads."""
+        """The batches that have arrived completely from the change feed, each with its
+        causal payload, and that ``next`` has not returned to the program yet."""
         self._payload = ""
-        """The last causal payload of this stream, which the next one replaces."""
+        """The last causal payload that the change feed's current connection has given
+        to the client's session.  The next one replaces it, so that they do not pile
+        up."""
 
     def next(self) -> StreamSteps[Changes]:
         """
@@ -176,7 +181,10 @@ class ChangeFeed:
         return changes
 
     def _listen(self, node: NodeAddress) -> StreamSteps[None]:
-        """Request the change feed from a node, starting after the last checkpoint."""
+        """
+        Connect to a node and request the change feed, resuming after the last position
+        (checkpoint) that was received.
+        """
         if not node.address:
             raise NoNodeReached("unknown host, or no answer from the name server")
         session = self._session

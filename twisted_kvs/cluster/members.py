@@ -76,8 +76,8 @@ class Peer:
     """When messages to the peer began to fail, after its last answer; None if none
     has."""
     blocked_until: float = 0.0
-    """Until when the peer may be busy with a long transaction or script that it has
-    announced, so that its silence is not taken for a failure (R30)."""
+    """Until when the peer's silence is not taken for a failure, because it has
+    announced that it runs a long Redis transaction or Lua script (R30)."""
     silent: bool = False
     """Whether this peer, as the primary, has left a request unanswered for too long,
     and has answered nothing since.  Unconditional commands then do not wait for it
@@ -100,9 +100,10 @@ class Members:
         self, runtime: Runtime, replica: Replica, seeds: Seeds = NO_SEEDS
     ) -> None:
         """
-        Start without members; ``follow_view`` reads them from the view.
+        Create this node's tracker of the cluster's members.  It tracks no peer until
+        ``follow_view`` has read the view (the list of members).
 
-        :param replica: stores the view and K.
+        :param replica: stores the view and the replication factor K.
         """
         self.me = runtime.me
         self.seeds = seeds
@@ -261,11 +262,17 @@ class Members:
 
     @property
     def first(self) -> tuple[Name, ...]:
-        """The first K members of the view, including those believed dead (R15)."""
+        """
+        The members that are replicas while all are alive: the first K (the replication
+        factor) of the view, including those believed dead (R15).
+        """
         return self.view.order[: self.k]
 
     def peer(self, name: Name) -> Peer:
-        """Return the record of a peer; created on first use."""
+        """
+        Return what this node knows about a peer's process, such as when it was last
+        heard; the record is created on first use.
+        """
         found = self._peers.get(name)
         if found is None:
             found = self._peers[name] = Peer()
@@ -290,8 +297,8 @@ class Members:
 
     def forget_views(self) -> None:
         """
-        Forget the views that peers have sent: a rollback may have undone the data that
-        came with them.
+        Forget the views (lists of members) that peers have sent.  This is for after a
+        failed disk write, whose rollback may have undone the data that came with them.
         """
         for peer in self._peers.values():
             peer.view = None
@@ -463,7 +470,10 @@ class Members:
         return self.peer(name).skip_until > self._runtime.now()
 
     def skip(self, name: Name) -> None:
-        """Make clients' requests avoid a peer for ``peer_skip_s``."""
+        """
+        Back off from a peer after a request to it has failed: clients' requests avoid
+        it for ``peer_skip_s``.
+        """
         settings = self._runtime.settings
         self.peer(name).skip_until = self._runtime.now() + settings.peer_skip_s
 

@@ -30,7 +30,8 @@ class CommonProtocol:
 
     def __init__(self, runtime: Runtime, members: Members, replica: Replica) -> None:
         """
-        Continue with the protocol version that the store names.
+        Start the negotiation of the protocol version between nodes from the version
+        that this node has stored.
 
         :param replica: stores the version.
         """
@@ -51,8 +52,9 @@ class CommonProtocol:
     @property
     def version(self) -> int:
         """
-        The protocol version whose features this node offers.  On a new node it is
-        assumed, and may fall back to ``agreed``.
+        The version of the protocol between nodes whose features this node offers.  A
+        node with a new store assumes the newest; if it meets an older member, it falls
+        back to the one that all members are known to speak (``agreed``).
         """
         if not self._members.view.entries:
             return self.speaks
@@ -105,8 +107,9 @@ class CommonProtocol:
 
     def _compare(self, peer: Name, used: int) -> None:
         """
-        Fall back from the assumed, newest protocol version to the agreed one if a peer
-        uses an older version.
+        Stop assuming that the cluster uses the newest protocol version, as a node with
+        a new store does, if a peer uses an older one.  This node then falls back to the
+        version that all members are known to speak.
         """
         if max(used, self.agreed) < self._assumed:
             self._log.info(

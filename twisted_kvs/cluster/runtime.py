@@ -30,7 +30,10 @@ class Moment(NamedTuple):
     wall_us: float
 
     def before(self, other: Moment) -> bool:
-        """Return whether this moment is earlier than ``other`` by either clock."""
+        """
+        Return whether this point in time is earlier than ``other`` by the monotonic
+        clock or by the wall clock.
+        """
         return self.steady_s < other.steady_s or self.wall_us < other.wall_us
 
 
@@ -70,15 +73,16 @@ class Runtime:
     one.  The first is sent as ``Header.auth``; the others are what a node with the same
     file sends if it signs with another of the cluster's secrets."""
     now: Callable[[], float] = field(init=False)
-    """Returns monotonic seconds."""
+    """The function that returns this node's monotonic time, in seconds."""
     turn: TurnBudget = field(init=False)
     """The time budget for clients' commands in each turn of the reactor."""
     stalls: Stalls = field(init=False)
 
     def __post_init__(self) -> None:
         """
-        Bind ``now`` directly to the clock's method, because every request calls it, and
-        create the turn budget and the detector of stalls.
+        Create the node's time budget per reactor turn and its detector of process
+        stalls.  ``now`` is bound directly to the clock's method for speed, as every
+        request calls it.
         """
         object.__setattr__(self, "now", self.clock.seconds)
         object.__setattr__(self, "turn", TurnBudget(self.clock))
@@ -86,11 +90,18 @@ class Runtime:
         object.__setattr__(self, "stalls", stalls)
 
     def moment(self, ago_s: float = 0.0) -> Moment:
-        """Return the present moment, or an earlier one."""
+        """
+        Return the time ``ago_s`` seconds ago by both the monotonic and the wall clock,
+        so that an age measured from it includes pauses of a virtual machine.
+        """
         return Moment(self.now() - ago_s, self.wall_us() - ago_s * 1e6)
 
     def passed_s(self, since: Moment) -> float:
-        """Return the seconds since a moment, by the clock that shows more."""
+        """
+        Return the seconds that have passed since a point in time, by the monotonic or
+        the wall clock, whichever shows more.  Only the wall clock shows a pause of a
+        virtual machine.
+        """
         return max(
             self.now() - since.steady_s, (self.wall_us() - since.wall_us) / 1e6, 0.0
         )

@@ -26,7 +26,10 @@ ANSWER_TRIPS = CONNECT_TRIPS + 1
 
 
 class Sites:
-    """The site of each node and its distance, as this node knows them."""
+    """
+    What this node knows of each node's location: its site (``KVS_SITE``, such as a data
+    centre), and the measured round-trip time to it.
+    """
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
@@ -66,7 +69,8 @@ class Sites:
 
     def extra_replicas(self, live: Sequence[Name], k: int) -> list[Name]:
         """
-        List the first live member of each site that has none of the first ``k``.
+        List the members that become extra replicas so that every site (``KVS_SITE``)
+        has one: the first live member of each site that has none of the first ``k``.
 
         :param live: the live members, in view order.
         """

@@ -34,8 +34,8 @@ class TurnBudget:
     def __init__(self, clock: IReactorTime) -> None:
         self._clock, self._now = clock, clock.seconds
         self._began: float | None = None
-        """When the first work of this reactor turn began, from which the turn's time
-        budget runs."""
+        """When the first work for clients' commands began in this reactor turn; the
+        turn's time budget runs from then.  None if the budget is unused."""
         self._queue: deque[Callable[[], object]] = deque()
         self._held: list[Callable[[], object]] | None = None
         """The clients' work that was enqueued while ``hold`` pauses all such work; None
@@ -113,7 +113,10 @@ class TurnBudget:
         return lambda: now() <= until
 
     def clear(self) -> None:
-        """Drop the work that waits for a later reactor turn."""
+        """
+        Drop the clients' commands that are queued for a later reactor turn, as when the
+        simulator kills the node.
+        """
         self._queue.clear()
         self._held = None
 

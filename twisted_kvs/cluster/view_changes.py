@@ -25,7 +25,8 @@ class ViewChange(NamedTuple):
     """A change of this node's view (list of members) or of the replication factor K."""
 
     commit: int
-    """The number of the commit that makes the view change durable."""
+    """The sequence number of the storage commit after which this change of the
+    cluster's members is on disk."""
     joined: bool
     """Whether this node was added to the view, and so lacks what the members have
     written."""
@@ -33,8 +34,9 @@ class ViewChange(NamedTuple):
     """Whether other nodes were removed from the view; they may have writes that no
     member has."""
     moved: bool
-    """Whether members have changed places, or K was raised.  Several nodes without
-    data may then be replicas at once, and must not take each other for caught up."""
+    """Whether the order of the cluster's members has changed, or the replication factor
+    K was raised.  Several nodes without data may then become replicas at once, and must
+    not assume that the others have caught up."""
 
 
 class ViewChanges:
@@ -51,7 +53,8 @@ class ViewChanges:
         self, stored: ReplicaState | None, *, first_view: View, k_given: int | None
     ) -> None:
         """
-        Apply the options VIEW and K of this start to the stored view and K.
+        At a node's start, reconcile the options VIEW (the list of members) and K (the
+        replication factor) with the values that the node has stored.
 
         A stored view takes precedence over VIEW.  A K that differs from the option of
         the last start is a change by the operator: it becomes the K of all members.
@@ -97,8 +100,8 @@ class ViewChanges:
 
     def adopt(self, theirs: View, count: ReplicaCount | None) -> ViewChange | None:
         """
-        Merge the view and K of a peer into this node's, unless the peer belongs to
-        another cluster (R16).
+        Merge a peer's view (list of members) and replication factor K into this node's,
+        unless the peer belongs to another cluster (R16).
 
         :returns: the change; None if nothing has changed.
         """
@@ -219,8 +222,9 @@ def _missed_removal(old: View, new: View, name: Name) -> bool:
     Whether a member was removed from the cluster and added again between an old and a
     new membership view.
 
-    That raises the change number of its entry twice.  Reordering the member raises it
-    once, from a view that all members have.
+    Each change stamps the member's entry with the view's next Lamport counter ``n``.
+    Removing and adding advances it twice; reordering the member advances it only once,
+    from a view that all members have.
     """
     return name in old.members and all(
         new.entries[name].n > entry.n + 1 for entry in old.entries.values()

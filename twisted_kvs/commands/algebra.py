@@ -87,7 +87,10 @@ def sintercard(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def _sources(keyspace: Keyspace, args: Args) -> list[Items]:
-    """Return the inputs of ZUNION, ZINTER or ZDIFF; a set's scores are empty."""
+    """
+    Parse the input keys of ZUNION, ZINTER or ZDIFF, and return the members of each with
+    their scores.  The members of a plain set have an empty string as their score.
+    """
     few = f"ERR at least 1 input key is needed for '{args.name}' command"
     return [
         keyspace.items(key, SET if keyspace.kind(key) is SET else ZSET)
@@ -183,7 +186,10 @@ def combine_zsets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
 
 
 def store_zsets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
-    """ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE: store the resulting sorted set."""
+    """
+    ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE: store the union, intersection or difference of
+    sorted sets under the destination key; return its size.
+    """
     target = args.key()
     scores, _ = _scored(keyspace, args, how, stores=True)
     args.quota.visit(len(scores))

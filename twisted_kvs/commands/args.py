@@ -53,7 +53,11 @@ class Quota(Struct, gc=False):
         return self.visits - before
 
     def visit(self, count: int) -> None:
-        """Count fields or members about to be used; raise ``TooLarge`` if too many."""
+        """
+        Charge the hash fields or set members that a Redis command is about to process
+        to its CPU work limit; raise ``TooLarge`` if that, or the limit of its
+        transaction or script, is exceeded.
+        """
         self.visits += count
         if self.visits - self.earlier > VISITS_MAX or self.visits > STEP_VISITS_MAX:
             raise TooLarge(
@@ -64,7 +68,8 @@ class Quota(Struct, gc=False):
 
     def spend(self, length: int) -> None:
         """
-        Count bytes about to be returned or copied; raise ``TooLarge`` if too many.
+        Charge the bytes that a Redis command or transaction is about to return or copy
+        to its limit (``QUOTA_BYTES``); raise ``TooLarge`` if that is exceeded.
         """
         self.spent += length
         self.check()
