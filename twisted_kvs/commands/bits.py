@@ -32,14 +32,16 @@ _FIELD_VISITS = 4
 
 
 def _read(content: memoryview | bytearray, offset: int, width: int) -> int:
-    """Return ``width`` bits from ``offset`` on as an unsigned integer."""
+    """
+    Return ``width`` bits of a bitmap, from bit ``offset`` on, as an unsigned integer.
+    """
     first, end = offset // 8, (offset + width + 7) // 8
     number = int.from_bytes(bytes(content[first:end]).ljust(end - first, b"\0"))
     return number >> -(offset + width) % 8 & (1 << width) - 1
 
 
 def _flip(content: bytearray, offset: int, width: int, mask: int) -> None:
-    """Invert those of ``width`` bits from ``offset`` on that are set in ``mask``."""
+    """XOR ``mask`` into the ``width`` bits of a bitmap that begin at bit ``offset``."""
     first, end = offset // 8, (offset + width + 7) // 8
     number = int.from_bytes(content[first:end]) ^ mask << -(offset + width) % 8
     content[first:end] = number.to_bytes(end - first)
@@ -170,7 +172,10 @@ class _Field(NamedTuple):
         return (number - self.least) % (1 << self.width) + self.least
 
     def after(self, before: int) -> int | None:
-        """Return the value that SET or INCRBY leaves; None if OVERFLOW FAIL applies."""
+        """
+        Return the new value of a BITFIELD integer after this SET or INCRBY; None if it
+        would overflow under OVERFLOW FAIL.
+        """
         wanted = before + self.argument
         if self.action == b"SET":
             # For an unsigned field, Redis takes a negative number for a large one.

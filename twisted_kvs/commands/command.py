@@ -34,7 +34,8 @@ class Runs(Flag):
     IN_MULTI = auto()
     SUBSCRIBED = auto()
     WAITING = auto()
-    """The command may wait for other nodes without limit, so EXEC cannot run it."""
+    """Marks a Redis command that may wait for other nodes without limit, such as WAIT;
+    inside MULTI/EXEC it gives an error."""
     ALWAYS = BEFORE_LOGIN | IN_MULTI | SUBSCRIBED
 
 
@@ -64,11 +65,14 @@ class KeyPlaces(NamedTuple):
     last: int
     step: int = 1
     counted: bool = False
-    """Whether ``numkeys key [key ...]`` follows the keys at fixed positions."""
+    """Whether a Redis command has a counted list of keys, ``numkeys key [key ...]``,
+    after its keys at fixed positions, as ZUNIONSTORE has."""
     streams: bool = False
-    """Whether the keys are the first half of the arguments after ``STREAMS``."""
+    """Whether a Redis command names its keys as XREAD does: in the first half of the
+    arguments after ``STREAMS``."""
     sorts: bool = False
-    """Whether the options of SORT follow, which name or describe more keys."""
+    """Whether a Redis command's first key is followed by the options of SORT, which
+    name more keys (STORE) or describe them by patterns (BY, GET)."""
 
     def find(self, words: list[bytes]) -> list[bytes]:
         """Return the keys among the arguments of a command."""
@@ -96,8 +100,9 @@ class Command(NamedTuple, Generic[_Subject, _Result]):
     kind: Kind = Kind.OTHER
     keys: KeyPlaces | None = None
     """
-    Which arguments are keys.  A command with keys is a function of a ``Keyspace``; one
-    without (None) is a function of the client's connection.
+    Which arguments of the Redis command are keys; None if it takes no keys.  This also
+    decides what ``run`` is given: the stored data (``Keyspace``), or for None the
+    client's connection.
     """
     needs: Needs | Callable[[Sequence[bytes]], Needs] = Needs.READS
     """
@@ -130,7 +135,10 @@ class RedisCall(Struct, frozen=True):
     database: int
 
     def args(self) -> Args:
-        """Return a new parser for the arguments of this call, with a fresh quota."""
+        """
+        Return a new parser for the arguments of this Redis command, with an unused work
+        quota (the limit on the command's CPU work and bytes).
+        """
         return Args(
             self.command.name,
             self.words,
@@ -145,7 +153,10 @@ class RedisCall(Struct, frozen=True):
         return needs if isinstance(needs, Needs) else needs(self.words)
 
     def timeout_s(self) -> float | None:
-        """Return how long this call may block; None if it does not, or is invalid."""
+        """
+        Return how many seconds this Redis command may block, as BLPOP does; None if it
+        does not block, or its timeout argument is invalid.
+        """
         with suppress(RedisError):
             return self.command.timeout(self.words) if self.command.timeout else None
         return None

@@ -1,5 +1,6 @@
 """
-Excerpts: consecutive elements of a list or stream, as a value without rows (R42).
+Excerpts: pages of a Redis list or stream, each encoded as one self-contained value,
+although a long list is stored under many internal keys (R42).
 
 HTTP reads return the first excerpt of a list.  Exports read all of them by
 ``KVS.ELEMENTS``, and imports write them one after the other.
@@ -46,14 +47,18 @@ many elements come before it and after it."""
 
 
 class Excerpt(NamedTuple):
-    """Consecutive elements of a list or stream; maybe all of them."""
+    """
+    A page of a Redis list or stream, as HTTP reads, exports and imports transfer it:
+    some consecutive elements, or all of them.
+    """
 
     kind: ValueKind
     contents: list[bytes]
     ids: list[int]
     """The id of each entry of a stream; empty for a list."""
     last_id: int = 0
-    """The greatest id that a stream has had, if that is not among ``ids``."""
+    """The greatest entry id that the Redis stream has ever had.  It may be left at 0 if
+    that entry is among those of this page of the stream (``ids``)."""
     before: int = 0
     """How many elements of the list or stream precede this excerpt (page).  If any do,
     writing the excerpt appends to the key instead of replacing its value."""
@@ -64,8 +69,9 @@ class Excerpt(NamedTuple):
     @classmethod
     def of(cls, value: bytes) -> Excerpt:
         """
-        Decode an excerpt (page) of a list or stream, or the stored value of its key.
-        If the elements are stored in separate rows, the result has only their count.
+        Decode a page (excerpt) of a list or stream, from its packed form or from the
+        value stored under the list's key.  If that value only refers to elements under
+        internal keys, the page is empty and says just how many elements there are.
         """
         content = content_of(value)
         kind, items = content.kind, content.items
@@ -178,11 +184,12 @@ def _write(keyspace: Keyspace, key: str, value: bytes, expires: int) -> None:
 
 def elements(keyspace: Keyspace, args: Args) -> Reply:
     """
-    KVS.ELEMENTS: return a cursor and the next excerpt of a list or stream.
+    KVS.ELEMENTS: return a cursor and the next page of a list or stream, so that one of
+    any length can be read piece by piece, as for an export.
 
     The cursor has two positions: where to go on, and the end at the first call.  So
-    pops do not shift the walk, and pushes do not prolong it.  The first cursor is 0, or
-    two indexes as ``first:last``.
+    pops do not shift the iteration, and pushes do not prolong it.  The first cursor is
+    0, or two indexes as ``first:last``.
     """
     key, kinds = args.key(), {b"LIST": ValueKind.LIST, b"STREAM": STREAM}
     kind, cursor = kinds.get(args.take().upper()), args.take()

@@ -20,7 +20,8 @@ _LONG_DOUBLE_MAX = Decimal("1.1897e4932")
 _PLACES = Decimal("1e-17")
 _USUAL = re.compile(rb"[-0-9.,]*").fullmatch
 _USUAL_BYTES_MAX = 100
-"""Longest score for the fast parser; without an exponent, it always fits a double."""
+"""Limit for the length of a sorted-set score that is parsed by the fast JSON decoder.
+A number this short without an exponent always fits a double."""
 # Ten times as fast as ``float`` for a score with all of its digits.
 _from_json = msgspec.json.Decoder(list[float]).decode
 

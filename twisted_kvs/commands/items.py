@@ -18,11 +18,13 @@ from .replies import RedisError, Reply, Shape, Shaped, score_text
 _OUT_OF_RANGE = "ERR value is out of range"
 _COMPARED_PER_VISIT = 200
 """
-How many byte comparisons of a MATCH pattern cost one visit of the work quota.  At
-worst, each byte of the pattern is compared with each byte of a name.
+When HSCAN, SSCAN or ZSCAN matches names with a pattern, this many byte comparisons cost
+one visit (the unit of a command's CPU quota).  At worst, each byte of the pattern is
+compared with each byte of a name.
 """
 _COMPILED_VISITS = 20
-"""The cost of compiling one byte of a MATCH pattern, in visits of the work quota."""
+"""The cost of compiling one byte of the MATCH pattern of HSCAN, SSCAN or ZSCAN, in
+visits (the unit of a command's CPU quota)."""
 
 
 def listed(args: Args, texts: Collection[bytes]) -> list[Reply]:

@@ -65,14 +65,13 @@ can be split.  Above it, the command runs in parts.  Removing this many bytes of
 sorted-set members takes about 0.1 s.
 """
 _ABSENT = "-"
-"""The prefix of the WATCH fingerprint of a key that has no value."""
+"""The prefix of WATCH's fingerprint of a key's versions if the key has no value."""
 _UNPACKED_SHARE = 4
-"""Decoding or encoding this many CRDT items costs one visit of the work quota."""
+"""Decoding or encoding this many fields or members of a CRDT costs one visit (the unit
+of a Redis command's CPU quota)."""
 _COUNTED_VISITS = 12
-"""
-The extra cost, in visits of the work quota, of overwriting a CRDT item that has a
-history of increments or removals.
-"""
+"""The extra cost, in visits (units of a command's CPU quota), of overwriting a CRDT's
+field or member that has a history of increments or removals."""
 
 
 class Keyspace:
@@ -93,6 +92,8 @@ class Keyspace:
         wait: Wait | None = None,
     ) -> None:
         """
+        Begin one Redis command, transaction or script, with no writes of its own yet.
+
         :param earlier: the buffered writes of earlier commands of the same request.
         :param token: says which keys the client may use; None: all.
         :param divisible: whether to raise ``MustDivide`` for large values.
@@ -104,23 +105,24 @@ class Keyspace:
         self.wall_us, self.rng = store_view.wall_us, store_view.rng
         self._edits: dict[str, Edit] = {}
         self._drafts: dict[str, Draft] = {}
-        """By key, the CRDT values that the commands have opened for changes.  Reads
-        prefer such a value to the key's buffered write (``Edit``)."""
+        """By key, the working copies of the CRDT values that Redis commands are
+        changing.  A read uses such a copy rather than the key's buffered write."""
         self.used = Quota()
-        """The work quota that the commands on this keyspace share."""
+        """The CPU work and bytes used so far, to limit a Redis command or
+        transaction."""
         # A blocked command runs in the request of another client, which cannot wait.
         self.workload = Workload((lambda: True) if wait else store_view.may_block)
         self._read_quota = Quota()
         self._antichains: dict[str, Antichain] = {}
-        """A cache of the stored siblings of each key that the commands have read or
-        written."""
+        """A cache of the stored siblings (concurrent versions) of each key that this
+        Redis command, transaction or script has read or written."""
         self.stored_bytes = 0
         """The total size of the stored values that the commands have loaded.  It limits
         the work of one request: above a bound, a multi-key command is split, or further
         commands wait for the next request."""
         self._scripts_s: float | None = None
-        """The Lua CPU clock, ``StoreView.scripts_s``, when the first script began; the
-        scripts' shared time limit runs from there."""
+        """The Lua interpreter's CPU clock when this transaction's first script began;
+        the time limit that all its scripts share runs from there."""
         self.messages: list[Reply] = []
         """The pub/sub messages of scripts, as a flat list: channel, text, and so on."""
         self._rows: RowBuffer | None = None
@@ -129,9 +131,8 @@ class Keyspace:
         keys.  A receipt lets the primary put the elements back if the reply is lost
         (R43)."""
         self.peeked: set[str] = set()
-        """The keys of the lists whose elements this transaction or script has read.  A
-        later removal from such a list counts as a pop, and so must run at the
-        primary."""
+        """The keys of the lists that this transaction or script has read.  Removing
+        elements from them later counts as a pop, which only the primary may run."""
 
     def finish(self, value_bytes_max: int) -> dict[str, Edit]:
         """
@@ -329,7 +330,7 @@ class Keyspace:
         return self._store_view.lua.run(script, call, since_s=self._scripts_s)
 
     def keys(self, prefix: str, choose: KeyFilter) -> list[str]:
-        """Return the chosen keys with a prefix, sorted, for a script's KEYS or SCAN."""
+        """Return, sorted, the existing keys that match a Lua script's KEYS or SCAN."""
         if self._token is not None:
             self._token.check_right("read")
             self._token.check_key(prefix)
@@ -361,19 +362,21 @@ class Keyspace:
         return self._rows
 
     def sequence(self, key: str, kind: ValueKind) -> SequenceView:
-        """Return a list or stream for reading; it is valid until the next change."""
+        """Open a Redis list or stream to read it; a change of it voids the handle."""
         return SequenceView(key, self.items(key, kind), self.rows)
 
     def changing(self, key: str, kind: ValueKind) -> SequenceDraft:
-        """Open a list or stream for changes; it is valid until it is opened again."""
+        """
+        Open a Redis list or stream to change it; this voids earlier handles on it.
+        """
         self._store_view.check_lists()
         self.workload.add(LIST_S if self._scripts_s is None else SCRIPTED_LIST_S)
         return SequenceDraft(key, self.draft(key, kind), self.rows)
 
     def offers(self, key: str, kind: ValueKind) -> bool:
         """
-        Return whether a key has a value for a blocking command.  As in Redis, another
-        type is an error only before the command has blocked.
+        Return whether a key has a value of the type that BLPOP or the like waits for.
+        As in Redis, another type is an error only before the command has blocked.
         """
         found = self.kind(key)
         if found not in (None, kind) and not (self.wait and self.wait.again):
@@ -427,7 +430,7 @@ class Keyspace:
         return None if value is None else Held(value, self.expiry(key) or 0)
 
     def items(self, key: str, kind: ValueKind) -> Items:
-        """Return the fields or members of a key's value; do not modify the result."""
+        """Return the items of a key's CRDT, such as hash fields; do not modify them."""
         found = self.kind(key)
         if found is None:
             return {}
@@ -476,15 +479,13 @@ class Keyspace:
         return draft
 
     def fill(self, draft: Draft, items: Items) -> None:
-        """Write fields or members into an open CRDT, and charge the work quota."""
+        """Write fields or members into a CRDT value; charge the command's CPU quota."""
         draft.put(items, self._count_writes(draft, items))
 
     def _count_writes(self, draft: Draft, items: Items) -> list[bytes]:
         """
-        Charge the quota for writing items into a CRDT.
-
-        Return the items that have a history to overwrite, such as increments or
-        removals.
+        Charge the command's CPU quota for writing fields or members into a CRDT; return
+        the names of those with a history to overwrite, such as increments or removals.
         """
         counted = draft.state.with_cells(items)
         self.used.visit(len(items) + _COUNTED_VISITS * len(counted))
@@ -542,9 +543,7 @@ class Keyspace:
             )
 
     def _load(self, key: str) -> int:
-        """
-        Load a key's siblings, and return their size; 0 if they were loaded before.
-        """
+        """Cache a key's stored siblings; return how many bytes were newly loaded."""
         size = 0
         if key not in self._antichains:
             self.workload.add(KEY_S)
@@ -573,8 +572,8 @@ class Keyspace:
 
     def _kept_ts(self, key: str) -> int | None:
         """
-        Return the write timestamp that a key's value keeps when only its TTL changes;
-        None if these commands have written a new value.
+        Return the write timestamp that a key's value keeps when only its TTL changes,
+        as by EXPIRE; None if this request has written a new value to the key.
         """
         if edit := self._edit(key):
             return edit.renewed_ts

@@ -23,7 +23,10 @@ def checked(args: Args, content: bytes) -> bytes:
 
 
 def grown(sequence: SequenceView, count: int) -> int:
-    """Return the length after adding elements; raise ``TooLarge`` above the limit."""
+    """
+    Return the length that a list or stream would have with ``count`` more elements;
+    raise ``TooLarge`` if that exceeds the limit.
+    """
     if (length := len(sequence) + count) > LENGTH_MAX:
         raise TooLarge(f"the limit for the length of a list or stream is {LENGTH_MAX}")
     return length

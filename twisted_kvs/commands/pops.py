@@ -119,7 +119,11 @@ def _take_first(
     end: tuple[ValueKind, bool],
     count: int,
 ) -> tuple[bytes, list[Reply]] | None:
-    """Pop from the first key with elements; return its name and what was taken."""
+    """
+    For BLPOP, LMPOP and the like: pop up to ``count`` elements from the first of
+    ``keys`` that has any.  Return that key's name and the elements (members with their
+    scores); None if there are none, or other blocked clients are ahead.
+    """
     kind, left = end
     for key in keys:
         if not keyspace.offers(key, kind):

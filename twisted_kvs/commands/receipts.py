@@ -25,24 +25,31 @@ class Receipt(msgspec.Struct, array_like=True, gc=False):
     """
 
     contents: list[bytes]
-    """The elements or members, in the order in which they were popped."""
+    """The list elements or sorted-set members that a pop has removed, in the order in
+    which it took them; kept to undo the pop."""
     left: bool = False
     scores: list[bytes] = []
-    """The score of each member; empty for a list."""
+    """The score of each member that was popped from a sorted set, kept to undo the pop;
+    empty for a pop from a list."""
     moved: tuple[str, bytes] | None = None
-    """For BLMOVE: the list to which the element has gone, and its position there."""
+    """For BLMOVE: the destination list and the element's position there, so that the
+    move can be undone if its reply is lost.  None for a plain pop."""
     expires: int = 0
-    """The expiry time of the popped key.  If the pop has emptied the key and is undone,
-    the key gets this expiry time again."""
+    """The expiry time of the list or sorted set at the time of a pop.  If the pop has
+    emptied the key, and is undone because its reply was lost, the key gets this expiry
+    time again."""
     origin: str = ""
-    """The node to which the popping client is connected; it confirms the pop."""
+    """The node to which the client of a pop (LPOP or the like) is connected.  It tells
+    the primary when it has sent the reply, so that the pop is not undone."""
     repeatable: bool = False
     """Whether the pop came with an ``Idempotency-Key``, so that the client's retry may
     still fetch the popped elements."""
 
     @property
     def kind(self) -> ValueKind:
-        """The type of the key that was popped."""
+        """
+        The type of the value from which the elements were popped: list or sorted set.
+        """
         return ValueKind.ZSET if self.scores else ValueKind.LIST
 
 
@@ -50,7 +57,10 @@ unpack_receipt = msgspec.msgpack.Decoder(Receipt).decode
 
 
 class MustLeaveSite(Exception):
-    """A command is about to pop, and this node is not the primary of the cluster."""
+    """
+    A Redis command is about to pop elements, which only the primary of the whole
+    cluster may do, so the client's node must resend it there.
+    """
 
 
 def add_receipt(receipts: dict[str, Receipt], key: str, receipt: Receipt) -> None:

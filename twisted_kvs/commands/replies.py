@@ -53,7 +53,8 @@ class Shape(enum.IntEnum):
     PAIRS = 2
     """A flat list of pairs, such as members and scores; RESP3 nests each pair."""
     MISSING = 3
-    """The null array reply, like ``NoArray``."""
+    """The RESP null array, with which BLPOP times out, for example.  Unlike
+    ``NoArray``, this form can be sent between nodes."""
     # Only scripts return the shapes below.
     MAP = 4
     """A RESP3 map with keys of any type, as a flat list: key, value, and so on."""
@@ -65,10 +66,12 @@ class Shape(enum.IntEnum):
     STREAMS = 8
     """The reply of XREAD, as a flat list: key, entries, and so on."""
     WAITING = 9
-    """Marks the primary's answer that a blocking command has no reply yet.  Its items,
-    if any, are the arguments with which the command is sent from now on."""
+    """The primary's answer to another node that a blocking command such as BLPOP has no
+    reply yet.  Its items, if any, are the arguments with which that node resends the
+    command from now on."""
     POPPED = 10
-    """Marks replies with unconfirmed pops between nodes.  Its items are the keys of the
+    """Wraps the replies of commands that have popped elements, on their way to the
+    client's node, which must confirm their delivery.  Its items are the keys of the
     receipts (stored copies of the popped elements), then the replies."""
 
 

@@ -21,7 +21,8 @@ from .replies import RedisError, Reply
 
 _SORT_VISITS = 6
 _LOOKUP_VISITS = 2
-"""The cost, in visits of the work quota, of each key that BY or GET reads."""
+"""The cost of each key that SORT reads for its option BY or GET, in visits (the unit of
+a command's CPU quota)."""
 
 
 @dataclass(slots=True)
@@ -30,7 +31,8 @@ class _SortOptions:
 
     by: bytes | None = None
     sorts: bool = True
-    """False after a BY without ``*``: the elements keep their order."""
+    """Whether SORT reorders the elements; False after a BY pattern without ``*``, such
+    as ``BY nosort``."""
     alpha: bool = False
     descending: bool = False
     offset: int = 0

@@ -34,11 +34,13 @@ is used up, the remaining commands of the request are not run.
 """
 _VISIT_BYTES = 4 * WORK_BYTES_MAX // VISITS_MAX
 """
-The bytes that visiting one field or member counts against ``WORK_BYTES_MAX``.  A
-quarter of the visits that one command may make uses that budget up.
+Converts CPU work to bytes for a request's work budget, ``WORK_BYTES_MAX``: each hash
+field or set member that a Redis command goes through counts as this many bytes.  A
+quarter of the CPU work that one command may do uses that budget up.
 """
 DIVIDE = 0
-"""The outcome that tells the client's node to run a large command in parts."""
+"""The result code by which a replica tells the client's node that a Redis command is
+too large to run atomically, and must be split into several smaller ones."""
 LONG_LISTS = frozenset((b"LRANGE", b"LPUSH", b"RPUSH"))
 """The list commands that run in parts if they have too many elements to run
 atomically."""
@@ -53,7 +55,8 @@ _WITH_MERGES = {Needs.MERGES, Needs.WRITES}, {Needs.MERGES, Needs.READS}
 
 class LongRead(Exception):
     """
-    A read-only command loads more bytes than its forwarded request has time for.
+    A read-only Redis command that another node has forwarded with a short time limit
+    loads too many bytes to be answered in time, so the request gets no replies.
 
     ``StoreView.siblings`` raises it.
     """
@@ -69,7 +72,8 @@ class StepPlan(Struct, frozen=True):
     keys: list[str]
     needs: Needs
     uses_others: bool = False
-    """Whether the step may use keys that it does not name, as a Lua script does."""
+    """Whether the Redis command or transaction may use keys that its arguments do not
+    name, as a Lua script or SORT does."""
 
 
 def plan(
@@ -151,8 +155,8 @@ def run_steps(
 
 class _Full(Exception):
     """
-    The writes of a script or list command exceed what is left of the request's limit
-    for written keys, so it must run with a later request.
+    Raised to put a Redis command or script off until a later request, because the
+    current one has used up its limit for written keys, or its work budget.
     """
 
 
@@ -167,8 +171,9 @@ class _Request(Struct):
     edits: dict[str, Edit]
     size: int = 0
     may_refuse: bool = False
-    """Whether a command or transaction of this request has run, so that further ones
-    may be left to the next request."""
+    """Whether a Redis command or transaction of this request has already run.  Only
+    then may one that writes too many further keys be left to the next request, so each
+    request makes progress."""
 
     def has_room(self) -> bool:
         return self.size <= WORK_BYTES_MAX and self.goes_on()
@@ -223,7 +228,10 @@ class _Request(Struct):
         return outcome
 
     def serve(self, room: WaitingRoom) -> None:
-        """Run the blocked commands of the keys that were written, within the budget."""
+        """
+        Retry the waiting commands (BLPOP and the like) whose keys were written.  Those
+        for which this request has no work budget left stay queued for the next one.
+        """
         while room.ready:
             key = next(iter(room.ready))
             del room.ready[key]

@@ -49,7 +49,8 @@ class Edit(Struct, frozen=True):
     """Whether this buffered write changes the key, as WATCH sees it: False for a delete
     that has found no value."""
     renewed_ts: int | None = None
-    """If only the TTL has changed: the timestamp that the value keeps (R31)."""
+    """For a write that changes only a key's TTL, such as EXPIRE: the original write
+    timestamp, which the value keeps.  None for a new value (R31)."""
     merged: bool = False
     """Whether the new value is a CRDT state derived from the stored one (R33)."""
 
@@ -63,10 +64,14 @@ class Lua(Protocol):
     """The interface of the Lua interpreter; ``lua/process.py`` implements it."""
 
     spent_s: float
-    """The CPU time that scripts and their commands have taken so far."""
+    """The CPU seconds that Lua scripts and the Redis commands that they call have used
+    on this node, less any extensions; the clock for the scripts' time limit."""
 
     def extend(self, seconds: float) -> None:
-        """Give the running script more CPU time, by taking it off ``spent_s``."""
+        """
+        Extend the CPU time limit of the running Lua script, by setting back the clock
+        that it is checked against (``spent_s``).
+        """
 
     def run(
         self,
@@ -88,7 +93,10 @@ class Lua(Protocol):
 
 @dataclass(slots=True)
 class StoreView:
-    """The view of the store on which commands run, with clock and Lua interpreter."""
+    """
+    All that one request's Redis commands get from their node: read access to the stored
+    keys, the time, the Lua interpreter, and facts about the cluster.
+    """
 
     siblings: Callable[[str], Antichain]
     wall_us: int
@@ -96,11 +104,13 @@ class StoreView:
     lua: Lua
     may_renew: Callable[[Version], bool] = lambda version: True
     """
-    Whether this node may change the TTL of a version.  It may not if it could have
-    missed a delete whose tombstone is already compacted (R31).
+    Returns whether this node may change the TTL of a stored version.  It may not if it
+    could have missed a delete whose tombstone is already compacted: the rewrite would
+    bring the deleted value back (R31).
     """
     editor: CrdtEditor | None = None
-    """Opens CRDTs for changes; None if the commands are read-only."""
+    """Opens stored CRDT values, such as hashes, so that Redis commands can change them;
+    None if the request has only read-only commands."""
     listed: Callable[[str], Iterable[tuple[str, Antichain]]] = lambda first: ()
     """Lists the stored keys from a given key on, without their values; it finds the
     internal keys (rows) that hold a list's elements."""
@@ -110,12 +120,14 @@ class StoreView:
     """Yields the keys with a prefix that a filter chooses, with their siblings; for
     KEYS and SCAN in Lua scripts."""
     decoded: DecodedValues = field(default_factory=DecodedValues)
-    """The node's cache of decoded collections."""
+    """The node's cache of decoded hashes, sets and sorted sets, which saves Redis
+    commands from decoding the same stored value again."""
     may_block: Callable[[], bool] = lambda: True
     """Returns whether a long transaction or script may block this node now, because the
     peers were warned; if not, it warns them (``KeepAlive.may_block``)."""
     is_repeat: bool = False
-    """Whether this is a retry of commands that another replica may have executed."""
+    """Whether the request's Redis commands were sent before to a replica that did not
+    answer, and may have executed them; if so, INCR and the like must not run again."""
     has_lists: bool = True
     """Whether all members can store lists and streams (R29)."""
     is_stable: Callable[[str], bool] = lambda key: False
@@ -125,9 +137,11 @@ class StoreView:
     """Set when a command has left out list or stream elements because their contents
     have not been replicated to this node yet (R42)."""
     origin: str = ""
-    """The node to which the clients are connected; it confirms their pops (R43)."""
+    """The node to which the clients of this request's Redis commands are connected.  It
+    confirms that they have got the elements that they popped (R43)."""
     repeatable: bool = False
-    """Whether the request has a client's ``Idempotency-Key``."""
+    """Whether the client has sent the Redis commands with an ``Idempotency-Key``, so
+    that its retry may still fetch the elements that they have popped."""
     room: WaitingRoom | None = None
     """The queue of clients blocked in BLPOP or the like; None unless this node is the
     cluster's primary (R44)."""
@@ -137,8 +151,9 @@ class StoreView:
     reads: RecentReads | None = None
     """Records which keys the commands read; None unless the node evicts by LRU."""
     converted: Converted = ()
-    """Large string arguments of these commands, each with its stored encoding, which
-    the node has prepared in advance so that the commands need not encode them."""
+    """The large string values in a request's SET and similar commands, each paired with
+    its stored encoding.  The node encodes them beforehand in pieces, so that the
+    commands do not block it for that."""
 
     @property
     def scripts_s(self) -> float:

@@ -36,7 +36,10 @@ _ENTRY_VISITS = 4
 
 
 def parse_id(raw: bytes, sequence_number: int = 0) -> int:
-    """Parse ``ms-seq``, or ``ms`` alone, which gets ``sequence_number``."""
+    """
+    Parse the id of a stream entry, ``ms-seq``, to one number.  If ``-seq`` is missing,
+    ``sequence_number`` is used for it.
+    """
     if match := _ID.fullmatch(raw):
         ms, number = int(match[1]), int(match[2] or sequence_number)
         if max(ms, number) <= _PART_MAX:
@@ -50,7 +53,10 @@ def id_text(entry_id: int) -> bytes:
 
 
 def id_at(position: bytes) -> int:
-    """Return the id of the stream entry at a position."""
+    """
+    Return the id of a stream entry, given its position: the sort key under which it is
+    stored, which begins with the id.
+    """
     return int.from_bytes(position[:ID_BYTES])
 
 

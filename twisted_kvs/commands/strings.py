@@ -134,7 +134,10 @@ def msetnx(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def large_strings(steps: Iterable[Step]) -> Iterator[tuple[str, bytes]]:
-    """Yield the keys that commands set to large strings, each with that argument."""
+    """
+    Yield the key and value of each large string that SET or a similar command is about
+    to write, so that the node can encode the value before the command runs.
+    """
     for step in steps:
         for name, words, database in step.commands:
             if distance := _KEY_TO_VALUE.get(name):

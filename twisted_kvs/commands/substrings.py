@@ -20,7 +20,10 @@ _EMPTY = Held(b'""')
 
 
 class StringParts:
-    """The string of a key, opened to read parts of it, or to change it once."""
+    """
+    A Redis string value, opened for a command that works on parts of it, such as
+    GETRANGE or SETBIT.  It is a snapshot, so it allows only one ``write``.
+    """
 
     def __init__(self, keyspace: Keyspace, key: str) -> None:
         """
@@ -34,7 +37,8 @@ class StringParts:
         if not is_binary(self._held.value):
             keyspace.used.visit(len(self._held.value) // _CONVERTED_BYTES)
         self.content = content_view(self._held.value)
-        """The bytes of the string; empty if the key has no value."""
+        """The bytes of the Redis string value, as a client sees them; empty if the key
+        does not exist."""
 
     def write(self, offset: int, part: bytes | bytearray, bytes_max: int) -> int:
         """

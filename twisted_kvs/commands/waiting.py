@@ -29,11 +29,14 @@ much longer than recorded."""
 
 
 class WouldBlock(Exception):
-    """A blocking command has found nothing, and waits for a write of ``keys``."""
+    """
+    Raised by a blocking Redis command such as BLPOP that has found nothing, so that the
+    primary queues it until one of ``keys`` is written.
+    """
 
     def __init__(self, keys: list[str], words: list[bytes] | None = None) -> None:
         """
-        Name the keys for which a blocking command waits.
+        Record the keys for whose next write a command such as BLPOP or XREAD must wait.
 
         :param words: the command's arguments from now on, if they change, as when XREAD
             replaces ``$`` by an id.
@@ -67,14 +70,19 @@ class WaitingRoom:
         self.ready: dict[str, None] = {}
         """The keys that were written since their blocked commands have last run."""
         self.served: list[tuple[Ticket, bytes]] = []
-        """The outcomes of the blocked commands that the current request has served;
-        they are sent to the clients when its writes are durable."""
+        """The encoded replies of the waiting commands (BLPOP and the like) that the
+        current write request has unblocked; they go to the clients when its writes are
+        durable."""
 
     def __len__(self) -> int:
         return len(self._waiters)
 
     def enter(self, step: Step, blocked: WouldBlock) -> bytes:
-        """Queue a blocked command, or renew its place; return its packed outcome."""
+        """
+        Queue a command such as BLPOP that has found nothing, or extend its lease if it
+        is queued already.  Return the encoded answer that tells the client's node to
+        keep waiting.
+        """
         wait, now = step.wait, self._now()
         assert wait is not None
         known = self._waiters.get(wait.ticket)
@@ -118,10 +126,10 @@ class WaitingRoom:
     def defers(self, key: str, wait: Wait) -> bool:
         """
         Return whether a blocking pop must queue although its key has elements, because
-        other blocked commands are ahead of it.  The key is then served next.
+        other blocked commands are ahead of it.  The key's queue is then served next.
 
-        That happens before the push of another node is committed, and when a request
-        had no time to serve all commands.
+        A key can have both elements and waiting commands while another node's push is
+        not yet committed, or when a request had no time to serve them all.
         """
         known = self._waiters.get(wait.ticket)
         # The queued copy of a command runs only when it is that command's turn.
@@ -151,8 +159,8 @@ class WaitingRoom:
 
     def outcome(self, ticket: Ticket) -> bytes | None:
         """
-        Return the answer for a blocked command that is sent again after it was served;
-        None if it was not served.
+        Return the remembered answer for a command such as BLPOP that the client's node
+        resends although the primary has already run it; None if it has not run.
         """
         return self._outcomes.get(ticket, (0, None))[1]
 

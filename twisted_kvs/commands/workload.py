@@ -50,7 +50,10 @@ class LongStep(Exception):
 
 
 class Workload(Struct, gc=False):
-    """The estimated time of one command, transaction or script."""
+    """
+    A running estimate of how long one Redis command, transaction or script blocks its
+    node, so that the peers can be warned before a long pause.
+    """
 
     may_block: Callable[[], bool]
     """Returns whether the peers have been warned that a long transaction or script will
@@ -60,8 +63,9 @@ class Workload(Struct, gc=False):
     matched: int = 0
     granted_s: float = 0.0
     only_flushes: bool = False
-    """Whether the work is one Lua script that has only listed and deleted keys so far,
-    and so may still be run in parts."""
+    """Whether a Lua script, run outside a transaction, has so far only listed and
+    deleted keys, as one that flushes a cache does.  If it finds too many keys, it is
+    then run in several non-atomic batches instead of failing."""
 
     def add(self, seconds: float) -> None:
         """
@@ -88,8 +92,9 @@ class Workload(Struct, gc=False):
 
     def grant(self) -> float:
         """
-        Return the CPU seconds to add to the time limit of Lua scripts, for the
-        estimated work of their commands since the last call.
+        Return the CPU seconds by which to extend a Lua script's time limit, so that the
+        Redis commands that it calls do not use it up: their estimated time since the
+        last call, up to ``EXTRA_S_MAX`` in total.
         """
         before, self.granted_s = self.granted_s, min(self.seconds, EXTRA_S_MAX)
         return self.granted_s - before

@@ -20,7 +20,8 @@ from twisted_kvs.core.errors import TooLarge
 
 _ONE_LINE = bytes.maketrans(b"\r\n", b"  ")
 _VISITS = 4
-"""The cost of one item of a script's reply, in visits of the work quota."""
+"""The cost of converting one item of a Lua script's result to a Redis reply, in visits
+(the unit of a command's CPU quota)."""
 
 
 def to_lua(reply: Reply, protocol: int) -> object:

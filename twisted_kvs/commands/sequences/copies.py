@@ -27,7 +27,11 @@ def copy_out(sequence: SequenceView) -> Items:
 
 
 def copy_in(sequence: SequenceDraft, content: Content) -> None:
-    """Fill an empty list or stream with what ``copy_out`` has returned."""
+    """
+    Fill an empty list or stream with the elements of a self-contained copy, as
+    ``copy_out`` makes one for RENAME, COPY and MOVE.  An import also appends the
+    further pages of a long list or stream this way.
+    """
     items = content.items
     names = sorted([name for name in items if name[:1] == INLINE])
     if content.kind is ValueKind.LIST:

@@ -32,7 +32,10 @@ _decode = msgspec.msgpack.Decoder(Row).decode
 
 
 class LongWalk(TooLarge):
-    """A command goes through more elements than fit into one turn of the reactor."""
+    """
+    A Redis command goes through more list or stream elements than its work quota
+    allows; the quota keeps one command from blocking the node's event loop.
+    """
 
 
 def pack_internal(content: object) -> Edit:
@@ -58,7 +61,12 @@ class RowBuffer:
     def __init__(
         self, store_view: StoreView, earlier: Mapping[str, Edit], quota: Quota
     ) -> None:
-        """:param earlier: the buffered writes of earlier commands of the request."""
+        """
+        Create an empty buffer for the stored chunks (rows) of lists and streams.
+
+        :param earlier: the buffered writes of earlier Redis commands of the same
+            request; reads prefer them to the store.
+        """
         self.store_view, self._earlier, self._quota = store_view, earlier, quota
         self._rows: dict[str, Row] = {}
         self._changed: dict[str, Row] = {}

@@ -1,5 +1,6 @@
 """
-Reads and changes a list or a stream, whose elements are in its value and in rows (R42).
+Reads and changes a Redis list or stream.  Its elements are stored in the value of its
+key, and in rows: internal keys that each hold a chunk of elements (R42).
 
 Invariant: the key's own value decides which elements exist.  Rows only hold their
 contents, so lengths are exact and a removal of any size is one write.
@@ -78,9 +79,10 @@ class SequenceView:
 
     def __init__(self, key: str, items: Items, rows: RowBuffer) -> None:
         """
-        Open a list or stream for reading.
+        Open a Redis list or stream for reading.
 
-        :param items: the content of the key's own value.
+        :param items: the decoded value that is stored under ``key`` itself: some
+            elements, and the index of those that are stored under internal keys.
         """
         self.key, self.items, self._rows = key, items, rows
         self._prefix, self.charge = rows_of(key), rows.charge
@@ -123,24 +125,30 @@ class SequenceView:
 
     def edges(self) -> list[bytes]:
         """
-        Return the positions (sort keys) beyond which the next push to a list must go;
-        this needs only the key's own value.
+        Return the outermost positions (sort keys of elements) in use in a list or
+        stream; a pushed element must get one beyond them.  This reads no further keys
+        from the store.
         """
         inline = [name[1:] for name in self.items if name[:1] == INLINE]
         ends = [min(inline), max(inline)] if inline else []
         return ends + [lane.edge for lane in self._lanes.values()]
 
     def rank(self, position: bytes) -> int:
-        """Return how many elements lie before a position."""
+        """
+        Return how many elements of a list or stream lie before a position (the sort key
+        of an element).
+        """
         return sum(self._present(partial(self._split, position)))
 
     def walk(
         self, start: int | bytes | None = None, *, reverse: bool = False
     ) -> Iterator[Element]:
         """
-        List the elements from an index or position on, or those before it backwards.
+        Iterate over the elements of a Redis list or stream from ``start`` on; with
+        ``reverse``, backwards over those before it.
 
-        :param start: None: list all elements.
+        :param start: an index, or a position (an element's sort key); None: all
+            elements.
         """
         if start is None:
             start = 2 * LENGTH_MAX if reverse else 0
@@ -157,7 +165,10 @@ class SequenceView:
                 return
 
     def at(self, index: int) -> Element | None:
-        """Return the element at an index, which counts from the end if negative."""
+        """
+        Return the element of a list or stream at an index, which counts from the end if
+        negative; None if there is none.
+        """
         size = len(self)
         if not -size <= index < size:
             return None
@@ -212,7 +223,10 @@ class SequenceView:
 
 
 class SequenceDraft(SequenceView):
-    """A list or stream as one command changes it."""
+    """
+    A Redis list or stream, opened for one command to push, overwrite or remove
+    elements.  The changes are buffered, not yet stored.
+    """
 
     def __init__(self, key: str, draft: Draft, rows: RowBuffer) -> None:
         super().__init__(key, draft.state.items, rows)
@@ -289,7 +303,7 @@ class SequenceDraft(SequenceView):
         self._store()
 
     def remove(self, elements: list[Element]) -> None:
-        """Remove elements that ``walk`` has listed."""
+        """Remove the given elements, as ``walk`` yields them, from a list or stream."""
         self._rows.charge(WALK_VISITS * len(elements))
         stored = sorted([(one.lane, one.number) for one in elements if one.lane])
         start = None
@@ -342,8 +356,8 @@ class SequenceDraft(SequenceView):
 
     def _store(self) -> None:
         """
-        Write the lanes, which record the ranges of elements that a list or stream has,
-        back into the key's value.
+        After a change of a list or stream, update the index in its key's value: which
+        elements still exist in each lane (one process's log of pushes).
         """
         state = self.draft.state
         for name, lane in list(self._lanes.items()):

@@ -25,8 +25,8 @@ WALK_VISITS, _SEEK_VISITS = 2, 11
 """The cost, in visits of a command's work quota, of iterating over one list element,
 and of skipping a gap or moving to the next stored chunk (row)."""
 _LARGE_BYTES_PER_VISIT, _LARGE_VISITS_MAX = 128, 20_000
-"""Iterating over a large list element, one that is stored alone, costs an extra visit
-of the work quota per this many bytes, up to this many visits."""
+"""Iterating over a large list element, one that is stored alone, costs one extra visit
+(the unit of a command's CPU quota) per this many bytes, up to this many visits."""
 
 
 class Element(Struct, frozen=True, order=True, gc=False):
@@ -64,8 +64,9 @@ class LaneTrack:
         """
         self._rows, self._prefix, self.name, self.runs = rows, prefix, name, runs
         self._before: list[int] = [0, *accumulate(map(sub, runs[1::2], runs[::2]))]
-        """For each run (range of consecutive element numbers), how many elements the
-        earlier runs have; the last entry is the total.  It maps indexes to numbers."""
+        """The index by which an element is found in a lane (log of pushes to a list)
+        with gaps: for each run of consecutive element numbers, how many elements the
+        earlier runs have.  The last entry is the total."""
         self._descends = grows_left(name)
         self._row: Row = {}
         """A cache of the row (stored chunk of list elements) that was read last."""
@@ -75,8 +76,9 @@ class LaneTrack:
 
     def number(self, index: int) -> int:
         """
-        Return the sequence number under which a lane (log of pushes) stores its element
-        at an index, without reading the store.
+        Convert an index within a lane (one process's log of pushes to a Redis list) to
+        the sequence number under which that element is stored, without reading the
+        store.
         """
         before = self._before
         if self._descends:
@@ -94,7 +96,10 @@ class LaneTrack:
         return Element(position, content, self.name, number)
 
     def walk(self, index: int, *, reverse: bool) -> Iterator[Element]:
-        """List the elements from an index on, or those before it backwards."""
+        """
+        Iterate over the elements of one lane (one process's log of pushes to a Redis
+        list) from an index on; with ``reverse``, backwards over those before it.
+        """
         name, runs, upwards = self.name, self.runs, reverse == self._descends
         left = index if reverse else len(self) - index
         while left:
@@ -121,11 +126,12 @@ Track: TypeAlias = LaneTrack | list[Element]
 
 def split(tracks: Sequence[Track], index: int) -> list[int]:
     """
-    Return how many elements of each track (sorted part of a list) precede an index of
-    the merged list.
+    Locate an index in a Redis list that is the merge of several sorted parts (tracks):
+    return how many elements of each track lie before that index.
 
-    Each round advances the track whose next ``step`` elements end first.  They all
-    precede the index as long as ``step`` elements of every track would fit before it.
+    To read few elements, each round skips ``step`` elements of the track in which the
+    last of them sorts lowest.  They all precede the index as long as ``step`` elements
+    of every track would fit before it.
     """
     sizes = list(map(len, tracks))
     if index >= sum(sizes) or len(tracks) == 1:
@@ -151,8 +157,12 @@ def merged(
     tracks: Sequence[Track], counts: list[int], *, reverse: bool
 ) -> Iterator[Element]:
     """
-    Merge the tracks (sorted parts of a list), and iterate over the elements after the
-    first ``counts`` of each; with ``reverse``, over those first ones, backwards.
+    Iterate over a Redis list in order, by merging the sorted parts (tracks) in which it
+    is stored.
+
+    :param counts: the starting point, as the number of elements of each track that lie
+        before it.
+    :param reverse: whether to go backwards over those elements instead.
     """
     parts = [
         one.walk(at, reverse=reverse)
