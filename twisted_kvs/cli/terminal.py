@@ -43,7 +43,10 @@ def standard_input() -> BinaryIO:
 
 
 def error_message(message: str) -> str:
-    """Return a message that click can safely print to standard error."""
+    """
+    Return an error message of ``kvs`` for printing: if standard error is a terminal,
+    control characters are escaped, so that a key or value cannot control it.
+    """
     if is_terminal(sys.stderr):
         return _escaped(message, sys.stderr.encoding)
     return message
@@ -56,7 +59,7 @@ def own_command() -> str:
 
 
 def is_terminal(stream: TextIO | None) -> bool:
-    """Return whether a standard stream is a terminal."""
+    """Return whether standard input, output or error is a terminal; False if closed."""
     # None if the process was started with this stream closed.
     return stream is not None and stream.isatty()
 

@@ -45,8 +45,11 @@ _T = TypeVar("_T")
 _P = ParamSpec("_P")
 StepsMethod: TypeAlias = Callable[..., Steps[Any]]
 _Wrap: TypeAlias = Callable[[StepsMethod, Any], tuple[Callable[..., Any], Any]]
-"""Turns a method that yields I/O steps into a public method.  Takes that method and its
-result type; returns the public method and its return type."""
+"""
+A function that makes a public method of the asyncio or Twisted client from one that
+only describes its I/O, as a generator of steps such as "send this request".  It takes
+that method and its result type, and returns the awaitable method and its return type.
+"""
 
 
 class _UsesCoroutines(Protocol):
@@ -59,7 +62,9 @@ class _UsesDeferreds(Protocol):
 
 class _call(Generic[_P, _T]):  # noqa: N801  # a decorator, like ``property``
     """
-    Marks a method that yields I/O steps, for each client to make awaitable.
+    Marks a client method that only describes its I/O, as a generator of steps such as
+    "send this request".  The asyncio and Twisted clients each make an awaitable method
+    from it.
 
     It also tells type checkers the signature of the awaitable method.
     """
@@ -86,13 +91,18 @@ class _call(Generic[_P, _T]):  # noqa: N801  # a decorator, like ``property``
 
 
 class _AsyncMethods(_BaseClient[_Connection, _Semaphore]):
-    """The public methods that ``AsyncClient`` and ``TwistedClient`` share."""
+    """
+    The base class of the asyncio and Twisted clients, with the public methods that they
+    share, such as ``get`` and ``put``.
+    """
 
     def __init_subclass__(cls, wrap: _Wrap | None = None, **options: Any) -> None:
         """
-        Give a subclass an awaitable method for each one marked with ``_call``.
+        Generate the public methods of the asyncio or Twisted client when its class is
+        defined: an awaitable one for each shared method that is marked with ``_call``.
 
-        :param wrap: makes the methods; None: the subclass inherits them.
+        :param wrap: makes one such method, which returns a coroutine or a Deferred;
+            None: the subclass inherits the methods.
         """
         super().__init_subclass__(**options)
         for name, call in vars(_AsyncMethods).items():
@@ -278,7 +288,7 @@ class _AsyncMethods(_BaseClient[_Connection, _Semaphore]):
     def watch(
         self, prefix: Text = "", *, since: str | None = None, values: bool = True
     ) -> AsyncIterator[Changes]:
-        """Yield the content of a prefix, then every change; see ``Client.watch``."""
+        """Yield all keys with a prefix, then their changes; see ``Client.watch``."""
         feed = ChangeFeed(self._session, prefix, since=since, values=values)
         return AsyncWatchStream(self._carry_out, self._listen).watch(feed)
 

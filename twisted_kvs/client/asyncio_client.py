@@ -136,7 +136,9 @@ class AsyncioConnection(asyncio.Protocol):
         self._open = True
 
     async def exchange(self, step: Send) -> Response | NoResponse:
-        """Send a request; return the response, or the reason why there is none."""
+        """
+        Send an HTTP request to the node; return its response, or why there is none.
+        """
         answered: asyncio.Future[Response | NoResponse] = self._loop.create_future()
 
         def done(outcome: Response | NoResponse) -> None:
@@ -154,29 +156,41 @@ class AsyncioConnection(asyncio.Protocol):
             self._pending = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Keep the transport of the new connection."""
+        """
+        Keep the transport for sending requests; asyncio calls this once the connection
+        to the node is open.
+        """
         # The transport of uvloop is not a subclass.
         self._transport = cast(asyncio.Transport, transport)
 
     def data_received(self, data: bytes) -> None:
-        """Pass bytes to the pending response; close if no request is pending."""
+        """
+        Pass bytes from the node to the parser of the awaited HTTP response; close the
+        connection if no request is in progress.
+        """
         if self._pending is None:
             self.close()
         else:
             self._pending.received(data)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Mark the connection as closed, and end the pending request."""
+        """
+        Note that the connection to the node has closed, and end the HTTP request that
+        is in progress on it, if any.
+        """
         self._open = False
         if self._pending is not None:
             self._pending.closed()
 
     def is_open(self) -> bool:
-        """Whether the connection is open and belongs to the running event loop."""
+        """
+        Whether the client can reuse this pooled connection to a node: it is open, and
+        belongs to the running event loop.
+        """
         return self._open and self._loop is asyncio.get_running_loop()
 
     def close(self) -> None:
-        """Abort the connection."""
+        """Abort the connection to the node, unless its event loop is closed."""
         if not self._loop.is_closed():
             self._transport.abort()
 
@@ -189,12 +203,15 @@ class AsyncioStream(asyncio.StreamReaderProtocol):
         super().__init__(self._reader)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Keep the transport of the new connection."""
+        """
+        Keep the transport for requesting the change feed; asyncio calls this once the
+        connection to the node is open.
+        """
         super().connection_made(transport)
         self._connected = cast(asyncio.Transport, transport)
 
     def send(self, request: bytes) -> None:
-        """Send a request."""
+        """Send the node the HTTP request that starts the change feed."""
         self._connected.write(request)
 
     async def receive(self, limit_s: float) -> bytes:
@@ -203,5 +220,5 @@ class AsyncioStream(asyncio.StreamReaderProtocol):
             return await self._reader.read(PIECE_BYTES)
 
     def close(self) -> None:
-        """Abort the connection."""
+        """Abort the connection on which the change feed arrives."""
         self._connected.abort()

@@ -36,9 +36,11 @@ PAGE_S = 15.0
 long list or stream, since a page may have 8 MiB."""
 RESET = b'{"type":"reset"}'
 POSTPONED_MAX = 5000
-"""The approximate limit for the long lists and streams whose reading an export
-postpones.  It reads them last, since the change feed reports a busy one again and
-again."""
+"""
+About how many long lists and streams an export may put off fetching.  It fetches their
+elements last, or when this many wait, since the change feed reports a busy one again
+and again.
+"""
 _LINES = "Content-Type: application/x-ndjson"
 
 
@@ -46,7 +48,7 @@ class _KeyLine(NamedTuple):
     """One line of the change feed, with the state of one key, as an export keeps it."""
 
     name: tuple[int, str]
-    """The key's database and name."""
+    """The number of the key's Redis database, and the key's name."""
     text: bytes
     lacks_elements: bool
 
@@ -112,8 +114,8 @@ def export(
 
 class _Pages:
     """
-    Turns the pages of the change feed into the lines of a backup, and fetches the
-    elements of long lists and streams, which the feed leaves out.
+    The part of an export that turns the pages of the change feed into the lines of the
+    backup.  It fetches the elements of long lists and streams, which the feed omits.
     """
 
     def __init__(self, client: Client, prefix: str) -> None:
@@ -141,7 +143,10 @@ class _Pages:
         yield b"\n".join([*lines, encode_fields({"type": "checkpoint", **end}), b""])
 
     def _parts(self, line: _KeyLine) -> Iterator[bytes]:
-        """Yield the lines that have all elements of a list or stream."""
+        """
+        Fetch the elements of a long list or stream, which the change feed omits, and
+        yield them as lines of the backup, one for each page.
+        """
         # A node puts this field last.  Python would round the numbers in it.
         head, mark, hidden = line.text.partition(b',"hidden":')
         fields, (db, key) = decode_json(head + b"}" * bool(mark)), line.name
@@ -179,11 +184,11 @@ def load(
     warn: Callable[[str], object] = warnings.warn,
 ) -> Loaded:
     """
-    Write any number of keys, as fast as the nodes store them.
+    Bulk-load any number of keys, such as a backup, as fast as the nodes store them.
 
-    :param pieces: text in any pieces; each line is a JSON object, as for
-        ``POST /v1/bulk``.  With each, even an empty one, the load ends if a node has
-        refused a line.
+    :param pieces: text in chunks that may end anywhere; each line is a JSON object, as
+        for ``POST /v1/bulk``.  At each chunk, even an empty one, the load checks
+        whether a node has refused a line, and then ends.
     :param only_new: leave keys alone that have a value.
     :param warn: called with a sentence if concurrent versions were not written.
     :raises KVSError: if it ends early; ``at`` is the number of the first line that is

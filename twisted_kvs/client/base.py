@@ -1,4 +1,4 @@
-"""What the three clients share: their options, session and connections."""
+"""The base class of the blocking, asyncio and Twisted clients."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ _Semaphore = TypeVar("_Semaphore")
 
 
 class _BaseClient(Generic[_Connection, _Semaphore]):
-    """The part of a client that does not depend on how it waits."""
+    """
+    What the blocking, asyncio and Twisted clients share: their options, causal session
+    and connection pool.
+    """
 
     _now: Callable[[], float] = staticmethod(clock.seconds)
     _semaphore: Callable[[int], _Semaphore]

@@ -21,7 +21,10 @@ def put(
 
 
 def delete(key: Text, if_etag: str | None) -> Write:
-    """Return the JSON object that deletes a key in a batch."""
+    """
+    Return the JSON object for the deletion of a key in a batch (an atomic write of
+    several keys).
+    """
     return {"key": key, "deleted": True, **_condition(if_etag, False)}
 
 
@@ -65,7 +68,10 @@ class _Writes(Generic[_T]):
 
 
 class Batch(_Writes[Results]):
-    """A batch for ``with``; an exception in the block discards it."""
+    """
+    Collects writes in a ``with`` block, and sends them at its end, all or nothing.  An
+    exception in the block discards them.
+    """
 
     def __enter__(self) -> Batch:
         return self
@@ -81,7 +87,10 @@ class Batch(_Writes[Results]):
 
 
 class AsyncBatch(_Writes[Awaitable[Results]]):
-    """A batch for ``async with``; an exception in the block discards it."""
+    """
+    Collects writes in an ``async with`` block, and sends them at its end, all or
+    nothing.  An exception in the block discards them.
+    """
 
     async def __aenter__(self) -> AsyncBatch:
         return self

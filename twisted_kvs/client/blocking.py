@@ -44,7 +44,10 @@ from .watching import (
 
 PIECE_BYTES = 2**17
 WAIT_MAX_S = 86400.0
-"""Longest socket timeout: sockets refuse infinite or very long ones."""
+"""
+The longest timeout that the client sets on a socket while it reads a response: sockets
+refuse infinite or very long ones.
+"""
 _T = TypeVar("_T")
 _Step = TypeVar("_Step")
 _Outcome = TypeVar("_Outcome")
@@ -373,7 +376,10 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         return response
 
     def _reach(self) -> tuple[NodeAddress, BlockingConnection]:
-        """Connect to the first node that can be reached."""
+        """
+        Open a connection for a bulk load, outside the pool, to the first of the
+        client's nodes that accepts it; return that node and the connection.
+        """
         troubles: dict[str, str] = {}
         for _ in range(len(self._session.nodes)):
             node = self._run(self._session.choose(self._session.timeout_s))
@@ -432,11 +438,14 @@ class BlockingConnection:
         self._now = now
         self._process = os.getpid()
         self._early = b""
-        """The start of a response that arrived before the request was fully sent."""
+        """
+        The first bytes of a node's response that arrived while the request was still
+        being sent, as when the node refuses a line of a bulk load.
+        """
 
     def exchange(self, step: Send) -> Response:
         """
-        Send a request and return the response.
+        Send an HTTP request to the node, and block until its response is complete.
 
         :raises OSError: if there is none in time.
         :raises BadResponse: if it is not HTTP.
@@ -447,7 +456,7 @@ class BlockingConnection:
         return self.response(until)
 
     def response(self, until: float) -> Response:
-        """Wait for the rest of a response."""
+        """Read the node's HTTP response to the request that was sent, and return it."""
         response = Response()
         while True:
             piece, self._early = self._early or self._socket.recv(PIECE_BYTES), b""
@@ -460,7 +469,10 @@ class BlockingConnection:
             self._socket.settimeout(min(max(until - self._now(), 0.001), WAIT_MAX_S))
 
     def send(self, request: bytes, limit_s: float | None = None) -> None:
-        """Send a request, or a part of one, without waiting for the response."""
+        """
+        Send the node an HTTP request, or a part of one, without waiting for the
+        response.
+        """
         if limit_s is not None:
             self._socket.settimeout(limit_s)
         self._socket.sendall(request)
@@ -471,7 +483,10 @@ class BlockingConnection:
         return self._socket.recv(PIECE_BYTES)
 
     def is_open(self) -> bool:
-        """Whether this process opened the connection, and no input or EOF waits."""
+        """
+        Whether the client can reuse this idle connection to a node: this process has
+        opened it (not its parent, before a fork), and no input or EOF is waiting.
+        """
         if self._process != os.getpid():
             # A child has the same connection; together they would mix up answers.
             return False
@@ -483,7 +498,10 @@ class BlockingConnection:
         return not ready.poll(0)
 
     def is_answered(self) -> bool:
-        """Whether a response has begun, or the node has closed the connection."""
+        """
+        Whether the node has begun to answer, or has closed the connection, while a bulk
+        load is still being sent.  Does not block.
+        """
         if self.is_open():
             return False
         from .tls import receive_at_once
@@ -493,12 +511,15 @@ class BlockingConnection:
         return early is not None
 
     def close(self) -> None:
-        """Close the socket."""
+        """Close the client's connection to the node."""
         self._socket.close()
 
 
 class Stopped(Exception):
-    """Ends the thread of a mirror after ``WatchStream.stop`` was called."""
+    """
+    Raised in the background thread that follows the change feed for ``Client.mirror``,
+    to end that thread after the mirror was closed.
+    """
 
 
 class WatchStream:
@@ -510,9 +531,10 @@ class WatchStream:
         connect: Callable[[NodeAddress, float], BlockingConnection],
     ) -> None:
         """
-        Prepare to run a change feed; its first ``Listen`` step opens the connection.
+        Prepare to receive a node's change feed; the connection is opened later.
 
-        :param carry_out: performs all steps other than ``Listen`` and ``Receive``.
+        :param carry_out: performs the I/O that does not use the feed's own connection:
+            name lookups, ordinary requests and pauses.
         """
         self._carry_out_other = carry_out
         self._connect = connect
@@ -521,7 +543,8 @@ class WatchStream:
 
     def run(self, steps: StreamSteps[_T]) -> _T:
         """
-        Perform the I/O steps that a change feed yields, and return their result.
+        Advance the change feed, blocking: perform the I/O that the generator ``steps``
+        asks for (connect, receive ...), and return its result, such as changed keys.
 
         :raises Stopped: if another thread has called ``stop``.
         """
@@ -535,7 +558,7 @@ class WatchStream:
         self._stopped = True
 
     def close(self) -> None:
-        """Close the connection."""
+        """Close the connection on which the change feed arrives, if there is one."""
         if self._connection is not None:
             self._connection.close()
             self._connection = None
@@ -560,7 +583,12 @@ class WatchStream:
 def run(
     steps: Generator[_Step, _Outcome, _T], carry_out: Callable[[_Step], _Outcome]
 ) -> _T:
-    """Perform the I/O steps that a generator yields, and return its result."""
+    """
+    Run a call or change feed of the blocking client, and return its result.
+
+    ``steps`` is a generator that yields the I/O that it needs, such as "send this
+    request"; ``carry_out`` performs each step, and the generator gets the outcome.
+    """
     try:
         step = next(steps)
         while True:

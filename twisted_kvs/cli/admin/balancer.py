@@ -43,7 +43,10 @@ class NotMoved(KVSError):
 
 
 class Balanced(NamedTuple):
-    """The result of rebalancing: how many replicas moved, and what each machine has."""
+    """
+    The result of rebalancing: how many replicas have moved, and of how many groups
+    (shards) each machine is a replica now.
+    """
 
     moved: int
     groups: int
@@ -63,7 +66,8 @@ def update_view(
     client: Client, kind: str, node: str, group: int | None = None
 ) -> dict[str, Value]:
     """
-    Ask a node to add, remove or reorder a member, in one group (shard) or in all.
+    Change the cluster's membership view through a node's HTTP API, in one group (shard)
+    or in all: add a member, remove it, or put it last.  Return the node's answer.
 
     Return the node's answer.
     """
@@ -88,7 +92,7 @@ class Balancer:
     now: Callable[[], float]
     sleep: Callable[[float], object]
     say: Callable[[str], object]
-    """Prints a line of progress for the operator."""
+    """Prints a line that tells the operator how far the rebalancing has come."""
 
     def balance(self, leaving: str | None = None) -> Balanced:
         """
@@ -194,7 +198,8 @@ class Balancer:
 
 def _obstacle(groups: Sequence[NodeStatus | SilentGroup]) -> str | None:
     """
-    Return why no replica may be moved now, with advice; None if one may.
+    Return why the balancer may not move replicas now, such as a dead member, with
+    advice for the operator; None if it may.
 
     :raises BadRequest: if the machine that answers is no member.
     """
@@ -234,7 +239,11 @@ def _plan(groups: Sequence[NodeStatus], leaving: str | None) -> list[ReplicaMove
 
 
 def _is_idle(groups: Sequence[NodeStatus], name: str) -> bool:
-    """Return whether a member is a replica of no group, and no move is planned."""
+    """
+    Return whether a machine that is to leave the cluster has nothing to hand over: it
+    is a replica of no group (shard), all groups have the same members, and the balancer
+    would move no other replica.
+    """
     holds = any(name in one.replicas for one in groups)
     same_members = all({*one.view} == {*groups[0].view} for one in groups)
     return same_members and not holds and not _plan(groups, name)
@@ -246,7 +255,8 @@ def _is_served(group: NodeStatus) -> bool:
 
 def _lagging(groups: Sequence[NodeStatus], leaving: str | None) -> str | None:
     """
-    Return a message that names a replica that has not caught up, or None.
+    Return the balancer's message about a replica that is still catching up with the
+    data, or None if there is none.
 
     The ``leaving`` machine is ignored, since it may never catch up.
     """

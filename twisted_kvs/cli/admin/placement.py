@@ -28,10 +28,12 @@ class ReplicaMove(NamedTuple):
 
     def steps(self, view: Sequence[str], k: int, sites: Mapping[str, str]) -> list[str]:
         """
-        Return the members to put at the end of the membership view, one after the
-        other, to carry out this move of a replica.
+        Return the steps that carry out this move of a replica: the cluster members to
+        put at the end of the membership view, one after the other.
 
-        Only the last of these changes alters which members are replicas.
+        The first K members of the view are replicas, so the proxies ahead of the new
+        replica go to the end, and then the old replica.  Only that last step alters
+        which members are replicas.
         """
         held, before = holders(view, k, sites), view[: view.index(self.new)]
         return [*(name for name in before if name not in held), self.old]
@@ -95,9 +97,10 @@ def holders(view: Sequence[str], k: int, sites: Mapping[str, str]) -> set[str]:
 
 def lasting_sites(sites: Mapping[str, str], leaving: str | None) -> dict[str, str]:
     """
-    Return the site of each member, without a site whose last machine leaves.
+    Return the site (data center) of each cluster member, for planning replica moves.
 
-    That machine stays an extra replica until it is removed, so plans ignore its site.
+    If ``leaving``, the machine to be removed, is the last of its site, it is left out:
+    it stays that site's extra replica until its removal, so plans ignore the site.
     """
     lasting = {site for name, site in sites.items() if name != leaving}
     return {name: site for name, site in sites.items() if site in lasting}

@@ -114,7 +114,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
     @property
     def site_of(self) -> dict[str, str]:
-        """The site of each member that is known to have one."""
+        """The site (data center) of each cluster member that is known to have one."""
         return {name: site for site, one in self.sites.items() for name in one.members}
 
     @property
@@ -126,11 +126,17 @@ class NodeStatus(msgspec.Struct, frozen=True):
         return self.site_of if self.protocol.version >= SITES_PROTOCOL else {}
 
     def standing_of(self, name: str) -> str:
-        """Return a member's catch-up state: serving, provisional or lagging."""
+        """
+        Return a cluster member's catch-up state, as this status reports it: ``serving``
+        (caught up), ``provisional`` (may answer stale) or ``lagging`` (forwards).
+        """
         return self.peers.get(name, self).standing
 
     def has_heard(self, name: str, *, within_s: float) -> bool:
-        """Return whether a member is this node, or was heard within ``within_s``."""
+        """
+        Return whether the node that sent this status has heard from a cluster member in
+        the last ``within_s`` seconds, or is that member itself.
+        """
         if name not in self.peers:
             return name == self.name
         ago_s = self.peers[name].heard_s_ago
@@ -279,7 +285,10 @@ def _cap(data: _Usage) -> Iterator[str]:
 
 
 def describe_similar(site: str, other: str) -> str:
-    """Return the warning about a site whose name looks mistyped."""
+    """
+    Return the operator's warning that the name of a site (data center) looks like a
+    typo: the site has only one node, and its name resembles that of another.
+    """
     return (
         f"THE SITE {site} HAS ONE NODE, and its name resembles {other}: each site has "
         "its own primary; check KVS_SITE"
@@ -287,7 +296,10 @@ def describe_similar(site: str, other: str) -> str:
 
 
 def site_warnings(node: NodeStatus) -> list[str]:
-    """Return a line for each ``KVS_SITE`` that looks mistyped or forgotten."""
+    """
+    Return a warning for the operator about each cluster member whose setting
+    ``KVS_SITE`` (its data center) looks mistyped or forgotten.
+    """
     return [describe_similar(*pair) for pair in node.similar_sites.items()] + [
         f"{name} has named no site, but other members have; check its KVS_SITE"
         for name in node.alive

@@ -332,7 +332,10 @@ def _print(loaded: Loaded, *, as_json: bool) -> None:
 
 
 def _first_lines(pieces: Iterator[bytes]) -> bytes:
-    """Return enough of the beginning of the input to recognize its format."""
+    """
+    Read enough of the standard input of ``kvs import`` to recognize its format, and
+    return those bytes.
+    """
     head = b""
     for piece in pieces:
         head += piece
@@ -343,7 +346,8 @@ def _first_lines(pieces: Iterator[bytes]) -> bytes:
 
 def arriving(file: BufferedReader) -> Iterator[bytes]:
     """
-    Yield the chunks of a pipe as they arrive, until its end or Ctrl-C.
+    Yield the standard input of ``kvs import -`` in chunks as they arrive, until its end
+    or Ctrl-C.
 
     An empty chunk is yielded for each second without input.
     """

@@ -83,14 +83,21 @@ class Child(ProcessProtocol):
     """The child process of one demo node, which can be killed or partitioned."""
 
     def __init__(self, node: NodePlan, ended: Callable[[Child], object]) -> None:
-        """:param ended: called once, when the node's process has ended."""
+        """
+        Prepare to track the process of a demo node.
+
+        :param ended: called once, when the node's process has ended.
+        """
         self.node = node
         self.alive = True
         self.condemned = False
         """Whether the demo's user has killed this node with the order ``kill``.  If so,
         the demo does not report the end of the process as a crash."""
         self.end = ""
-        """A message that says how the node's process has ended; empty until then."""
+        """
+        A message for the demo's user with the exit status or signal that has ended the
+        node's process; empty while it runs.
+        """
         self.gone: Deferred[None] = Deferred()
         """Fires when the process of the demo node has ended."""
         self._ended = ended

@@ -53,7 +53,10 @@ LOG_LINES_SHOWN = 5
 
 Echo = Callable[[str], object]
 Ask = Callable[[str], Deferred[object]]
-"""Probes whether the node at an address answers; fails with a ``KVSError``."""
+"""
+A health probe by which the demo learns that the node at an address has started; fails
+with a ``KVSError`` if the node does not answer.
+"""
 
 
 @dataclass(eq=False, repr=False)
@@ -73,7 +76,10 @@ class Demo:
     def __post_init__(self) -> None:
         self._children: list[Child] = []
         self._cut: frozenset[int] = frozenset()
-        """The numbers of the nodes on one side of the partition; empty: none."""
+        """
+        The numbers of the demo nodes that the user has cut off from the others; empty
+        if there is no partition.
+        """
         self._up = self._failed = self._stopping = False
         self._over: Deferred[None] = Deferred()
         self._orders = DeferredLock()
@@ -96,7 +102,10 @@ class Demo:
 
     @property
     def state(self) -> dict[str, list[int]]:
-        """The numbers of the nodes that are partitioned off, and of those that run."""
+        """
+        The demo's state for its web page: the numbers of the nodes that the user has
+        cut off from the others, and of those that run.
+        """
         running = [child.node.number for child in self._children if child.alive]
         return {"cut": sorted(self._cut), "running": running}
 
@@ -199,7 +208,10 @@ class Demo:
             child.signal(name)
 
     async def _all_answer(self) -> bool:
-        """Poll until all nodes answer; return False if one exits, or on a timeout."""
+        """
+        Wait for the demo's nodes to start: poll until all answer.  Return False if one
+        exits, the demo is stopped, or the time runs out.
+        """
         deadline = self.reactor.seconds() + READY_S
         waiting = list(self._children)
         while waiting:

@@ -93,7 +93,10 @@ class CuttableTransport:
         self._under_way: dict[Deferred[Reply], Name] = {}
 
     def lose(self, peers: Collection[str]) -> None:
-        """Drop messages to exactly these peers from now on, also those in flight."""
+        """
+        Set the peers that the demo's simulated partition separates from this node.
+        Messages to them are dropped from now on, also those in flight.
+        """
         self._lost = frozenset(peers)
         for asked, peer in list(self._under_way.items()):
             if peer in self._lost:
@@ -134,7 +137,10 @@ class CuttableTransport:
         return self._transport.close()
 
     def _silence(self, limit_s: float, error: PeerError) -> Deferred[Reply]:
-        """Return a Deferred that fails with ``error`` after ``limit_s`` seconds."""
+        """
+        Simulate a request that the demo's partition has dropped: return a Deferred that
+        fails with ``error`` after ``limit_s`` seconds, like a timeout.
+        """
 
         def give_up(result: Any, _: float) -> Any:
             return Failure(error)
@@ -144,7 +150,7 @@ class CuttableTransport:
 
 
 def main() -> None:
-    """Run the node until standard input ends, or SIGTERM ends it."""
+    """Run one node of ``kvs demo`` until its standard input ends, or until SIGTERM."""
     # Ctrl-C reaches all processes of a terminal.  The demo then stops the nodes.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     from twisted.internet import reactor

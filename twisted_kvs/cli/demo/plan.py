@@ -27,7 +27,10 @@ class DemoPlan:
     nodes: int
     replicas: int
     port: int
-    """The HTTP port of the first node; the other nodes and the web page follow."""
+    """
+    The HTTP port of the demo's first node; the other nodes and then the demo's web page
+    take the next ports.
+    """
     may_move: bool = False
     """Whether the demo may take the next free ports if one of its ports is in use."""
     directory: Path | None

@@ -150,7 +150,10 @@ class _NodesResource(Resource):
         self._agent = Agent.usingEndpointFactory(reactor, _Endpoints(reactor, ca))
 
     def render(self, request: Request) -> int:
-        """Forward a request to its node; the path keeps its percent-encoding."""
+        """
+        Forward a browser's request for ``/nodes/N/PATH`` to demo node N; the path keeps
+        its percent-encoding.
+        """
         found = _NODE_PATH.fullmatch(request.uri)
         if found is None or int(found[1]) >= len(self._urls):
             error = "there is no such node; expected /nodes/N/PATH"
@@ -171,13 +174,19 @@ class _NodesResource(Resource):
 
 
 class _Answer(Receiver):
-    """Streams a node's response to the browser, with backpressure."""
+    """
+    The part of the demo's reverse proxy that streams a node's response to the browser,
+    with backpressure.
+    """
 
     def __init__(self, request: Request) -> None:
         self._request = request
 
     def follow(self, asked: Deferred[IResponse]) -> None:
-        """Wait for the node's response; cancel the request if the browser leaves."""
+        """
+        Relay a demo node's response to the browser when it arrives; cancel the proxied
+        request if the browser disconnects first.
+        """
         self._request.notifyFinish().addErrback(lambda _: asked.cancel())
         asked.addCallbacks(self._begin, self._fail)
 
@@ -231,7 +240,10 @@ class _Endpoints:
 
 
 def _has_left(request: Request) -> bool:
-    """Whether the browser has closed the connection: then nothing can be answered."""
+    """
+    Whether the browser has closed its connection to the demo's web server, so that its
+    request cannot be answered.
+    """
     return request.channel is None
 
 

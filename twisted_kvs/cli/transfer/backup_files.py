@@ -27,7 +27,10 @@ from .foreign_files import EXPECTED, HEAD_BYTES, describe
 
 PIECE_BYTES = 2**17
 CHECKPOINT_BYTES_MAX = 2**20
-"""How much of an unfinished input line is kept, to recognize a checkpoint."""
+"""
+How much of a line of a piped backup is buffered across chunks, to recognize a
+checkpoint line (a position in the change feed).
+"""
 _RESET = re.compile(rb'\s*\{\s*"type"\s*:\s*"reset"\s*\}\s*')
 _OF_FEED = re.compile(rb'\s*\{.*?"type"\s*:\s*"(reset|key|checkpoint)"')
 _OF_LOAD = re.compile(rb'\s*\{.*?"key(_base64)?"\s*:')
@@ -50,8 +53,9 @@ class Backup(NamedTuple):
     path: str
     lines_before: int
     """
-    The line number of the last ``reset``, after which all keys follow; 0 if the file
-    has none, and so is an incremental backup.
+    How many lines at the start of the backup file a restore skips: those up to and
+    including the last ``reset`` line, after which the file lists all keys anew.  0 if
+    it has no such line, and so is an incremental backup.
     """
     lines: int
     """The total number of lines in the backup file."""
@@ -101,12 +105,17 @@ class BackupChain:
         """The error text if a backup is missing or cut off in a series of backups; it
         is printed after the input's name.  Empty if there is no gap."""
         self.is_complete = False
-        """Whether the last backup in the input so far is complete: it has reached a
-        checkpoint marked ``live``."""
+        """
+        Whether the last backup read from the file or pipe is complete: it has a
+        checkpoint marked ``live``, which says that the export had caught up.
+        """
         self._lines = 0
         self._reached: str | None = None
-        """The last checkpoint in the input, at which the next incremental backup must
-        begin.  Empty after a ``reset`` line; None before either kind of line."""
+        """
+        The last checkpoint (position in the change feed) in a series of backups, at
+        which the next incremental backup must begin.  Empty after a ``reset`` line,
+        which starts a full backup; None before either kind of line.
+        """
 
     def take(self, line: bytes) -> None:
         """Examine the next line of a series of backups, to detect a gap or the end."""
@@ -147,7 +156,10 @@ class BackupChain:
 
 
 def content_of(path: str) -> Iterator[bytes]:
-    """Yield a file's bytes, unpacked if gzipped; raise ``BadRequest`` if that fails."""
+    """
+    Yield the bytes of a file for ``kvs import``, unpacked if it is gzipped; raise
+    ``BadRequest`` if unpacking fails.
+    """
     with _unpacking(path), _open(path) as file:
         while piece := file.read(PIECE_BYTES):
             yield piece
@@ -214,7 +226,7 @@ class _Unreadable(Exception):
 
 
 def _lines(path: str) -> Iterator[bytes]:
-    """Yield the lines of a file in UTF-8, each with a line feed."""
+    """Yield the lines of a backup file, converted to UTF-8, each with a line feed."""
     with _open(path) as file:
         encoding = encoding_of(file.peek(4))
         # Bytes that cannot be decoded become surrogates, which name their line below.
@@ -237,7 +249,10 @@ def _lines(path: str) -> Iterator[bytes]:
 
 
 def head_of(path: str) -> bytes:
-    """Return the first bytes of a file, unpacked and as UTF-8, to detect its format."""
+    """
+    Return the first bytes of a backup or another file to import, unpacked and as UTF-8,
+    to detect its format.
+    """
     with _unpacking(path), _open(path) as file:
         return in_utf_8(file.read(HEAD_BYTES))
 
@@ -254,7 +269,7 @@ def encoding_of(head: bytes) -> str:
 
 
 def _open(path: str) -> BufferedReader | gzip.GzipFile:
-    """Open a file, which may be compressed by gzip."""
+    """Open a backup or another file to import, unpacking it if it is gzipped."""
     with open(path, "rb") as file:
         if not file.seekable():
             raise BadRequest(f"{path} is a pipe, but it is read twice; save it first")
@@ -305,7 +320,10 @@ def choose(backups: Sequence[Backup]) -> Sequence[Backup]:
 
 def pieces_of(backups: Sequence[Backup]) -> Iterator[bytes]:
     """
-    Yield the lines to restore in chunks: of each backup, those after its last reset.
+    Yield the lines of backup files in chunks, for the bulk load that restores them.
+
+    Of each file, only the lines after its last ``reset`` line count: there the export
+    began to list all keys anew.
     """
     for one in backups:
         piece = bytearray()

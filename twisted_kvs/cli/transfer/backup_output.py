@@ -72,7 +72,10 @@ def _create(name: str, directory: int) -> int:
 
 @contextmanager
 def _exiting_on_signals() -> Iterator[None]:
-    """Turn signals into ``SystemExit``, so that the caller can clean up."""
+    """
+    Turn SIGTERM, SIGHUP and SIGQUIT into ``SystemExit``, so that an interrupted export
+    can delete its temporary file.
+    """
 
     def leave(number: int, _frame: FrameType | None) -> None:
         raise SystemExit(128 + number)

@@ -25,7 +25,10 @@ from .backup_files import PIECE_BYTES
 NAMED_MAX = 5
 """How many skipped keys an import names for each reason; it only counts the rest."""
 _SHOWN_BYTES = 200
-"""How many bytes of an overlong key name a warning shows."""
+"""
+How many bytes of a key's name an import shows when it warns that it has skipped a key
+whose name is too long.
+"""
 _OUTCOMES_MAX = 500
 """
 The most keys, imported or skipped, for one chunk of a bulk load.  A node aborts a load
@@ -44,7 +47,10 @@ class Moved(NamedTuple):
     database: int
     name: bytes
     value: bytes
-    """The imported value, in this store's encoding."""
+    """
+    The value of the key from Redis, Consul or etcd, converted to the bytes that nodes
+    store.
+    """
     expires: int = 0
     """When the imported key expires, in microseconds since the epoch; 0: never."""
     offset: int = 0
@@ -84,6 +90,8 @@ class Move:
         self, warn: Callable[[str], object], *, names_all: bool = False
     ) -> None:
         """
+        Prepare an import from another store, which warns about the keys that it skips.
+
         :param names_all: whether to name all skipped keys, not only ``NAMED_MAX`` for
             each reason.
         """
@@ -94,7 +102,10 @@ class Move:
         self.left_out = 0
         """The number of keys that the import has skipped."""
         self.error: KVSError | None = None
-        """The error with which reading the source store has ended early, if any."""
+        """
+        The error that has cut the import short while it read from Redis, Consul or
+        etcd; None if there was none.
+        """
 
     @property
     def complete(self) -> bool:
@@ -117,10 +128,11 @@ class Move:
 
     def loads(self, outcomes: Iterable[Outcome]) -> Iterator[Iterable[bytes]]:
         """
-        Yield the body of each bulk load, as chunks; consume each before the next.
+        Turn the keys read from another store into requests to ``POST /v1/bulk``: yield
+        the body of each, as chunks of whole lines.  Consume each before the next.
 
-        A chunk has whole lines.  If the source fails, the last load still ends cleanly,
-        and ``error`` is set.
+        If reading from that store fails, the last body still ends cleanly, and the
+        failure is kept in ``error``.
         """
         pieces = self._pieces(outcomes)
         for first in pieces:

@@ -14,7 +14,10 @@ from twisted_kvs import clock
 from twisted_kvs.cli.terminal import echo
 
 FIRST_S = 1.0
-"""The delay before progress is shown, so that a quick command shows none."""
+"""
+The delay before an export or import shows its progress line, so that a quick one shows
+none.
+"""
 EVERY_S = 0.25
 _ERASE = "\r\x1b[K"
 
@@ -32,7 +35,8 @@ class Progress:
 
     def counted(self, pieces: Iterable[bytes], total: int = 0) -> Iterator[bytes]:
         """
-        Pass chunks through unchanged, and show how many lines and bytes have passed.
+        Pass the chunks of an export or import through unchanged, and show in the
+        progress line how many lines and bytes have passed.
 
         :param total: how many lines the chunks have; 0 if that is unknown.
         """
@@ -49,7 +53,7 @@ class Progress:
                 self._draw(f"{self._verb}: {done}")
 
     def warn(self, message: str) -> None:
-        """Print a warning on a line of its own."""
+        """Erase the progress line of an export or import, and print a warning."""
         self.close()
         echo(f"kvs: {message}", err=True)
 

@@ -29,7 +29,10 @@ It equals the time after which Redis reports a running script as busy."""
 REPLY_BYTES_MAX = 32 * 2**20
 """Limit for a reply of the source Redis; a larger one is read and discarded."""
 _ITEM_BYTES = 50
-"""The estimated memory overhead of one item of a Redis reply."""
+"""
+The estimated memory overhead of one item of a Redis reply, which an import counts
+towards its size limit for a reply, ``REPLY_BYTES_MAX``.
+"""
 _LINE_BYTES_MAX = _PIECE_BYTES = 2**16
 _DEPTH_MAX = 4
 """Limit for the nesting of a Redis reply; ``CLUSTER SLOTS`` needs this depth."""
@@ -106,10 +109,16 @@ class RedisTls(NamedTuple):
     """The TLS options of ``kvs import`` for a ``rediss://`` source."""
 
     ca: str | None = None
-    """A file with certificates to trust; None: those of the system."""
+    """
+    The file with the CA certificates that verify the Redis server from which keys are
+    imported; None: those of the system.
+    """
     cert: str | None = None
     key: str | None = None
-    """The file with the client certificate's key; None if it is in ``cert``."""
+    """
+    The file with the private key of the client certificate that an import presents to
+    Redis; None if the key is in the certificate's file.
+    """
     any_name: bool = False
     """Whether TLS skips the check that the certificate of the source Redis matches its
     host name."""
@@ -193,7 +202,7 @@ class RedisLink:
             self._socket.sendall(b"".join(map(encode_command, commands)))
 
     def refused(self, command: bytes, refusal: Refusal) -> BadRequest:
-        """Return the error for a command that the server has refused."""
+        """Return the error that ends an import because Redis has refused a command."""
         # An error about an unknown command repeats its arguments.
         message = refusal.message.partition(", with args")[0]
         if message.startswith("NOAUTH"):

@@ -39,8 +39,10 @@ class SourceSequence:
         self._ask, self._name, self._kind, self._length = ask, name, kind, length
         self._last_id = 0
         self.flaws: dict[str, None] = {}
-        """The reasons why the imported copy of a list or stream differs from the
-        original; final when ``excerpts`` is exhausted."""
+        """
+        The reasons why the imported copy of a Redis list or stream differs from the
+        original, for warnings.  Complete once ``excerpts`` has yielded all parts.
+        """
 
     def inspect(self, redis: RedisLink) -> None:
         """
@@ -56,8 +58,8 @@ class SourceSequence:
 
     def excerpts(self) -> Iterator[Excerpt]:
         """
-        Yield the elements of the source's list or stream in order, in excerpts of
-        limited size.  The field ``after`` is 0 only in the last excerpt.
+        Yield the Redis list or stream that is being imported, in order, in parts of
+        limited size.  A part's field ``after`` is 1 if another follows, else 0.
         """
         part, size = Excerpt(self._kind, [], []), 0
         for entry_id, content in self._elements():
@@ -74,8 +76,8 @@ class SourceSequence:
 
     def _elements(self) -> Iterator[tuple[int, bytes]]:
         """
-        Yield the id and content of each element of the source's list or stream; in a
-        list, the id is 0.
+        Yield the entry id and content of each element of the Redis list or stream that
+        is being imported; in a list, the id is 0.
         """
         done, count, last = 0, _FIRST_COUNT, (0, b"")
         while done < self._length:
@@ -99,8 +101,8 @@ class SourceSequence:
         self, done: int, count: int, last: tuple[int, bytes]
     ) -> list[tuple[int, bytes]] | None:
         """
-        Read the next page of the source's list or stream, after the element ``last``;
-        return None if the reply is too large.
+        Read up to ``count`` more elements of the Redis list or stream that is being
+        imported, after the element ``last``; None if the reply is too large.
         """
         name = self._name
         if self._kind is STREAM:

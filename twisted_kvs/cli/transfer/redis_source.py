@@ -32,11 +32,20 @@ from .redis_sequences import SourceSequence
 
 SCAN_COUNT = b"500"
 GROUP_BYTES = 2**20
-"""About how many bytes one pipeline reads; the source Redis buffers its replies."""
+"""
+About how many bytes of values an import requests in one Redis pipeline.  It is limited
+because that Redis buffers the replies.
+"""
 _GONE = -2
-"""The reply of ``PTTL`` for a key without a value."""
+"""
+The reply of Redis to ``PTTL`` for a key that does not exist (any more); an import
+passes over such a key.
+"""
 _ITEM_BYTES = 100
-"""The assumed size of a field or member, to estimate a value's size from its count."""
+"""
+The assumed bytes of one item of a Redis hash, set or sorted set.  An import uses it to
+estimate a value's size from its item count, before it reads the value.
+"""
 _DATABASE = re.compile(r"^db([0-9]+):keys=([0-9]+)(.*)", re.MULTILINE)
 _LOADING = re.compile("^(loading|master(_[0-9]+)?_sync_in_progress):1", re.MULTILINE)
 """
@@ -100,7 +109,10 @@ def read_redis(url: RedisUrl, tls: RedisTls) -> Iterator[Outcome]:
 
 @contextmanager
 def _logged_in(url: RedisUrl, tls: RedisTls) -> Iterator[tuple[RedisLink, str]]:
-    """Connect to a server that has data; yield the connection and its ``INFO``."""
+    """
+    Connect and log in to the Redis server from which keys are imported; yield the
+    connection and its ``INFO``.  A Sentinel, or a server that is loading, is refused.
+    """
     with closing(RedisLink(url, tls)) as redis:
         if url.credentials:
             redis.ask(b"AUTH", *url.credentials)
@@ -182,7 +194,9 @@ def _scan(redis: RedisLink, database: int) -> Iterator[Outcome]:
 
 def _ask_about_keys(redis: RedisLink, commands: Sequence[Words]) -> Iterator[Any]:
     """
-    Pipeline commands and yield the replies; an error about one key is a ``Refusal``.
+    Pipeline commands to the Redis from which keys are imported, and yield the replies.
+    An error that concerns only one key, such as ``WRONGTYPE``, is yielded as a
+    ``Refusal``, so that the import can skip that key.
 
     :raises BadRequest: for any other error reply.
     """
