@@ -188,7 +188,13 @@ class NotPrimary(NotServing):
     code = "not_primary"
 
     def __init__(self, message: str, queued_s: float = 0.0) -> None:
-        """:param queued_s: how long the write had waited because this node was busy."""
+        """
+        Create the error for a write that was waiting when this node stopped being the
+        primary.
+
+        :param queued_s: how long the write had waited because this node was busy; a
+            Redis request gets that much more time for its retry.
+        """
         super().__init__(message)
         self.queued_s = queued_s
 
@@ -281,9 +287,9 @@ class DiskFull(KVSError):
     code = "disk_full"
     status = 507
     means = "this node's disk is full"
-    """The cause in words, for log lines and error messages."""
+    """Why the store cannot commit, as a phrase for log lines and error messages."""
     ends = "you free some space"
-    """What must happen before commits work again, in words for log lines."""
+    """What must happen before the store can commit again, as a phrase for log lines."""
 
 
 class StoreLocked(DiskFull):

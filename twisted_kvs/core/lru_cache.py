@@ -54,7 +54,10 @@ class LruCache(Generic[K, V]):
         return found[0]
 
     def pop(self, key: K) -> V | None:
-        """Remove a key from the cache, and return its value."""
+        """
+        Remove a key from this LRU cache, and return its value; None if it is absent.
+        The separate cache for large entries is not searched.
+        """
         found = self._old.pop(key, None)
         if key in self._young:
             found = self._young.pop(key)
@@ -62,7 +65,11 @@ class LruCache(Generic[K, V]):
         return None if found is None else found[0]
 
     def put(self, key: K, value: V) -> None:
-        """Cache the value of a key, unless it is larger than half the cache's limit."""
+        """
+        Put a key's value into this LRU cache.  An entry of more than half the cache's
+        limit goes to the separate cache for large entries, or is not cached if there is
+        none.
+        """
         size = self._size(key, value)
         if size > self._half:
             # An earlier value must not come back.

@@ -43,7 +43,7 @@ class AccessToken(NamedTuple):
     """The content of a client's access token: its rights, key prefix and expiry."""
 
     name: str
-    """The client's name, for the log."""
+    """The name of the client that holds the access token, for logs and errors."""
     rights: frozenset[str]
     """The client's rights: a subset of ``read``, ``write`` and ``admin``."""
     prefix: str
@@ -82,8 +82,9 @@ class AuthSecrets(NamedTuple):
     """The parsed auth file: the secrets that sign the access tokens of clients."""
 
     by_line: dict[int, bytes]
-    """The secrets by line number, in the order of the file.  Blank lines are not
-    counted; comments are, so that the numbers stay when a secret is commented out."""
+    """The auth file's secrets by line number, in the order of the file.  Blank lines
+    are not counted; comments are, so that the numbers stay when a secret is commented
+    out."""
     former: tuple[int, ...]
     """The numbers of the auth file's lines that are comments now, but counted as
     secrets up to release 0.3.0."""

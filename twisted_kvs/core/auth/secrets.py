@@ -105,7 +105,10 @@ class MessageMac:
         self._outer = hashlib.sha256(bytes(x ^ 0x5C for x in padded))
 
     def digest(self, rest: bytes) -> bytes:
-        """Return the HMAC of the message made of the common prefix and ``rest``."""
+        """
+        Return the HMAC-SHA256 of a message that consists of the prefix given to the
+        constructor, followed by ``rest``.
+        """
         inner, outer = self._inner.copy(), self._outer.copy()
         inner.update(rest)
         outer.update(inner.digest())

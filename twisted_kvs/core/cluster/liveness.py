@@ -72,11 +72,11 @@ class Liveness:
         self._watched: dict[Name, _Evidence] = {}
         self._alive: frozenset[Name] = frozenset([me])
         self._alive_since = math.inf
-        """The monotonic time at which the cached set of live members was computed;
-        infinite if it has to be computed again."""
+        """The monotonic time at which the failure detector computed its cached set of
+        live members; infinite if the set has to be computed again."""
         self._alive_until = _NEVER
-        """The time until which the cached set of live members holds, unless new
-        evidence arrives."""
+        """The monotonic time at which the failure detector's cached set of live members
+        expires, because one of them may then have been silent for too long."""
 
     def watch(self, members: Collection[Name], now: float) -> None:
         """Follow a new view: presume new members alive, forget those that left."""
@@ -89,7 +89,10 @@ class Liveness:
         self._alive_since = math.inf
 
     def heard(self, name: Name, now: float) -> None:
-        """Record a verified message from a member; other nodes are ignored."""
+        """
+        Record in the failure detector that a verified message came from ``name``, as a
+        sign of life.  Nodes that are not members are ignored.
+        """
         evidence = self._watched.get(name)
         if evidence is not None:
             evidence.direct = max(evidence.direct, now)

@@ -32,7 +32,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     """The view's Lamport counter when the node was last added, moved or removed.  In a
     merge the greater wins; at a tie the removal wins."""
     present: bool
-    """Whether the node is a member; False after its removal."""
+    """Whether the node of this view entry is in the cluster; False once removed."""
     first: tuple[_Natural, _Natural]
     """The view's Lamport counter when the node was first added, and its position among
     the nodes added then.  Decides the node's number; in a merge the smaller wins."""
@@ -83,10 +83,11 @@ class View:
     @cached_property
     def members(self) -> frozenset[Name]:
         """
-        The names of the current members; if all were removed, those removed last.
+        The names of the cluster's current members.
 
-        The sides of a partition can remove each other until none is left.  Then all
-        whose removal began with the partition stay.
+        The sides of a network partition can remove each other's nodes, so that the
+        merged view has none left.  Then the nodes that were removed since the partition
+        began still count as members; if no partition shows, the last removed one does.
         """
         present = frozenset(name for name, x in self._entries.items() if x.present)
         if present or not self._entries:
@@ -226,7 +227,7 @@ class ReplicaCount(msgspec.Struct, frozen=True, array_like=True):
     """The version of the replication factor.  Goes up each time a node is started with
     another K than at its last start."""
     k: Annotated[int, msgspec.Meta(ge=1, le=COUNTER_MAX)]
-    """Number of replicas wanted."""
+    """The replication factor K: how many members should store the data."""
 
     @classmethod
     def given(cls, k: int | None) -> ReplicaCount:
@@ -274,9 +275,10 @@ class ViewRecord(msgspec.Struct, frozen=True, kw_only=True):
     of the program that created the store. 0 once the node has heard of a member that
     uses an older one (R29)."""
     after_move: bool = False
-    """Whether members were reordered in the view, or the replication factor K was
-    raised, while this node had not caught up, and the node has not served since.  It
-    then waits for the data of all members (R16)."""
+    """Whether this node must wait for the data of all members, silent ones too, to
+    finish catching up, since any of them may have been a replica before.  Set if the
+    view is reordered, or the replication factor K raised, while the node has not caught
+    up; cleared when it serves (R16)."""
 
 
 NO_MEMBERSHIP = ViewRecord()

@@ -65,8 +65,9 @@ class WriterShare(msgspec.Struct, array_like=True, gc=False):
     total: Number
     spent_at: int = 0
     spent: Number = 0
-    """The part of ``total`` that the latest removal of the item has seen, and that no
-    longer counts; ``spent_at`` is the value that ``last`` had then."""
+    """The part of a writer's sum of increments (``total``) that no longer counts,
+    because a removal of the counter, field or member has seen it.  ``spent_at`` is the
+    timestamp of the last increment that the removal has seen."""
 
 
 class Cell(msgspec.Struct, array_like=True, gc=False):
@@ -85,7 +86,10 @@ class Cell(msgspec.Struct, array_like=True, gc=False):
     merge it tells which sibling has the later removal."""
 
     def amount(self) -> Number | None:
-        """Return the sum of the increments that were not removed, if there are any."""
+        """
+        Return the sum of all writers' increments to this CRDT item (counter, field or
+        score), without those that were removed; None if there are none.
+        """
         found: Number | None = None
         for share in self.shares.values():
             if share.last > share.spent_at:
@@ -95,8 +99,9 @@ class Cell(msgspec.Struct, array_like=True, gc=False):
 
     def base(self, kind: ValueKind) -> Number | None:
         """
-        Return the written number to which the item's increments are added: 0 if nothing
-        was written, None if the content is not a number.
+        Return the number that was last assigned to this CRDT item (counter, field or
+        score), to which its increments are added: 0 if nothing was assigned, None if
+        the content is not a number.
         """
         if not self.entries:
             return 0
@@ -107,8 +112,8 @@ class Cell(msgspec.Struct, array_like=True, gc=False):
 
     def shown(self, kind: ValueKind) -> tuple[bytes | None, bool]:
         """
-        Return the item's value as clients see it, None if it has none; and whether
-        increments are part of that value.
+        Return the value of this CRDT item (counter, field or member) as clients see it,
+        None if it has none; and whether increments are part of that value.
         """
         amount = self.amount()
         base = None if amount is None else self.base(kind)
@@ -120,7 +125,10 @@ class Cell(msgspec.Struct, array_like=True, gc=False):
         return spell_score(float(total)) if kind is _ZSET else spell(total), True
 
     def add(self, amount: Number, stamp: int, writer: bytes) -> None:
-        """Record an increment in the running total of ``writer``."""
+        """
+        Add an increment of this CRDT item (counter, field or score) to the running
+        total of the process ``writer``, as in a PN-counter.
+        """
         share = self.shares.get(writer)
         if share is None or share.last == share.spent_at:
             self.shares[writer] = WriterShare(stamp, stamp, amount)
@@ -128,7 +136,10 @@ class Cell(msgspec.Struct, array_like=True, gc=False):
             share.last, share.total = max(stamp, share.last), plus(share.total, amount)
 
     def remove(self, stamp: int) -> None:
-        """Remove the item's writes, and mark all increments seen so far as removed."""
+        """
+        Delete this CRDT item (counter, field or member): drop its writes, and mark all
+        increments seen so far as removed, so that only concurrent and later ones count.
+        """
         self.entries = []
         if self.shares:
             self.cleared = max(stamp, self.cleared + 1)

@@ -24,7 +24,7 @@ members; counts against the cache's limit."""
 
 
 class Decoded(Struct, gc=False):
-    """A stored value with its decoded form."""
+    """An entry in the cache of decoded CRDTs: the stored bytes, and their content."""
 
     value: bytes
     content: Content
@@ -47,7 +47,10 @@ class DecodedValues:
         )
 
     def find(self, key: str, value: bytes) -> Decoded | None:
-        """Return the decoded form of a key's value, if cached; only for reading."""
+        """
+        Return the cached decoded form of the CRDT that ``key`` stores as the bytes
+        ``value``; None if it is not cached.  The caller must not change it.
+        """
         for form in State, Content:
             found = self._entries.get((key, form))
             if found is not None and found.value == value:
@@ -58,8 +61,9 @@ class DecodedValues:
         self, key: str, value: bytes | None
     ) -> tuple[State | None, Ranking | None]:
         """
-        Take the decoded form of a key's value out of the cache, so that the caller may
-        change it; return None twice if it is not cached.
+        Take a key's decoded CRDT out of the cache, so that the caller may change it.
+        Return it with its order by score, if it is a sorted set that has one cached;
+        ``(None, None)`` if nothing is cached for the stored bytes ``value``.
         """
         found = self._entries.pop((key, State))
         if found is None or found.value != value:
@@ -68,7 +72,10 @@ class DecodedValues:
         return found.content, found.ranking
 
     def keep(self, key: str, decoded: Decoded) -> None:
-        """Cache a decoded value, unless it is a string, which is quick to decode."""
+        """
+        Cache a key's decoded CRDT, so that later commands need not decode it again.
+        Strings and counters are not cached: they are quick to decode.
+        """
         if not decoded.content.kind.is_string:
             self._entries.put((key, type(decoded.content)), decoded)
 

@@ -48,7 +48,8 @@ class Draft:
         command has needed that order."""
         self.changed = False
         self.only_renewed = True
-        """Whether the changes to this CRDT so far affect nothing but its TTL."""
+        """Whether the edit of this CRDT has so far changed at most its TTL, as EXPIRE
+        does, and none of its content."""
         self._tick, self._writer, self._wall_us = tick, writer, wall_us
         self._before = len(state.items), state.history.size
         self._counted = False
@@ -62,8 +63,8 @@ class Draft:
 
     def _change(self) -> int:
         """
-        Return the timestamp for a change of items.  If the value is empty, it counts as
-        created now, without a TTL.
+        Record that the CRDT's content is about to change, and return a new timestamp
+        for that change.  An empty CRDT counts as created now, without a TTL.
         """
         self.only_renewed = False
         if not self.state.items:
@@ -106,7 +107,11 @@ class Draft:
             state.store(name, cell)
 
     def count(self, name: bytes, target: Number) -> None:
-        """Increment a numeric or absent item by the amount that makes it ``target``."""
+        """
+        Bring a CRDT item (counter, hash field or score) that is numeric or absent to
+        ``target`` by an increment, not by an overwrite, so that it adds up with
+        concurrent increments.
+        """
         cell = self.state.cell(name)
         base = cell.base(self.state.kind)
         assert base is not None, "only numbers are counted"
@@ -132,13 +137,16 @@ class Draft:
             self.state.remove(names, self._change())
 
     def expire(self, expires: int) -> None:
-        """Change when the value expires; 0: never."""
+        """
+        Set the expiry time of the CRDT that is being changed; 0: it never expires.
+        """
         tag = make_tag(self._stamp(), self._writer)
         self.state.history.lifetime = Lifetime(tag, expires)
 
     def replace(self, content: Content | None, expires: int) -> None:
         """
-        Replace the whole content and the expiry of a CRDT; None deletes the value.
+        Overwrite the CRDT that is being changed with a new content and expiry time;
+        None deletes it.  Its history stays, so that concurrent changes still merge.
         """
         seen = self.state.history.seen
         if PLAIN in seen and make_tag(seen[PLAIN], PLAIN) in self.state.marks.get(
@@ -163,8 +171,11 @@ class Draft:
 
     def redo(self, write: tuple[bytes, int] | None, *, renewed: bool) -> None:
         """
-        Apply to this draft an earlier write of the whole key that is not stored yet: a
-        delete (None), a TTL change (``renewed``), or a new value with its expiry.
+        Bring the CRDT that is being changed up to date with an earlier write of its key
+        that is not stored yet, as when SET precedes INCR in one transaction.
+
+        :param write: the new value with its expiry time; None for a delete.
+        :param renewed: whether that write has changed only the TTL.
         """
         if write is None:
             if self.state.items:

@@ -101,8 +101,9 @@ def _pushers(state: State) -> set[bytes]:
 
 def _has_ended(state: State, dated: list[tuple[State, int]]) -> bool:
     """
-    Return whether the sibling ``state`` counts as expired in a merge: it had expired
-    when another sibling was created, or was written without a new TTL.
+    Return whether a CRDT merge must treat the sibling ``state`` as expired.  It must if
+    ``state`` had expired by the time of another sibling's write; or, if that sibling
+    has set a TTL of its own, by the time of that sibling's creation.
     """
     for other, ts in dated:
         lifetime = other.history.lifetime
@@ -119,7 +120,8 @@ def _has_ended(state: State, dated: list[tuple[State, int]]) -> bool:
 
 def _supersedes(one: State, other: State) -> bool:
     """
-    Return whether the sibling ``one`` has seen the TTL of ``other``, and changed it.
+    Return whether the CRDT sibling ``one`` has replaced the TTL of the sibling
+    ``other`` with knowledge of it, so that a merge must not keep that TTL.
     """
     tag = other.history.lifetime.tag
     return tag != one.history.lifetime.tag and one.history.has_seen(tag)
@@ -220,8 +222,9 @@ def _join_cells(
 ) -> Iterator[Cell]:
     """
     Merge, pair by pair, the items of two CRDT siblings that have increments or
-    concurrent writes (cells).  Take each writer's running total from the sibling with
-    the later removal, and add the totals that this sibling has not seen.
+    concurrent writes (cells).  As in a PN-counter, an item has a running total for each
+    writer.  Start from the totals of the sibling that has removed the item's increments
+    last, and add those of the other sibling that it has not seen.
 
     Garbage collection may have combined the totals of different old writers in the two
     siblings.  Each has seen all that the other has combined, so nothing is counted
@@ -265,9 +268,9 @@ def _join_cells(
 
 def _store(joined: State, cells: Iterable[tuple[bytes, Cell]], other: State) -> None:
     """
-    Write merged CRDT items (cells) into the merge result ``joined``, without keeping
-    its size up to date.  An item that equals a sibling's reuses that sibling's visible
-    value.
+    Write the merged CRDT items that have increments or concurrent writes (cells) into
+    the merge result ``joined``; the caller must recompute its size.  For speed, an item
+    that the merge has left as it is in one sibling reuses that sibling's visible value.
     """
     items, marks, removed = joined.items, joined.marks, joined.history.removed
     kind, has_one_item = joined.kind, joined.kind.is_string
@@ -285,9 +288,10 @@ def _store(joined: State, cells: Iterable[tuple[bytes, Cell]], other: State) -> 
 
 def _lead(one: History, other: History, horizon: int) -> int:
     """
-    Return which of two CRDT siblings is ahead in garbage collection, so that a merge
-    starts from its counter totals: 1 if only ``other`` has seen all the old writers
-    that were compacted up to the time ``horizon``, -1 if only ``one`` has, else 0.
+    Return which of two CRDT siblings a merge should take its counter totals from,
+    because only it has seen all the old writers whose entries garbage collection has
+    dropped up to the time ``horizon``: 1 for ``other``, -1 for ``one``, 0 if both or
+    neither have.
     """
     return _is_kin(other, horizon) - _is_kin(one, horizon)
 
@@ -305,8 +309,9 @@ def _is_kin(history: History, horizon: int) -> bool:
 
 def _spared(cell: Cell, other: Cell, history: History) -> set[bytes]:
     """
-    Return the writes in ``cell`` that survive a merge: those that the other sibling
-    has, too, or has not seen and so cannot have removed.
+    Return the writes to a CRDT item in one sibling (``cell``) that survive the merge
+    with another sibling: those that the other has, too, or has not seen and so cannot
+    have removed.
     """
     # By tag: plain values with one timestamp have the same.
     own = [entry[:TAG_BYTES] for entry in other.entries]
@@ -329,8 +334,8 @@ def _later(one: WriterShare, other: WriterShare) -> WriterShare:
 
 def _has_removed_folded(cell: Cell) -> bool:
     """
-    Return whether a CRDT item has no increments left in the shared total into which
-    garbage collection combines old writers.
+    Return whether a CRDT counter, field or score has no increments of ended processes
+    left in the one total into which garbage collection sums them (``FOLDED``).
 
     A merge needs this so that it does not bring removed increments back.
     """
@@ -340,8 +345,9 @@ def _has_removed_folded(cell: Cell) -> bool:
 
 def _has_counted(history: History, writer: bytes, share: WriterShare) -> bool:
     """
-    Return whether a sibling that lacks a writer's counter entry has already accounted
-    for it: combined it with those of other old writers, or removed it.
+    Return whether a CRDT sibling that has no running total of increments for ``writer``
+    has already seen the other sibling's total ``share``, and has removed it or summed
+    it up with those of other old writers.  A merge must then not add it again.
     """
     seen = history.seen.get(writer)
     if seen is not None:

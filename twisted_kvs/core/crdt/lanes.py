@@ -45,8 +45,8 @@ class Lane(msgspec.Struct, array_like=True, gc=False):
     """What the value of a list or stream stores about one log of elements."""
 
     edge: bytes
-    """The position in the list of the element that was last pushed to this log (lane);
-    the next one must lie beyond it."""
+    """The sort key (position) of the list element that was last pushed to this
+    per-process log of elements (lane); the next push must sort beyond it."""
     runs: Runs
 
 
@@ -112,13 +112,19 @@ def lanes_of(items: Items) -> dict[bytes, Lane]:
 
 
 def without(runs: Runs, start: int, stop: int) -> Runs:
-    """Return ranges of numbers less those from ``start`` to before ``stop``."""
+    """
+    Return the ranges of a list's element numbers (``runs``) without the numbers from
+    ``start`` up to, but not including, ``stop``.
+    """
     low, high = bisect_left(runs, start), bisect_right(runs, stop)
     return runs[:low] + [start] * (low % 2) + [stop] * (high % 2) + runs[high:]
 
 
 def overlaps(runs: Runs, numbers: range) -> bool:
-    """Return whether ranges of numbers contain any of ``numbers``."""
+    """
+    Return whether a list still has any of the elements with these ``numbers``, given
+    the ranges of the element numbers that were not removed (``runs``).
+    """
     at = bisect_right(runs, numbers.start)
     return at % 2 == 1 or (at < len(runs) and runs[at] < numbers.stop)
 
@@ -147,7 +153,11 @@ def join_lanes(states: list[State]) -> dict[bytes, Lane]:
 
 
 def _common(several: list[Runs]) -> Runs:
-    """Intersect lists of ranges, of which each ends with a range without a stop."""
+    """
+    Return the element numbers that all siblings of a list allow to stay in a merge: the
+    intersection of their ranges.  The last range of each input has only a start, and
+    stands for the elements that the sibling has not seen.
+    """
     changes: dict[int, int] = {}
     for runs in several:
         for at, number in enumerate(runs):

@@ -42,9 +42,9 @@ from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import Antichain, Version, has_eviction, winner
 
 RANGE_VALUE_BYTES_MAX = 1024
-"""Limit for the size of a value, in bytes, whose causal past compaction drops in bulk,
-by one database update for a range of versions.  The update rewrites each database row,
-so this limits the bytes that it rewrites."""
+"""Size limit, in bytes, for the values that take compaction's fast path, which clears
+the causal history of many versions with one SQL update.  The update rewrites each row
+with its value, so large values would make it slow."""
 
 
 def stable(
@@ -99,20 +99,24 @@ def forget_stable(
 
 def is_in_doubt(siblings: Antichain) -> bool:
     """
-    Return whether replicas may disagree on the winner of a key: an eviction came so
-    late that compaction had dropped a sibling's causal past here, but maybe not
-    elsewhere.  Each replica at which the eviction wins then overwrites the key with a
-    final tombstone (a seal, R45).
+    Return whether replicas may disagree on which sibling of a key wins.
+
+    If one sibling is the tombstone of an eviction, the winner depends on the causal
+    pasts of the others.  An eviction that arrives late may find such a past compacted
+    here, but not elsewhere.  To agree again, each replica at which the eviction wins
+    overwrites the key with a final tombstone (a seal, R45).
     """
     return has_eviction(siblings) and not all(version.past for version in siblings)
 
 
 def loses_by_range(version: Version) -> bool:
     """
-    Return whether compaction can drop a version's causal past in bulk, without reading
-    its siblings: true for values that are not CRDTs, and are small or so large that
-    they are stored apart from their rows.  The store still leaves out the keys that
-    may have the tombstone of an eviction (R45).
+    Return whether a version can take compaction's fast path, which clears the causal
+    history of many versions with one SQL update, without reading their siblings.
+
+    It can if its value is not a CRDT, and is cheap to update: small, or so large that
+    it is stored outside its row.  The store still leaves out the keys that may have the
+    tombstone of an eviction (R45).
     """
     value = version.value
     if value is None or RANGE_VALUE_BYTES_MAX < len(value) <= LARGE_BYTES:

@@ -40,7 +40,8 @@ class Fence:
 
     def __init__(self, claim: VersionVector) -> None:
         """
-        Start the filter for versions that a peer has deleted or overwritten.
+        Start the filter by which a full resynchronisation with a peer finds the local
+        versions that the peer has deleted or overwritten.
 
         Until the peer's remaining versions are listed, it would remove every version
         that the peer's version vector ``claim`` covers.
@@ -53,7 +54,8 @@ class Fence:
 
     def spare(self, live: Mapping[Actor, Sequence[int]]) -> None:
         """
-        Add dots of versions that are live at the sender, and so must be kept.
+        Record ids (dots) of versions that the peer still stores, so that a full
+        resynchronisation with that peer does not remove them here.
 
         :param live: in ascending order for each actor, over all calls.
         :raises ValueError: if they are not.

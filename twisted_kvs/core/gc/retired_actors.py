@@ -92,10 +92,10 @@ class Retired:
     @cached_property
     def log(self) -> str:
         """
-        Hash of the names of all known generations (sets) of retired actors.
+        Hash of the names of all sets (generations) of retired actors that this node
+        knows; gossip compares it to find out whether a peer lacks one.
 
-        If it differs between two nodes, one of them knows a generation that the other
-        lacks.  Their heads can be equal even then: they may have retired the same
+        Comparing the current sets would not do: two nodes may have retired the same
         actors in different steps.
         """
         names = "".join(sorted(self._generations)).encode()
@@ -250,7 +250,8 @@ class Retired:
 
 
 NOBODY = Retired()
-"""The initial ``Retired``: no actor is retired."""
+"""The record of retired actors (writer identities of ended processes) with which a node
+starts: it has none."""
 
 
 def is_marker(actor: str) -> bool:

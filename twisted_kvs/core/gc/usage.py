@@ -17,7 +17,8 @@ class Usage(Struct, frozen=True, array_like=True, gc=False):
     """The bytes that stored versions take, with data and tombstones counted apart."""
 
     data: int = 0
-    """The bytes of keys and values, also of losing siblings and of expired values."""
+    """The bytes of keys and values that count against a node's data size limit,
+    including those of losing siblings and of expired values."""
     tombstones: int = 0
     """The bytes of tombstones and emptied CRDTs, which only compaction can remove."""
 

@@ -32,8 +32,8 @@ class Forward(PeerMessage, frozen=True, kw_only=True, tag="Forward"):
 
     operation: Operation
     writes: tuple[Write, ...]
-    """The keys of the request, with the values to write.  For GET and VERSIONS: the key
-    without a value.  Empty for KEYS."""
+    """The keys of the forwarded client request, with the values to write.  For GET and
+    VERSIONS: the key without a value.  Empty for KEYS."""
     vector: WireVector
     """The version vector of the client's causal payload, which the forwarding node has
     verified."""
@@ -59,7 +59,8 @@ class Get(msgspec.Struct, frozen=True, array_like=True, gc=False):
     verified."""
     lamport: Natural
     unless: tuple[str, ...] = ()
-    """The ETags of ``If-None-Match``: the client needs no value if the key has one."""
+    """The ETags in the client's ``If-None-Match``: if the key's current ETag is among
+    them, the answer to this GET needs no value."""
     bare: bool = False
     """Whether the client wants the raw value in its own media type, not wrapped in
     JSON."""

@@ -71,7 +71,8 @@ class RedisAddress(
     """Host and port of the node's Redis port; None if the node knows no address that it
     could give to clients."""
     announced: bool = False
-    """Whether the operator has configured this address, so that all clients get it."""
+    """Whether the operator has configured this address of the node's Redis port, so
+    that clients in any network may be sent to it."""
     plain: bool = True
     """Whether the Redis port accepts connections without TLS."""
     tls: bool = False
@@ -98,20 +99,23 @@ class Cap(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Bypass(msgspec.Struct, frozen=True, kw_only=True):
-    """The record that compaction has gone on without some absent members (R45)."""
+    """
+    A record of the absent members for whose confirmation compaction no longer waits
+    before it drops tombstones, because these take too much space (R45).
+    """
 
     members: list[Name]
     had: WireVector
-    """The version vector of the absent members' writes that the replica had when its
-    compaction stopped waiting for them."""
+    """The version vector of the absent members' writes that this replica had when its
+    compaction stopped waiting for them; their other writes count as late."""
     until_us: Natural
-    """The wall-clock time of the last compaction pass that did not wait for the absent
-    members.  Their late writes with timestamps up to this are evicted."""
+    """Wall-clock time of the last compaction that did not wait for absent members.
+    Their late writes up to it are evicted: they might undo compacted deletes (R45)."""
 
     def writes_in(self, vv: VersionVector) -> VersionVector:
         """
-        Return the entries of a version vector that belong to the absent members for
-        which compaction has not waited.
+        Return the part of a version vector that was written by the absent members whose
+        confirmation compaction no longer awaits before it drops tombstones.
         """
         return {a: n for a, n in vv.items() if actor_name(a) in self.members}
 
@@ -141,11 +145,12 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     ages_ms: dict[Name, Natural]
     """How long ago the sender heard of each member, milliseconds."""
     retired: Annotated[str, msgspec.Meta(max_length=16)] = ""
-    """The name of the set (generation) of retired actors by which the sender shortens
-    version vectors (R20)."""
+    """Names the set of retired actors (writer identities of ended processes) that the
+    sender abbreviates to one entry in its version vectors (R20)."""
     whole: bool = True
-    """False while the sender lacks own writes that it dropped on becoming a proxy
-    (R15).  Compaction must then not rely on the sender's version vector alone (R12)."""
+    """False if the sender dropped its data to become a proxy, and still lacks writes
+    that it made (R15).  Compaction must then not rely on its version vector alone
+    (R12)."""
     log: Annotated[str, msgspec.Meta(max_length=16)] = ""
     """Hash of all generations of retired actors that the sender knows
     (``Retired.log``)."""
@@ -176,7 +181,7 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     """The sender's data size limit and eviction policy, to detect differing settings;
     None: it has no limit."""
     bypass: Bypass | None = None
-    """The members for which the sender's compaction has not waited (R45)."""
+    """The absent members without which the sender compacts its tombstones (R45)."""
     lag_ms: Natural = 0
     """The sender's event loop lag in milliseconds, so that the receiver does not
     mistake slow answers under load for network distance (R40)."""
@@ -201,9 +206,9 @@ class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tr
     """All generations of retired actors, encoded, that the sender knows; empty if the
     receiver knows the same (R20)."""
     dropped: WireVector = {}
-    """The version vector of own writes that the sender dropped on becoming a proxy
-    (R15).  A receiver may use the sender's vectors for compaction only if it has these
-    writes, too (R12)."""
+    """The version vector of the writes that the sender made, and dropped with its data
+    when it turned from replica to proxy (R15).  A receiver may use the sender's vectors
+    for compaction only if it has these writes, too (R12)."""
     cuts: Cuts = {}
     """The lost writes (on no member's disk) that the sender has stopped waiting for:
     for each actor, the last counter before them.  Nodes exchange data only if they
@@ -224,7 +229,7 @@ class Delta(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True
     delta."""
     lamport: Natural
     standing: Standing
-    """The sender's catch-up state when it took the snapshot for this delta."""
+    """Whether the sender had caught up itself when it made this anti-entropy delta."""
     versions: list[Version]
     session: Natural = 0
     """The id under which the receiver requests the further parts of a multi-part delta;
@@ -275,7 +280,7 @@ class HelloAnswer(PeerMessage, frozen=True, tag="HelloAnswer"):
 
     header: Header
     vectors: Vectors | None
-    """The answering node's version vectors and view; None if the digests are equal."""
+    """The peer's version vectors and view; None if gossip has nothing to exchange."""
     objects: bool = False
     """Whether the answering node objects to the asker becoming the primary now (R38),
     or to its fetching from another site (R41)."""
@@ -293,10 +298,10 @@ class Exchange(PeerMessage, frozen=True, kw_only=True, tag="Exchange"):
     header: Header
     vectors: Vectors
     delta: Delta | None
-    """The writes that the receiver lacks, if they fit into one message."""
+    """The writes that the gossip partner lacks, if they fit into one message."""
     pull_me: bool = False
-    """Whether the receiver should pull the writes that it lacks, because they do not
-    fit into one message."""
+    """Whether the gossip partner should request the writes that it lacks with a
+    separate ``Pull``, because they do not fit into this message."""
     one_part: bool = False
     """Whether the delta in the answer must fit into one message, because the sender is
     already receiving a multi-part delta."""
@@ -339,8 +344,8 @@ class PullAnswer(PeerMessage, frozen=True, tag="PullAnswer"):
     """The writes that the asker lacks, or their first part.  None if it asked for a
     single part and they do not fit."""
     dropped: WireVector = {}
-    """The own writes that the sender dropped on becoming a proxy, if it still lacks
-    them (R15).  From protocol version 6 on."""
+    """The writes that the sender made and still lacks, having dropped its data when it
+    turned from replica to proxy (R15).  From protocol version 6 on."""
 
 
 class NextPart(PeerMessage, frozen=True, kw_only=True, tag="NextPart"):
@@ -416,7 +421,7 @@ class PushAnswer(PeerMessage, frozen=True, tag="PushAnswer"):
     """Acknowledges pushed writes, once the accepted versions are on disk."""
 
     vv: WireVector
-    """The receiver's version vector, restricted to the actors in the push."""
+    """Confirms replicated writes: the replica's version vector for their actors."""
 
 
 class Tell(PeerMessage, frozen=True, kw_only=True, tag="Tell"):
@@ -426,8 +431,8 @@ class Tell(PeerMessage, frozen=True, kw_only=True, tag="Tell"):
     view: dict[Name, Member]
     replica_count: ReplicaCount
     dead: list[Name]
-    """The members that did not answer the probe.  The receiver believes them dead at
-    once, which may change roles."""
+    """The members that did not answer the sender's liveness probe for a view change.
+    The receiver believes them dead at once, which may turn proxies into replicas."""
 
 
 class TellAnswer(PeerMessage, frozen=True, tag="TellAnswer"):
@@ -455,8 +460,8 @@ class Publish(PeerMessage, frozen=True, kw_only=True, tag="Publish"):
     """Carries a batch of pub/sub messages from Redis clients to another node (R36)."""
 
     number: Natural
-    """The sequence number of the batch within the sender's process; the receiver drops
-    duplicate and late batches by it."""
+    """The sequence number of this batch of pub/sub messages within the sender's
+    process; the receiver drops duplicate and late batches by it."""
     messages: list[tuple[bytes, bytes]]
     """The pub/sub messages, each as channel and content."""
     vector: WireVector
@@ -472,19 +477,19 @@ class PublishAnswer(PeerMessage, frozen=True, tag="PublishAnswer"):
     """
 
     counts: list[Natural]
-    """For each pub/sub message, how many subscriptions got it; empty if the batch was
-    dropped."""
+    """For each pub/sub message sent to the node, how many of its subscriptions got it;
+    empty if it dropped them as duplicate or late."""
 
 
 class CountSubscribers(PeerMessage, frozen=True, kw_only=True, tag="CountSubscribers"):
     """Asks a node for the subscriber counts of its pub/sub channels (R36)."""
 
     names: list[bytes] = []
-    """Count only these channels; empty: all."""
+    """The pub/sub channels whose subscribers are to be counted; empty: all."""
     matching: bytes = b"*"
     """Count only the channels that match this glob pattern."""
     of_patterns: bool = False
-    """Whether to count pattern subscriptions instead of channel subscriptions."""
+    """Whether to count subscribers of patterns (PSUBSCRIBE), not of channels."""
 
 
 class SubscriberCounts(PeerMessage, frozen=True, tag="SubscriberCounts"):
@@ -492,7 +497,7 @@ class SubscriberCounts(PeerMessage, frozen=True, tag="SubscriberCounts"):
 
     counts: dict[bytes, Natural]
     complete: bool = True
-    """False if not all channel names fit into one message."""
+    """False if the subscriber counts omit pub/sub channels, to fit one message."""
 
 
 class Served(PeerMessage, frozen=True, tag="Served"):
@@ -503,7 +508,7 @@ class Served(PeerMessage, frozen=True, tag="Served"):
 
     outcomes: list[tuple[Ticket, bytes]]
     vector: WireVector
-    """The version vector of what the served blocking commands have read and written."""
+    """The causal context (version vector) of the replies to blocked Redis clients."""
     lamport: Natural
 
 
@@ -511,25 +516,27 @@ class ServedAnswer(PeerMessage, frozen=True, tag="ServedAnswer"):
     """Acknowledges the outcomes of blocking commands, such as BLPOP, to the primary."""
 
     boot_id: int
-    """The boot id of the process that has got the outcomes of blocking commands;
-    another process may run under the same node name."""
+    """The boot id of the process that received the replies for blocked Redis clients.
+    If the node has restarted since they blocked, the replies count as undelivered."""
 
 
 class AskReceipts(PeerMessage, frozen=True, tag="AskReceipts"):
     """
-    The primary asks a node which list pops of its clients it may still confirm as
-    delivered.  The primary undoes other unconfirmed pops (R43).
+    The primary asks a node about list pops whose replies the node has not confirmed as
+    sent to its clients.  The primary pushes the elements back unless the node may still
+    confirm them (R43).
     """
 
     ages_s: dict[str, float]
-    """For each unconfirmed pop, by the key of the record that holds its elements (the
-    receipt): for how many seconds the primary has known that record."""
+    """For each list pop not yet confirmed as delivered to its client, by the key of the
+    stored copy of its elements (receipt): the seconds since the primary first saw
+    that key."""
 
 
 class HeldReceipts(PeerMessage, frozen=True, tag="HeldReceipts"):
     """
-    A node's answer to the primary: the records (receipts) of the list pops that the
-    node may still confirm as delivered, and that the primary must not undo yet.
+    Names the list pops that the primary must not undo yet by pushing the elements back,
+    because this node may still confirm that its clients have got them.
     """
 
     keys: list[str]
