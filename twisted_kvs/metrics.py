@@ -40,9 +40,10 @@ class Histogram:
         """
         self.bounds = bounds
         self.counts = [0] * (len(bounds) + 1)
-        """One count per bucket, not cumulative; the last is the overflow bucket."""
+        """How many values fell into each bucket of the histogram, not cumulative; the
+        last is the overflow bucket."""
         self.total = 0.0
-        """Sum of all observed values."""
+        """The sum of all values that the histogram has recorded."""
 
     def observe(self, value: float) -> None:
         self.counts[bisect_left(self.bounds, value)] += 1
@@ -66,21 +67,25 @@ class Kind(StrEnum):
     DELETE = "delete"
     BATCH = "batch"
     BULK = "bulk"
-    """A bulk load of any number of keys; counted when it ends."""
+    """The metric label of a bulk load of any number of keys; counted when it ends."""
     LIST = "list"
-    """A listing of keys, or of the versions of one key."""
+    """The metric label of a request that lists keys, or the versions of one key."""
     WATCH = "watch"
-    """A request for the change feed, or a blocking command; counted when it ends."""
+    """The metric label of a request for the change feed, or of a blocking Redis
+    command; counted when it ends."""
     VIEW = "view"
-    """A request that reads or changes the membership: roles, replicas, update_view."""
+    """The metric label of a request that reads or changes the cluster's membership:
+    roles, replicas, update_view."""
     HEALTH = "health"
     METRICS = "metrics"
     STATUS = "status"
-    """A request for an operator's report other than health or metrics."""
+    """The metric label of an operator's request for a node's status or activity
+    report."""
     PEER = "peer"
     """A signed message from another node."""
     OTHER = "other"
-    """A request of no other kind, including invalid HTTP."""
+    """The metric label of a request that fits no other label, including invalid
+    HTTP."""
 
 
 _USUAL = {
@@ -98,7 +103,10 @@ class KindMetrics:
     __slots__ = ("seconds", "statuses")
 
     def __init__(self, kind: Kind) -> None:
-        """Start the usual statuses at zero, so that their first increase is visible."""
+        """
+        Start the counters of the usual HTTP statuses at zero, so that Prometheus sees
+        their first increase.
+        """
         self.statuses = dict.fromkeys(_USUAL.get(kind, ()), 0)
         self.seconds = Histogram(SECONDS)
 
@@ -150,7 +158,8 @@ class Outcome(StrEnum):
     """The result of a gossip exchange that this node has started, as a metric label."""
 
     EQUAL = "equal"
-    """The exchange found that both nodes had the same data and membership view."""
+    """The gossip exchange found that both nodes had the same data and membership
+    view."""
     EXCHANGED = "exchanged"
     """The gossip exchange gave each of the two nodes the writes that it lacked; large
     ones are pulled later."""
@@ -159,9 +168,9 @@ class Outcome(StrEnum):
     TIMED_OUT = "timed_out"
     DISK_FULL = "disk_full"
     BAD = "bad"
-    """The exchange failed because the peer violated the protocol."""
+    """The gossip exchange failed because the peer violated the protocol."""
     FAILED = "failed"
-    """The exchange failed because of a bug in this node; see its log."""
+    """The gossip exchange failed because of a bug in this node; see its log."""
 
 
 class WriteAges:
@@ -198,7 +207,10 @@ class WriteAges:
             self._marks[actor] = [(1, now)]
 
     def durable(self, minted: Iterable[Version], now: float) -> None:
-        """Record that writes of this node have reached the disk now; oldest first."""
+        """
+        Record that writes of this node have reached the disk now; a peer's replication
+        lag counts from this time.  ``minted`` lists the writes, oldest first.
+        """
         for version in minted:
             actor, counter = version.actor, version.counter
             self._last[actor] = counter

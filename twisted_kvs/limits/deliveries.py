@@ -33,12 +33,14 @@ class _Delivery(Struct):
     outcome: object
     settle: Callable[[bool], None]
     end: int = 0
-    """The byte offset in the socket's output at which a reply to a pop ends; the pop is
-    confirmed when the socket has sent that much.  Until the reply is written, the
-    offset counts back from the end of the replies that are written with it."""
+    """The byte offset in the socket's output at which the reply to a Redis pop command
+    ends; the pop becomes final when the socket has sent that much.  Until the reply is
+    written, the offset counts back from the end of the replies that are written with
+    it."""
     not_before: float = 0.0
-    """The time before which a pop is not confirmed, because its client had ended its
-    input before the reply, and a TCP reset may still show that it is gone; else 0."""
+    """The time before which a Redis pop does not become final, because its client had
+    closed its sending side before the reply, and a TCP reset may still show that the
+    client is gone; else 0."""
     deadline: float = 0.0
 
 
@@ -57,15 +59,19 @@ class Deliveries:
 
     def add(self, outcome: object, settle: Callable[[bool], None]) -> None:
         """
-        Track a reply that contains popped elements; ``settle`` is called once, with
-        whether the reply has left this machine.
+        Track the reply to a Redis pop command, so that the pop can be undone if the
+        reply is never transmitted.  ``settle`` is called once, with whether the reply
+        has left this machine.
         """
         self.unwritten.append(_Delivery(outcome, settle))
 
     def place(self, outcomes: Sequence[object], sizes: Sequence[int]) -> None:
         """
-        Record where each reply to a pop ends among the replies of a Redis pipeline.
-        The connection may break between them, so each pop is confirmed separately.
+        Record where each reply to a pop command ends among the replies of a Redis
+        pipeline.
+
+        The connection may break between them; then only the pops whose replies were not
+        transmitted are undone.
         """
         ends, end = {}, -sum(sizes)
         for outcome, size in zip(outcomes, sizes, strict=True):
@@ -75,8 +81,8 @@ class Deliveries:
 
     def send(self, replies: bytes) -> None:
         """
-        Send encoded replies, and watch the socket until those to the newly tracked pop
-        commands have left this machine.
+        Send encoded replies to a client, and poll the socket until those to pop
+        commands have left this machine; only then are the pops final.
         """
         outbox, now = self._outbox, self._clock.seconds()
         not_before = now + RESET_S if outbox.closed_by_peer() else 0.0
@@ -93,8 +99,8 @@ class Deliveries:
 
     def confirm_sent(self) -> None:
         """
-        Make the Redis pops final whose replies have left this machine; the socket must
-        still be open.
+        Make the Redis pops final whose replies have left this machine, so that a broken
+        connection no longer undoes them; the socket must still be open.
         """
         if not self._written:
             return
@@ -129,11 +135,17 @@ class Deliveries:
             then()
 
     def is_overdue(self, now: float) -> bool:
-        """Return whether the client takes too long to read the reply to a pop."""
+        """
+        Return whether the reply to a Redis pop command is still unsent after its time
+        limit, because the client reads too slowly.
+        """
         return bool(self._written) and now > self._written[0].deadline
 
     def abandon(self) -> None:
-        """Let the primary undo the unconfirmed pops, because the connection is gone."""
+        """
+        Let the primary put back the elements of Redis pops whose replies may not have
+        reached the client, because the connection is gone.
+        """
         for one in (*self._written, *self.unwritten):
             one.settle(False)
         self._written, self.unwritten = deque(), []

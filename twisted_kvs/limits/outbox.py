@@ -22,11 +22,15 @@ CLOSE_S = 15.0
 """Time limit for a client to read its answers, plus one second per
 ``BYTES_PER_S_MIN`` of them; then the connection is aborted."""
 BYTES_PER_S_MIN = 64 * 1024
-"""The lowest rate at which a client must read its answers; see ``CLOSE_S``."""
+"""The lowest rate at which a client must read its answers, after a grace period of
+``CLOSE_S``; a slower client is disconnected."""
 
 
 def reading_limit_s(size: int) -> float:
-    """Return the time limit for a client to read answers of so many bytes."""
+    """
+    Return the seconds in which a client must read answers of ``size`` bytes, or be
+    disconnected.
+    """
     return CLOSE_S + size / BYTES_PER_S_MIN
 
 
@@ -37,8 +41,10 @@ class Outbox:
         self, transport: ITransport, unread: Limited, *, now: Callable[[], float]
     ) -> None:
         """
-        :param unread: counts the unread answers of all connections.
-        :param now: monotonic seconds.
+        Create the empty output buffer of a client's connection.
+
+        :param unread: counts the bytes of unread answers on all connections.
+        :param now: returns monotonic seconds.
         """
         sender = sender_of(transport)
         self._send, self.closed_by_peer = sender.send, sender.closed_by_peer
@@ -91,10 +97,11 @@ class Outbox:
 
     def is_overdue(self, sent_bytes: int = 0) -> bool:
         """
-        Return whether the client reads its answers too slowly.
+        Return whether the client reads its answers so slowly that it should be
+        disconnected.
 
-        :param sent_bytes: the bytes that the client has sent meanwhile; they extend its
-            time.
+        :param sent_bytes: the bytes of further requests that the client has sent
+            meanwhile; they extend the time limit.
         """
         if not (self.full and self.unread_bytes):
             return False

@@ -14,7 +14,8 @@ from .admission import PortState
 from .connection_limit import CountedConnection
 
 SWEEP_S = 1.0
-"""How often connections are checked for being too slow."""
+"""How often the open connections of the HTTP and Redis ports are checked against their
+time limits."""
 SUSPENDED_S = SWEEP_S + 3.0
 """If the periodic check of connections has not run for this long, the process or its
 machine was suspended."""
@@ -63,11 +64,12 @@ class Port:
 
     def notice_pause(self) -> None:
         """
-        Detect that the process was suspended, and retire the connections from before.
+        Detect that the process was suspended; the connections from before then accept
+        no more writes, and close.
 
         Their clients may have given up meanwhile, and have written at another node.
         Old requests may still arrive: from the socket, or because TCP repeats what a
-        suspended machine has not confirmed.
+        suspended machine has not acknowledged.
         """
         now = self.reactor.seconds()
         if now - self._swept > SUSPENDED_S:
@@ -76,7 +78,10 @@ class Port:
                 connection.outlive_pause()
 
     def sweep(self) -> None:
-        """Check all connections now, and again every ``SWEEP_S``."""
+        """
+        Close the port's connections that exceed a time limit, now and every
+        ``SWEEP_S``.
+        """
         self.notice_pause()
         self._sweep_call = self.reactor.callLater(SWEEP_S, self.sweep)
         for connection in list(self._open):

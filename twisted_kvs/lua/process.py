@@ -49,7 +49,7 @@ The size of the first read of a message from the Lua process: enough for most co
 and so small that Python allocates it quickly.
 """
 _UNWINDING_S = 0.01
-"""The CPU time that an aborted script gets to unwind its stack."""
+"""The CPU time that an aborted Lua script gets to unwind its stack."""
 _decode = msgpack.Decoder(list[object]).decode
 
 
@@ -129,7 +129,8 @@ class LuaProcess:
     def __init__(self, settings: Settings) -> None:
         self._enabled, self._cpu_s = settings.redis_scripts, settings.script_cpu_s
         self.spent_s = 0.0
-        """The CPU time that scripts and their commands have taken so far."""
+        """The total CPU time of all Lua scripts so far, with their Redis commands; a
+        script's CPU limit applies to the growth of this number."""
         self._child: _Child | None = None
 
     def close(self) -> None:
@@ -144,7 +145,10 @@ class LuaProcess:
             raise BadRequest("scripts are turned off by the setting KVS_REDIS_SCRIPTS")
 
     def extend(self, seconds: float) -> None:
-        """Give the running script more CPU time, by taking it off ``spent_s``."""
+        """
+        Give the running Lua script more CPU time, by subtracting ``seconds`` from the
+        time that counts as used.
+        """
         self.spent_s -= seconds
 
     def compile(self, source: bytes) -> bytes:

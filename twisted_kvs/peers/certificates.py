@@ -191,7 +191,8 @@ def _for_openssl(path: str) -> Iterator[str]:
 
 def shake_hands(server: ssl.SSLContext, client: ssl.SSLContext) -> ssl.SSLObject:
     """
-    Do a TLS handshake in memory.
+    Do a TLS handshake in memory, to check that the client context accepts the server's
+    certificate.
 
     :returns: the client's end.
     :raises ssl.SSLError: if one end refuses the other.

@@ -42,14 +42,20 @@ _LENGTH = re.compile(rb"[0-9]{1,18}")
 
 
 class Lost(PeerTimedOut):
-    """The connection was lost before the first byte of an answer."""
+    """The connection to a peer was lost before the first byte of its answer arrived."""
 
 
 class ConnectionUser(TypingProtocol):
-    """The callbacks of the request (``Conversation``) that uses a peer connection."""
+    """
+    The callbacks by which a connection to a peer reports to the request that is using
+    it (a ``Conversation``).
+    """
 
     def progress(self) -> None:
-        """Note that a part of the request was sent or a part of the answer received."""
+        """
+        Restart the stall timeout of a request to a peer: some of the request was sent,
+        or some of the answer received.
+        """
 
     def check_head(self, code: int, seals: list[bytes], length: int) -> None:
         """
@@ -95,7 +101,8 @@ class Upload:
         self.length = len(body)
         self.connection = connection
         self.sent = False
-        """Whether the whole body was written to the connection."""
+        """Whether the whole body of the request to a peer was written to the
+        connection."""
         self._rest = memoryview(body)
         self._paused = False
 
@@ -116,7 +123,10 @@ class Upload:
         self._paused = True
 
     def resumeProducing(self) -> None:
-        """Resume the upload; the drained buffer shows that the peer is not stalled."""
+        """
+        Go on sending a request's body to a peer, and restart the stall timeout: the
+        send buffer has drained.
+        """
         self._paused = False
         self.connection.progress()
         self._write()
@@ -151,12 +161,17 @@ class PeerResponse:
         self.headers = Headers()
 
     def deliverBody(self, protocol: Any) -> None:
-        """Pass the body to a protocol, as treq wants it."""
+        """
+        Pass the body of a peer's answer to the protocol with which treq collects it.
+        """
         protocol.dataReceived(self.body)
         protocol.connectionLost(Failure(ResponseDone()))
 
     def setPreviousResponse(self, response: IResponse) -> None:
-        """Do nothing: peers do not redirect."""
+        """
+        Do nothing: Twisted's ``IResponse`` has this method for HTTP redirects, which
+        peers never send.
+        """
 
 
 class PeerConnection(Protocol):
@@ -168,7 +183,8 @@ class PeerConnection(Protocol):
     def __init__(self, connections: PeerConnections) -> None:
         self._connections = connections
         self.kept = False
-        """Whether the connection is reused (keep-alive), not new for this request."""
+        """Whether this connection to a peer is reused (keep-alive), and was not opened
+        for the current request."""
         self.closing = False
         """Whether the peer has announced ``Connection: close`` in its answer."""
         self.user: ConnectionUser | None = None
@@ -178,7 +194,10 @@ class PeerConnection(Protocol):
         """Bytes of the answer's body that have not arrived; None within its headers."""
 
     def connectionMade(self) -> None:
-        """Register the connection, and prepare to send without a reactor turn."""
+        """
+        Add the new connection to the set of open connections to peers, and prepare to
+        write directly to its socket.
+        """
         self._connections.add(self)
         self.sender = sender_of(self.transport)
 
@@ -285,6 +304,8 @@ class PeerPool:
         self, clock: IReactorTime, *, kept_max: int, making_max: int, idle_s: float
     ) -> None:
         """
+        Create an empty pool of connections to one peer.
+
         :param kept_max: the most idle connections to keep.
         :param making_max: the most connections to make at the same time; further
             requests wait for one of these.
@@ -297,11 +318,14 @@ class PeerPool:
         idle one first."""
         self._sweeping: IDelayedCall | None = None
         self._waiting: dict[Deferred[PeerConnection], None] = {}
-        """Requests that wait for a connection, the oldest first."""
+        """The requests that wait for a connection to this peer, the oldest first."""
         self._making: set[Deferred[PeerConnection]] = set()
 
     def take(self) -> PeerConnection | None:
-        """Return an idle connection; give it back with ``free``, or close it."""
+        """
+        Take an idle connection to the peer from the pool; None if there is none.  Give
+        it back with ``free``, or close it.
+        """
         while self._idle:
             connection, _ = self._idle.popitem()
             if connection.transport.connected:
@@ -313,9 +337,10 @@ class PeerPool:
         self, connect: Callable[[], Deferred[PeerConnection]]
     ) -> Deferred[PeerConnection]:
         """
-        Wait for a connection; call this if ``take`` finds none.
+        Wait for a new or freed connection to the peer; call this if ``take`` finds no
+        idle one in the pool.
 
-        :param connect: makes a new one.
+        :param connect: opens a new connection.
         """
         waiting: Deferred[PeerConnection] = Deferred(
             lambda _: self._waiting.pop(waiting)
@@ -343,7 +368,10 @@ class PeerPool:
             self.free(made)
 
     def free(self, connection: PeerConnection) -> None:
-        """Give a connection to the request that has waited longest, or keep it."""
+        """
+        Give a connection back to the pool: the request that has waited longest gets it,
+        or it is kept as idle.
+        """
         connection.user = None
         if not connection.transport.connected:
             return
@@ -378,7 +406,10 @@ class PeerPool:
             self._sweeping = None
 
     def close(self) -> None:
-        """Close the idle connections and stop making new ones."""
+        """
+        Close the pool's idle connections to the peer, and cancel the attempts to
+        connect.
+        """
         for making in list(self._making):
             making.cancel()
         self.close_idle()

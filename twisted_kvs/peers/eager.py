@@ -26,7 +26,10 @@ class EagerSender:
     """
 
     def __init__(self, transport: ITransport) -> None:
-        """Wrap a connected transport; without a plain socket, all writes go to it."""
+        """
+        Prepare to write directly to the socket of a connected Twisted transport; if it
+        has no plain socket, all writes go through the transport.
+        """
         self._transport = transport
         if ITCPTransport.providedBy(transport):
             # Twisted's default only since 24.10; without it small messages wait 40 ms.
@@ -39,7 +42,10 @@ class EagerSender:
         are transmitted or still buffered."""
 
     def send(self, data: bytes) -> None:
-        """Write to the socket now; the transport buffers what the kernel refuses."""
+        """
+        Write to the socket without waiting for the reactor; what the kernel does not
+        take goes into Twisted's send buffer.
+        """
         self.written += len(data)
         if not self._full:
             assert self._socket is not None
@@ -67,7 +73,10 @@ class EagerSender:
         return unsent
 
     def was_reset(self) -> bool:
-        """Return whether the other end has reset the connection."""
+        """
+        Return whether the other end has reset the TCP connection, so that data sent to
+        it may not have been read.
+        """
         try:
             if self._socket is not None:
                 self._socket.send(b"")

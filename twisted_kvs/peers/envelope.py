@@ -67,17 +67,20 @@ class Envelope(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """
 
     version: int
-    """The message's protocol version; an answer has that of its request (R29)."""
+    """The version of the protocol between nodes that the message uses; an answer has
+    that of its request (R29)."""
     sender: Name
     boot_id: int
     """The random id of the sender's process; it changes at each restart (R1)."""
     receiver: Name
-    """The node that the sender meant to reach; a request may arrive at another one."""
+    """The node to which a signed message is addressed; a request may arrive at another
+    node."""
     nonce: bytes
     length: int
-    """Size of the body in bytes, from 0 to ``BODY_BYTES_MAX``."""
+    """The size in bytes of the body of a message between nodes, from 0 to
+    ``BODY_BYTES_MAX``."""
     digest: bytes
-    """SHA-256 of the body as it crosses the wire."""
+    """SHA-256 of the body of a message between nodes, as it crosses the wire."""
 
     def check_body(self, digest: bytes, length: int) -> None:
         """
@@ -133,9 +136,10 @@ class Signer:
 
     def sign_answer(self, request: Envelope, body: bytes) -> bytes:
         """
-        Sign the answer to a request, even if that was meant for another node.
+        Sign the answer to a peer's request, even if the request was addressed to
+        another node.
 
-        :returns: the header.
+        :returns: the value of the signature header, ``KVS-Peer``.
         """
         envelope = self._envelope(request.sender, body, request.nonce, request.version)
         return self._seal(_ANSWER, envelope)
@@ -216,13 +220,19 @@ class Signer:
         return b"%d %b %016x %b" % (version, sender, self.boot_id, receiver.encode())
 
     def _begin(self, use: bytes, route: bytes) -> list[MessageMac]:
-        """Return one HMAC per key, fed with the fields that a pair of nodes repeats."""
+        """
+        Return one HMAC per signing key, already fed with the fields that are the same
+        in each message from one process to another; they are then hashed only once.
+        """
         signed = _framed(use, _path_of(route), *route.split(b" "))
         return [MessageMac(key, signed) for key in self._keys]
 
 
 class _Route(NamedTuple):
-    """The fields that all signed headers from one process to another share."""
+    """
+    The fields of the signature header ``KVS-Peer`` that are the same in all messages
+    from one node's process to another node.
+    """
 
     version: int
     sender: Name
@@ -271,5 +281,8 @@ def _path_of(route: bytes) -> bytes:
 
 
 def _framed(*fields: bytes) -> bytes:
-    """Join fields, each with its length in front."""
+    """
+    Join the fields of a peer message for signing, each with its length in front, so
+    that different fields never give the same bytes.
+    """
     return b"".join([len(field).to_bytes(4, "big") + field for field in fields])

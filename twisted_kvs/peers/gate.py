@@ -82,7 +82,8 @@ class PeerGate:
         self._signer = signer
         self.complaints = PeerWarnings(clock)
         self.traffic = Traffic()
-        """Bytes of requests received and answers sent."""
+        """For metrics: the bytes of the requests from peers, and of this node's
+        answers."""
 
     def open(
         self, headers: Sequence[bytes], path: bytes, length: int | None

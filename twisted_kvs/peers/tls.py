@@ -152,7 +152,10 @@ class TlsConnection:
             self.sender.send(self._outgoing.read())
 
     def loseConnection(self) -> None:
-        """Close once all data is sent, without waiting for the peer's close_notify."""
+        """
+        Close the connection once all data is sent, without waiting for the other end's
+        TLS close_notify.
+        """
         if self._tls is not None:
             self._ended = True
             # unwrap() sends close_notify, and raises because the peer's has not come.
@@ -162,12 +165,18 @@ class TlsConnection:
         self.transport.loseConnection()
 
     def loseWriteConnection(self) -> None:
-        """Half-close a plain-text connection; with TLS, which cannot, do nothing."""
+        """
+        Close the sending side of a plain-text connection; do nothing with TLS, where
+        that is not possible.
+        """
         if self._tls is None:
             self.transport.loseWriteConnection()
 
     def getHandle(self) -> object:
-        """Return no socket, so that nothing gets around TLS."""
+        """
+        Return the TLS session (or None) in place of the socket, so that no caller can
+        write to the socket and bypass encryption.
+        """
         return self._tls
 
     def closed_by_peer(self) -> bool:
@@ -191,6 +200,8 @@ class TlsServer(TlsConnection):
         refuse: Callable[[], None] | None,
     ) -> None:
         """
+        Wrap the protocol of an incoming connection, which may use TLS or plain text.
+
         :param context: returns the server's TLS context; called when TLS begins.
         :param refuse: called when plain text begins; None: plain text is allowed.
         """
@@ -232,7 +243,10 @@ class _TlsClient(TlsConnection):
 
 
 class OneProtocol(Factory):
-    """A factory for one given protocol instance, without Twisted's two log lines."""
+    """
+    A Twisted factory that gives an outgoing connection an existing protocol instance,
+    and does not log its own start and stop.
+    """
 
     noisy = False
 

@@ -112,7 +112,8 @@ class TreqTransport:
         self._codec = codec
         self._connections = PeerConnections()
         self.traffic = Traffic()
-        """Bytes of requests sent and answers received."""
+        """For metrics: the bytes of this node's requests to peers, and of their
+        answers."""
         self._wiring = Wiring(
             reactor=reactor,
             alarm=Alarm(reactor),
@@ -181,7 +182,8 @@ class TreqTransport:
 
     async def _in_turn(self, known: _Peer, question: Question) -> Reply:
         """
-        Send a request once the peer has a free slot; the wait counts as connecting.
+        Queue a request until fewer than ``QUESTIONS_MAX`` are in progress to its peer,
+        then send it; the wait counts against its connect timeout and its total one.
         """
         began = self._reactor.seconds()
         turn: Deferred[None] = Deferred()
@@ -206,7 +208,10 @@ class TreqTransport:
         )
 
     def close(self) -> Deferred[None]:
-        """Fail all requests in progress; fires when the connections are closed."""
+        """
+        Fail all requests to peers, because the node stops; fires when their connections
+        are closed.
+        """
         self._closed = True
         for peer in self._peers.values():
             for turn in list(peer.waiting):

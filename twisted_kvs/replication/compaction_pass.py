@@ -29,8 +29,9 @@ VISITS_PER_WRITE = 4
 """How many keys a compaction pass must read for each new write in order to keep up.  A
 value with a TTL is read up to three times until it is gone."""
 RANGE_SHARE = 10
-"""Deleting the pasts (causal histories) of this many versions as one range counts as
-reading one key; it takes less time than that."""
+"""For the pacing of compaction: deleting the pasts (causal histories) of this many
+versions as one range counts as the work of reading one key; it takes less time than
+that."""
 BEHIND_TURN_S = 0.25
 """How long a compaction pass that has fallen behind the writes may keep the event loop:
 enough for a batch of 500 writes on a slow machine."""
@@ -49,9 +50,9 @@ class CompactionGoal(NamedTuple):
     every member has, and expired values, by final tombstones (seals), which every
     replica drops later (R9)."""
     due: Expiry | None
-    """The expiry of the most recently expired version; this compaction pass replaces
-    the values that expired up to then by tombstones.  None: the pass does not look for
-    expired values."""
+    """The limit up to which a compaction pass replaces values whose TTL has run out by
+    tombstones: the expiry of the most recently expired version.  None: the pass does
+    not look for expired values."""
 
 
 class Interrupted(Exception):
@@ -174,9 +175,11 @@ class CompactionPasses:
 
     async def _forget(self, covered: list[Pasts]) -> None:
         """
-        Delete the pasts (causal histories) of the ranges in ``covered``, after a pause.
+        Pause compaction, then delete the pasts (causal histories) of the ranges of
+        versions in ``covered``.
 
-        The floor, the vector below which history is forgotten, must be durable first.
+        First wait until the raised floor is on disk: the version vector that records up
+        to where history is forgotten.
         """
         replica = self._replica_set.replica
         if covered:
@@ -194,10 +197,10 @@ class CompactionPasses:
         self, goal: CompactionGoal, before: CompactionGoal | None
     ) -> Iterator[list[str]]:
         """
-        Yield the keys that may have something to compact, a slice at a time.
+        Yield the keys that may have something to compact, in small batches.
 
-        :param before: the goal of an earlier pass; if given, yield only keys whose
-            values have expired since that pass.
+        :param before: the inputs of an earlier compaction pass; if given, yield only
+            keys whose values have expired since that pass.
         """
         storage, settings = self._replica_set.storage, self._runtime.settings
         after = START if before is None else None
@@ -259,8 +262,9 @@ class CompactionPasses:
 
     async def _rest(self, commit: int) -> None:
         """
-        Wait for a commit, and pause between two slices of compaction.  New writes end
-        the wait if the pass falls behind.
+        Pause between two slices (units of work) of compaction, after waiting until
+        ``commit`` is durable.  The wait ends early if new writes come faster than
+        compaction proceeds.
         """
         self._resting = resting = Deferred[None]()
 

@@ -80,8 +80,9 @@ class Compactor:
         )
         self.keep_pace = self._passes.keep_pace
         self._unreported: dict[Name, tuple[VersionVector, float]] = {}
-        """For each member that is behind: a version vector of this node that the member
-        has not confirmed, and since when this node has that vector."""
+        """To detect members that block compaction: for each that is behind, a version
+        vector of this node whose writes the member has not reported to have, and since
+        when this node has that vector."""
         self._blocking_logged: set[Name] = set()
         self._missing: dict[Actor, tuple[int, float]] = {}
         """Writes that this node has heard of but not received.  For each actor: the
@@ -89,8 +90,9 @@ class Compactor:
         self._missing_logged: set[Actor] = set()
         self.passes = 0
         self.doubted = 0
-        """How many CRDT versions may have had increments or members ignored in a merge,
-        because they were older than the history that their keys still had (R34)."""
+        """How many CRDT versions arrived so late that a merge may have ignored their
+        increments or members: the history needed to merge them was already
+        garbage-collected (R34)."""
         self._holds = False
         self._bypassed_at = runtime.now()
 
@@ -131,7 +133,8 @@ class Compactor:
         """
         Return the members that block compaction, and for how many seconds.
 
-        Such a member has not reported writes that have been durable here for that long.
+        Such a member has not confirmed that it has writes which have been durable here
+        for that long.
         """
         now = self._runtime.now()
         return {
@@ -192,9 +195,9 @@ class Compactor:
 
     def _bypass(self) -> frozenset[Name]:
         """
-        Return and record the absent members for which this compaction pass does not
-        wait, because this node evicts keys like a cache and tombstones take too much of
-        its data size limit (R45).
+        Choose and record the unreachable members that this compaction pass does not
+        wait for, although they will miss deletes.  There are any only if this node
+        evicts keys like a cache, and tombstones take too much of its size limit (R45).
         """
         settings, replica = self._runtime.settings, self._replica_set.replica
         budget = (settings.data_bytes_max or 0) // TOMBSTONE_SHARE
@@ -222,8 +225,9 @@ class Compactor:
 
     def has_heard_bypassed(self) -> bool:
         """
-        Whether the absent members that compaction went on without have all reported
-        since, so that this node has everything that they wrote while away (R45).
+        Whether this node has all that members wrote while they were unreachable and
+        compaction did not wait for them: each has reported its version vector since
+        (R45).
         """
         bypass, of = self._replica_set.replica.bypass, self._replica_set.of
         names = self._members.peers.intersection(bypass.members if bypass else ())
@@ -231,8 +235,9 @@ class Compactor:
 
     def _tell_editor(self) -> None:
         """
-        Tell the CRDT editor which metadata it may garbage-collect, and log the CRDT
-        versions whose changes a merge may have ignored (R34).
+        Tell the component that changes CRDTs (``CrdtEditor``) which of their metadata
+        it may garbage-collect.  Log the CRDT versions that arrived so late that a merge
+        may have ignored their changes (R34).
         """
         editor, stable_vv = self._replica_set.replica.editor, self.stable
         ended = lru_cache(maxsize=1)(partial(self._ended_writers, stable_vv))
@@ -255,15 +260,19 @@ class Compactor:
 
     def _kept_from_us(self) -> int:
         """
-        Return the time since which removals in CRDTs are kept, because a removed node
-        may still return; ``COUNTER_MAX`` if no such node exists.
+        Return the wall-clock time from which on CRDTs must keep their records of
+        removed elements, because a node that was removed from the cluster may still
+        return with old writes; ``COUNTER_MAX`` if no such node exists.
         """
         if not (self._members.unaware() or self._lacks_last_writes()):
             return COUNTER_MAX
         return self._passed_us() - int(self._runtime.settings.removed_dial_s * 1e6)
 
     def _lacks_last_writes(self) -> bool:
-        """Whether a node removed in the last day has writes that this replica lacks."""
+        """
+        Whether a node that was removed from the cluster in the last day has writes that
+        this replica lacks; CRDTs then keep the history needed to merge those.
+        """
         members, replica = self._members, self._replica_set.replica
         since = self._runtime.now() - self._runtime.settings.removed_dial_s
         return replica.holds_all and any(
@@ -273,8 +282,8 @@ class Compactor:
 
     def _ended_writers(self, stable_vv: VersionVector) -> set[bytes]:
         """
-        Return the CRDT writer ids of processes that have ended, and whose writes every
-        member has confirmed.
+        Return the ids under which ended processes appear in CRDT metadata, if every
+        member has all their writes; that metadata may then be garbage-collected.
         """
         applied = self._replica_set.replica.applied
         done = meet(applied.retired.entries(applied.retired.head), stable_vv)
@@ -334,7 +343,10 @@ class Compactor:
         )
 
     def _passed_us(self, absent: frozenset[Name] = frozenset()) -> int:
-        """Return a time that the wall clocks of all members have passed (R27)."""
+        """
+        Return a time that the wall clocks of all members, except the ``absent`` ones,
+        have passed; compaction removes only values that have expired by then (R27).
+        """
         told = [
             self._replica_set.of(peer).wall_us
             for peer in sorted(self._members.peers - absent)

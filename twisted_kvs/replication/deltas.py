@@ -234,8 +234,7 @@ class DeltaSender:
 
     def forget_idle(self) -> None:
         """
-        Close the snapshots of multi-part deltas whose receivers no longer ask for
-        parts.
+        Close the snapshots of multi-part deltas that their receivers stopped fetching.
         """
         limit = self._runtime.now() - self._runtime.settings.delta_session_idle_s
         for number in [n for n, s in self._sessions.items() if s.touched < limit]:
@@ -560,7 +559,8 @@ class Pulls:
         self, peer: Name, connect_s: float, *, one_part: bool, total_s: float = 0.0
     ) -> bool | None:
         """
-        Pull a delta from a peer; return whether a retry is useless, None if withheld.
+        Pull and apply a peer's missing writes.  Return whether asking again is useless
+        for now; None if the peer sent no delta, as when it exceeds ``one_part``.
         """
         replica, messenger = self.replica_set.replica, self.messenger
         if not replica.holds_all:

@@ -479,8 +479,8 @@ class Exchanges:
 
     async def _apply_in_causal_order(self, peer: Name, request: Push) -> bool:
         """
-        Apply a push from another site after the writes that it comes after; return
-        False if those do not arrive in time (R39).
+        Apply the writes that a node at another site has pushed, each after the writes
+        that it causally depends on; return False if those do not arrive in time (R39).
         """
         replica, left = self.replica_set.replica, len(request.versions)
         # The push of a missing write may wait for the answer to the push before it.
@@ -541,11 +541,11 @@ class Exchanges:
         self, peer: Name, mine: Header, theirs: Header, vv: VersionVector, view: View
     ) -> None:
         """
-        Record that a peer's state hash equals this node's: the peer has exactly the
-        writes ``vv``, and this node has caught up with it.
+        Record that gossip has found a peer in sync, by equal state hashes: the peer has
+        exactly the writes ``vv``, and this node has caught up with it.
 
-        :param view: the view that went into the hash; the peer may not know a later one
-            (R15).
+        :param view: the membership view that went into the hash; the peer may not know
+            a later one (R15).
         """
         replica_set = self.replica_set
         self.members.peer(peer).view = view

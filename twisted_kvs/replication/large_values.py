@@ -111,8 +111,9 @@ class LargeValues:
 
     async def _agree(self) -> None:
         """
-        Let a new cluster settle its protocol version now, because older protocol
-        versions do not allow sending large values ahead of their writes.
+        Let the members of a new cluster agree on their protocol version now, not in the
+        next gossip round: older protocol versions do not allow sending a large value to
+        the replicas ahead of its write.
         """
         if self.protocol.agreed < self.protocol.version:
             self.protocol.settle()
@@ -278,8 +279,9 @@ class LargeValues:
 
     def is_under_way(self, vv: VersionVector) -> bool:
         """
-        Whether a large version is probably being pushed to the peer with this version
-        vector: the version is new, and the peer has all that this node had before it.
+        Whether a write with a large value is probably being pushed to the peer with the
+        version vector ``vv``: the write is recent, and the peer lacks it, but has all
+        that this node had before it.
         """
         since = self.runtime.now() - PUSH_S
         return any(

@@ -48,8 +48,8 @@ uncommitted."""
 
 class _Copied(NamedTuple):
     cuts: VersionVector
-    """Which of the writes that peers had declared lost this node has rescued under new
-    ids: for each actor, those above this counter."""
+    """For each actor (writer identity), the counter above which peers had declared its
+    writes lost; this node has written those writes again under new ids."""
     returned: ReturnedWrites
     at: float
 
@@ -71,11 +71,13 @@ class LostWrites:
 
     def __post_init__(self) -> None:
         self._read: VersionVector = EMPTY
-        """The writes that reads have waited for in vain, as the join of their causal
-        payloads.  They are declared lost if no member has them."""
+        """A version vector of the writes that clients had seen, and that their causal
+        reads could not get in time.  These writes are declared lost if no member has
+        them."""
         self._named: tuple[float, VersionVector] | None = None
-        """A time, and the vector of all writes that members and clients had heard of by
-        then; None unless this node lacks one of those writes."""
+        """The candidates for being declared lost: a time, and the vector of all writes
+        that members and clients had heard of by then.  None unless this node lacks one
+        of those writes."""
         self._writing = False
         """Whether this node is rescuing writes that it still has although peers have
         declared them lost, by writing them again under new ids."""
@@ -255,7 +257,8 @@ class LostWrites:
 
     def _is_lost(self, since: float) -> bool:
         """
-        Return whether the writes that this node lacks are lost: no member has them.
+        Return whether the writes that this node has heard of but not received may be
+        declared lost: it has waited long enough, and no member has them.
 
         :param since: when this node noted that they are missing.
         """

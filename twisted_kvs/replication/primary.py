@@ -44,10 +44,11 @@ class PrimaryOrder:
         check."""
         self.term = 0
         """A counter that grows whenever this node is found not to be first in the
-        failover order; a takeover that began under an earlier value is void."""
+        failover order.  An attempt to become the primary that began under an earlier
+        value is void."""
         self.last_decision = 0
-        """The number of the commit that contains the last write which this node made as
-        the primary."""
+        """The number of this node's latest commit when it last stopped being the
+        primary.  It objects to a new primary until that commit is durable."""
 
     def of(self, site: str) -> PrimaryOrder:
         """
@@ -94,8 +95,9 @@ class PrimaryOrder:
 
     def _candidates(self) -> Sequence[Name]:
         """
-        List the replicas, or all live members while a replica is only presumed alive:
-        if it is dead, the member that stands in for it may be the primary.
+        List the candidates for primary: the replicas, or all live members while a
+        replica has given no sign of life yet.  If that one is dead, the member that
+        replaces it as a replica may be the primary.
         """
         members = self._members
         replicas, order = members.replicas(), members.view.order
@@ -156,8 +158,10 @@ class PrimaryOrder:
 
     def take_over(self, term: int) -> None:
         """
-        Become the primary, if this node has been first in the failover order without
-        interruption since the takeover began, when ``self.term`` was ``term``.
+        Complete a failover: become the primary, if this node has been first in the
+        failover order all the time since it began to take over.
+
+        :param term: the value of ``self.term`` at that beginning.
         """
         self._has_taken_over = self.is_first() and term == self.term
 
@@ -173,8 +177,9 @@ class PrimaryOrder:
 
     def return_if_needed(self) -> None:
         """
-        Let a draining node enter the failover order again if that is empty: replicas
-        that are told to stop at the same time resign in favour of each other.
+        Let a node that is shutting down, but still answers, be a candidate for primary
+        again if no other is left.  That happens when replicas are told to stop at the
+        same time, and each resigns in favour of the others.
         """
         if self._may_return and not self.queue():
             self._resigned = self._may_return = False

@@ -37,7 +37,10 @@ class Probes:
         return answered
 
     def start(self, peer: Name, *answered: Deferred[bool]) -> None:
-        """Probe a peer; ``answered`` fires with whether it has answered."""
+        """
+        Send a peer a liveness probe, unless one is under way; each of ``answered``
+        fires with whether the peer has answered.
+        """
         if peer in self._waiting:
             self._waiting[peer] += answered
         else:
@@ -56,8 +59,8 @@ class Probes:
 
     async def ask(self, peer: Name, hello: Hello) -> HelloAnswer | None:
         """
-        Send a peer this ``Hello`` message as a probe of its own, without joining one
-        that is under way; return the answer, or None if there is no proper one.
+        Send a peer this ``Hello`` message as a separate liveness probe, even if another
+        is under way; return the answer, or None if there is no proper one.
         """
         settings = self._runtime.settings
         try:

@@ -90,8 +90,9 @@ class Pushes:
         """The writes that wait for a replica's acknowledgement, by actor; each list is
         ordered by deadline."""
         self._expiring: IDelayedCall | None = None
-        """One timeout for all writes that wait for an acknowledgement.  A timer for
-        each would wake the process even after it was cancelled."""
+        """One shared timer for the timeouts of all writes that wait for a replica's
+        acknowledgement.  A timer for each would wake the process even after it was
+        cancelled."""
         self.forwarders: list[Name] = []
         """For each forwarded write that this node is executing: the node that forwarded
         it.  That node waits for the write to be replicated back, so its push is not
@@ -164,8 +165,9 @@ class Pushes:
 
     async def finish(self) -> None:
         """
-        Before the node stops, push all writes to the other replicas without pauses, and
-        wait briefly for an acknowledgement of the last write if its client did not.
+        Before the node stops, push all writes to the other replicas without pauses.  If
+        clients are answered before replication (``write_copies`` is 1), also wait
+        briefly until a replica acknowledges the last write.
         """
         self._paces = False
         self.flush()

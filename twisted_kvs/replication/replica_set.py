@@ -46,7 +46,8 @@ class CaughtUp:
 
     def told(self, asked_at: Moment, had: VersionVector, mine: VersionVector) -> None:
         """
-        Record the version vector ``had`` that the peer had when this node asked it.
+        Record which writes a peer had (the version vector ``had``) when this node asked
+        it; once this node has them, it is up to date with the peer as of ``asked_at``.
 
         :param mine: this node's durable version vector.
         """
@@ -96,13 +97,14 @@ class PeerState:
     """The peer's record of the absent members that its compaction has stopped waiting
     for, so that they may have missed deletes; None if there are none (R45)."""
     purged: Bypass | None = None
-    """The last of the peer's notices that it has compacted tombstones without waiting
-    for this node (``bypass``), for which this node has already evicted the values that
-    may have been deleted meanwhile."""
+    """The peer's last notice that it has dropped tombstones while this node was away
+    (``bypass``) that this node has dealt with, by evicting the values that may have
+    been deleted meanwhile."""
     lag_s: float = 0.0
     """The event loop lag that the peer has last reported (R40)."""
     hears_double: bool = False
-    """Whether the peer hears a second process under this node's name (R28)."""
+    """Whether the peer gets messages from two processes that both use this node's name;
+    no writes are declared lost meanwhile (R28)."""
     standing: Standing = Standing.LAGGING
     place: int = 0
     """The peer's place in the failover order of the primary; 0: it cannot be the
@@ -113,25 +115,25 @@ class PeerState:
     vv: VersionVector = field(default_factory=dict)
     """The peer's last known version vector; empty after it has restarted."""
     report: VersionVector | None = None
-    """The writes that the peer has confirmed, for compaction (R12).  None if it has
-    confirmed none since any peer restarted."""
+    """The version vector of the writes that the peer has confirmed to have; compaction
+    waits for it (R12).  None if it has confirmed none since any peer restarted."""
     reported_at: float = -math.inf
     """When this node last accepted the peer's report of the writes that it has, which
     compaction waits for; in monotonic seconds."""
 
     acknowledged: CaughtUp = field(default_factory=CaughtUp)
-    """Until when this node has all writes that the peer had acknowledged to clients;
-    bounds the staleness of reads (R25)."""
+    """Tracks the latest moment as of which this node has all writes that the peer had
+    acknowledged to clients; bounds the staleness of reads (R25)."""
     stored: CaughtUp = field(default_factory=CaughtUp)
-    """Until when this node has all writes that the peer had on its disk; used to detect
-    lost writes (R28)."""
+    """Tracks the latest moment as of which this node has all writes that the peer had
+    on its disk; used to detect lost writes (R28)."""
     cuts: VersionVector = field(default_factory=dict)
     """The lost writes that the peer has stopped waiting for: for each actor, the last
     counter before them.  Shows whether the peer agrees with this node on what is lost
     (R28)."""
     named: VersionVector = field(default_factory=dict)
-    """The causally closed vector of all writes that the peer has heard of, received or
-    not (R28)."""
+    """The version vector of all writes that the peer has heard of, received or not,
+    with all that they causally depend on; used to detect lost writes (R28)."""
 
     def restarted(self) -> None:
         """Forget what the peer may have lost by restarting."""
@@ -179,14 +181,15 @@ class ReplicaSet:
         return found
 
     def forget_strangers(self) -> None:
-        """Forget peers that were never in the view."""
+        """Drop the recorded state of nodes that were never members of this cluster."""
         for name in [n for n in self._states if not self._members.view.knows(n)]:
             del self._states[name]
 
     def restarted(self, peer: Name) -> None:
         """
-        Forget what a restarted peer may have lost, and the confirmations of all peers
-        that compaction relies on (R12).
+        After a peer's restart, forget the state that it may have lost.  Also forget
+        which writes all peers have confirmed to have, so that compaction waits for new
+        confirmations (R12).
         """
         self.of(peer).restarted()
         for state in self._states.values():
@@ -194,8 +197,8 @@ class ReplicaSet:
 
     def forget_reports(self) -> None:
         """
-        Forget which writes the peers have confirmed, and how far this node has caught
-        up with them; both are valid only while this node keeps its data.
+        When this node drops its data, forget which writes the peers have confirmed to
+        have, and how far this node had caught up with them; both are invalid then.
         """
         for state in self._states.values():
             state.report = None
@@ -203,8 +206,9 @@ class ReplicaSet:
 
     def bypassed_by(self) -> PeerState | None:
         """
-        Return a peer that may have dropped the tombstones which hide values of this
-        node.  This node exchanges no deltas until it has evicted these values (R45).
+        Return a peer whose compaction went on while this node was away, and so may have
+        dropped the tombstones of values that this node still stores.  Until this node
+        has evicted those values, it exchanges no deltas (missing writes) (R45).
         """
         members, vv = self._members, self.replica.durable.vv
         if not self._runtime.settings.evicts or self.committer.full or members.removed:
@@ -331,12 +335,12 @@ class ReplicaSet:
 
     def learn_report(self, peer: Name, vectors: Vectors) -> None:
         """
-        Accept a peer's vectors as its report, the confirmation that compaction waits
-        for, if this node has all writes that they cover (R12).
+        Record a peer's version vector as its confirmation of those writes, which
+        compaction waits for; but only if this node has all of them, too (R12).
 
         Otherwise writes that the peer made earlier may still be under way (hole H17).
-        These include writes that the peer has dropped, as all replicas had them, while
-        this node was away.
+        This node must also have the writes that the peer has dropped, because all
+        replicas had them, while this node was away.
         """
         if self.keeps(vectors.vv) and self.keeps(vectors.dropped):
             state = self.of(peer)
@@ -348,8 +352,8 @@ class ReplicaSet:
 
     def keeps(self, vector: VersionVector) -> bool:
         """
-        Return whether this node has the writes of ``vector`` on disk, and is not about
-        to drop them.
+        Return whether this node has the writes of ``vector`` on disk, and no pending
+        commit drops them, as when a replica becomes a proxy.
         """
         replica = self.replica
         return leq(vector, replica.durable.vv) and leq(vector, replica.applied.vv)
