@@ -47,9 +47,9 @@ def rows_of(head: str) -> str:
 
 def receipt_key(head: str, tag: bytes) -> str:
     """
-    Return the internal key (receipt) that holds the elements popped from ``head`` until
-    their client has got them.  ``tag`` is the pop's timestamp and writer; later pops
-    sort first.
+    Return the internal key (receipt) that holds the elements popped from the list
+    ``head`` until their client has got them.  ``tag`` is the pop's timestamp and
+    writer; later pops sort first.
     """
     return f"{RECEIPTS}{~int.from_bytes(tag) % 2**128:0{_TAG_DIGITS}x}{head}"
 

@@ -80,7 +80,8 @@ class Settings:
     connect_s: float = 0.15
     """Time limit for connecting to a peer on behalf of a client."""
     write_try_s: tuple[float, ...] = (0.4, 0.3)
-    """Time limits of the first and the second try to forward a write."""
+    """Time limits of the first and the second try to forward a client's write to a
+    replica."""
     read_try_s: float = 0.4
     """Time limit of each try to forward a read."""
     read_hedge_s: float = 0.2
@@ -163,8 +164,8 @@ class Settings:
     delta_sessions_max: int = 8
     """Limit for the multi-part deltas that a node sends at the same time."""
     delta_session_idle_s: float = 10.0
-    """The sender drops a multi-part delta if the next part is not requested within this
-    time."""
+    """A node that sends an anti-entropy delta in several parts abandons it if the
+    receiver does not request the next part within this time."""
     push_interval_s: float = 0.015
     """The minimum time between two batches of new writes that are pushed to one
     replica, unless a client waits for their acknowledgement."""
@@ -233,9 +234,9 @@ class Settings:
     """The name of this node's site, which has a replica and a primary of its own; empty
     if the node has none (R39)."""
     redis_local: bool = False
-    """Whether only Redis commands without a condition stay in this node's site, and the
-    others go to the primary of the cluster.  A node without a site is then a site of
-    its own (R39)."""
+    """Whether conditional Redis commands (such as ``SET NX``) and scripts run at the
+    primary of the whole cluster, and only the others in this node's site (its
+    location).  A node without a site is then a site of its own (R39)."""
     redis_scripts: bool = True
     """Whether Lua scripts may run at this node, and its clients may send them."""
     script_cpu_s: float = 0.25
@@ -244,7 +245,7 @@ class Settings:
 
     def __post_init__(self) -> None:
         """
-        Check ranges and relations.
+        Check that each numeric setting is in range, and that the settings fit together.
 
         :raises BadConfiguration: one line that names the field.
         """

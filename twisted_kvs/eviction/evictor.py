@@ -129,7 +129,8 @@ class Evictor:
         self, size: int, writes: Iterable[tuple[str, bytes | None, int]]
     ) -> None:
         """
-        Count bytes that this node is about to write; ``keep_pace`` makes room for them.
+        Count the bytes that this node is about to write against its data size limit, so
+        that ``keep_pace`` evicts keys to make room for them.
 
         :param writes: the keys, each with its new value and expiry.
         :raises Overloaded: if eviction is too far behind the earlier writes.
@@ -147,7 +148,10 @@ class Evictor:
         self._debt += size
 
     def keep_pace(self) -> None:
-        """Evict and compact for the writes that this node has just executed."""
+        """
+        Evict keys to make room for the writes that this node has just executed, and
+        resume compaction if it has fallen behind them.
+        """
         if self._debt and self._able:
             until, excess = self.runtime.now() + TURN_S, self._excess(self._target())
             for _ in range(TURN_SLICES):
@@ -334,7 +338,8 @@ class Evictor:
     def _purge(self) -> bool:
         """
         Do one slice of evicting the writes of members that compaction did not wait for
-        while they were absent (``_evict_bypassed``); return whether another is due.
+        while they were absent, since these could bring back deleted keys
+        (``_evict_bypassed``).  Return whether another slice is due.
         """
         if not self._must_purge:
             self._purging = None
@@ -378,8 +383,10 @@ class Evictor:
     ) -> Generator[bool, None, VersionVector]:
         """
         Evict, in slices, the writes that absent members made while compaction went on
-        without them, except those that the version vector ``done`` covers.  Return the
-        version vector up to which they are now evicted.
+        without them, since these could bring back deleted keys.
+
+        Skips those that the version vector ``done`` covers.  Returns the version vector
+        up to which they are now evicted.
         """
         upto = bypass.writes_in(self._replica.durable.vv)
         for found in self._victims.written(join(done, bypass.had), upto):
@@ -389,7 +396,10 @@ class Evictor:
         return upto
 
     def other_caps(self) -> dict[Name, Cap]:
-        """Return the members whose cap or policy differs from this node's."""
+        """
+        Return the members whose data size limit or eviction policy differs from this
+        node's, each with its own settings.
+        """
         own, of = Cap.of(self._settings), self.replica_set.of
         return {
             peer: of(peer).cap or Cap()
@@ -417,7 +427,10 @@ class Evictor:
 
 
 def _has_rows(version: Version) -> bool:
-    """Whether a version is a list or stream with elements outside its value (R42)."""
+    """
+    Whether a version is a long list or stream that stores elements under separate
+    internal keys (rows), not only in its own value (R42).
+    """
     value = version.value
     if value is None or not (merges(value) and kind_of(value).is_sequence):
         return False

@@ -116,10 +116,11 @@ class Victims:
 
     def _by_use(self, pool: _Pool) -> Iterator[Outline | None]:
         """
-        Yield the least recently used versions first.
+        Yield the candidates for LRU eviction, the least recently used first.
 
-        The versions of each actor enter a pool, oldest first, until the rest are newer
-        than the best candidate.  This is exact LRU unless the pool overflows.
+        The versions of each writer (actor) enter a bounded priority queue, oldest
+        first, until the rest are newer than the best candidate.  This is exact LRU
+        unless the queue overflows.
         """
         fronts: dict[Actor, tuple[int, int]] = {}  # The last timestamp and counter.
         taken = 0
@@ -148,7 +149,10 @@ class Victims:
 
 
 class _Pool:
-    """A bounded priority queue of versions, by their last write or read."""
+    """
+    The candidates for LRU eviction: a bounded priority queue of versions, by their last
+    write or read.
+    """
 
     def __init__(self, reads: RecentReads) -> None:
         self._reads = reads

@@ -32,8 +32,8 @@ from .layout import GroupLayout, PortRange
 from .links import Link, Links, Procedure
 
 LINK_FD = 3
-"""A child's socket to the process of group ``n`` has this file descriptor plus
-``n``."""
+"""The base of the file descriptors that the process of a group (shard) inherits: its
+socket to the process of group ``n`` is this number plus ``n``."""
 HURRY = signal.SIGUSR2
 """The signal that stops a child without a drain.  A second SIGTERM does not: an init
 system may send one to all processes, and the launcher sends its own."""
@@ -53,11 +53,15 @@ class GroupProcess(NamedTuple):
 
     links: Links
     listen: Callable[[Factory], IService]
-    """Returns the service that listens on the public port."""
+    """Given an HTTP server factory, returns the service that listens on the public
+    port, which the processes of all groups (shards) share."""
 
 
 class SharedPort(Service):
-    """Listens on the public port, which the processes of all groups share."""
+    """
+    Listens on the machine's public HTTP port, which the processes of all groups
+    (shards) share; the kernel divides the connections among them.
+    """
 
     def __init__(self, reactor: Any, http: PortRange, site: Factory) -> None:
         self._reactor, self._http, self._site = reactor, http, site
@@ -91,7 +95,10 @@ class _LinkFactory(Factory):
 
 
 def _connect_links(reactor: Any, links: Links) -> None:
-    """Take over the sockets that the launcher has given to this process."""
+    """
+    Connect the RPC links to the processes of the other groups (shards), over the
+    sockets inherited from the parent process.
+    """
     for group, link in links.by_group.items():
         with socket.socket(fileno=LINK_FD + group) as end:
             end.setblocking(False)
@@ -133,7 +140,8 @@ def run_child(
     reactor: Any, build: Callable[[Configuration, GroupProcess], KVSService]
 ) -> None:
     """
-    Run the node of the group that the launcher names on standard input.
+    Run the child process of one group (shard): read its configuration, which the parent
+    process sends on standard input, and serve until it is stopped.
 
     :raises SystemExit: with one line, if it cannot start.
     """
@@ -165,10 +173,11 @@ def _end_with_launcher() -> None:
 
 def _take_signals(service: KVSService, reactor: Any) -> None:
     """
-    Install the handlers for stopping and for reloading files.
+    Install the signal handlers by which the process of a group (shard) stops, and
+    reloads its certificates and auth file.
 
-    Before this call, SIGTERM and ``HURRY`` kill the process, which has answered
-    nothing.
+    Before this call, SIGTERM and SIGUSR2 (``HURRY``) kill the process, which has not
+    answered any request yet.
     """
 
     def stop() -> None:

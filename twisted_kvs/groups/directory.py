@@ -1,4 +1,7 @@
-"""Check, split and lock the data directory of a machine when it starts (G8)."""
+"""
+Checks and locks a machine's data directory at its start, and divides the stored data if
+the number of groups (shards) was raised (G8).
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,8 @@ class MachineDirectory(Service):
 
     def __init__(self, machine: Configuration, *, given: str) -> None:
         """
-        Prepare the service for a machine's data directory; nothing is locked yet.
+        Prepare to lock a machine's data directory and to split it into groups (shards);
+        nothing is locked yet.
 
         :param given: the setting that chose the directory, and its value.
         """
@@ -36,7 +40,8 @@ class MachineDirectory(Service):
 
     def check(self) -> None:
         """
-        Report a bad directory before the daemon forks; nothing stays open.
+        Refuse a data directory that this machine cannot use, before the daemon forks;
+        nothing stays open.
 
         :raises KVSError: with one line.
         """
@@ -53,7 +58,8 @@ class MachineDirectory(Service):
 
     def startService(self) -> None:
         """
-        Lock the machine's data directory, and split it into more groups if needed.
+        Lock the machine's data directory, and split its data if more groups (shards)
+        are configured than it has.
 
         :raises StartFailed: with one line, if the directory cannot be split.
         """
@@ -67,8 +73,8 @@ class MachineDirectory(Service):
 
     def stopService(self) -> None:
         """
-        Release the lock of the machine's data directory.  Each group's process holds
-        the lock of its own directory until it has ended.
+        Release the lock of the machine's data directory.  The process of each group
+        (shard) holds the lock of its own subdirectory until it has ended.
         """
         super().stopService()
         self._lock.close()

@@ -38,17 +38,24 @@ process.  A group that is serving always answers within it."""
 
 
 class Opening(NamedTuple):
-    """A request to open the change feed of one group for one reader."""
+    """
+    The RPC request that opens the change feed of one group (shard) for a client that
+    watches all groups.
+    """
 
     reader: str
-    """A random id of the reader, chosen by the process that has the client."""
+    """A random id by which later calls name this subscription to the change feed;
+    chosen by the process to which the client is connected."""
     watch_options: WatchOptions
     token: str
     ends: bool
 
 
 class GroupPage(NamedTuple):
-    """A page of one group's change feed: its encoded lines and its checkpoint."""
+    """
+    A page of the change feed of one group (shard), for merging with those of the
+    others: its encoded lines and the checkpoint after them.
+    """
 
     reset: bool
     lines: bytes
@@ -65,12 +72,16 @@ CLOSE: Procedure[str, None] = Procedure("close feed", str, None)
 
 
 class GroupFeeds:
-    """Serves this group's change feed to all processes of the machine."""
+    """
+    Serves the change feed of this group (shard) by RPC to all processes of the machine,
+    which merge the groups' feeds for their clients.
+    """
 
     def __init__(self, links: Links, node: NodeApi) -> None:
         self._node, self._lines = node, FeedLines(node.tokens)
         self._watches: dict[str, Watch | None] = {}
-        """The open feed of each reader; None while the feed is being opened."""
+        """The open change feed of each watching client, by its reader id; None while
+        the feed is being opened."""
         self._awaited: dict[str, Deferred[GroupPage | None]] = {}
         links.serve(OPEN, self._open)
         links.serve(NEXT, self._next)

@@ -48,7 +48,10 @@ _SPARE_FILES = 32
 
 
 def check_process(groups: int) -> None:
-    """Raise ``BadConfiguration`` unless this process can start so many children."""
+    """
+    Raise ``BadConfiguration`` unless this process can start a child process for each
+    group (shard): it needs enough file descriptors, and access to Python and this code.
+    """
     # At once: the ends of all links, and three pipes to each child.
     needed = groups * (groups - 1) + 3 * groups + _SPARE_FILES
     allowed, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -66,7 +69,10 @@ def check_process(groups: int) -> None:
 
 
 class GroupChild(ProcessProtocol):
-    """The launcher's end of one group's child process: configures it, logs for it."""
+    """
+    Supervises the child process of one group (shard) from the parent: sends it its
+    configuration, logs its output and reports its end.
+    """
 
     transport: Any
 
@@ -192,11 +198,17 @@ class Launcher(Service):
             child.signal(number)
 
     def read_again(self) -> None:
-        """Send SIGHUP to all groups, so that they reload certificates and auth file."""
+        """
+        Send SIGHUP to the process of each group (shard), so that it reloads its
+        certificates and auth file.
+        """
         self._signal(signal.SIGHUP)
 
     def hurry(self) -> None:
-        """End the drain of all groups now; does nothing if they are not draining."""
+        """
+        Cut a graceful shutdown short: make the processes of all groups (shards) stop
+        now, instead of after their drain period.  Does nothing outside that period.
+        """
         if self._end_drain():
             self._log.info(HURRIED)
 
@@ -209,7 +221,10 @@ class Launcher(Service):
         return True
 
     def stopService(self) -> Deferred[None]:
-        """Stop all groups; fires when their processes have ended."""
+        """
+        Stop the child processes of all groups (shards); the result fires when they have
+        ended.
+        """
         super().stopService()
         # After a failure there is no drain: some keys are missing already.
         self._signal(HURRY if self._has_failed else signal.SIGTERM)
@@ -236,7 +251,10 @@ class Launcher(Service):
 
 @contextmanager
 def _blocking_signals() -> Iterator[None]:
-    """Block signals while children are spawned: they inherit the mask at once."""
+    """
+    Block the signals in ``BLOCKED`` while the processes of the groups (shards) are
+    spawned, so that these inherit the mask and are protected from their first moment.
+    """
     before = signal.pthread_sigmask(signal.SIG_BLOCK, BLOCKED)
     try:
         yield

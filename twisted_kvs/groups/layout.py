@@ -46,7 +46,10 @@ BODY_BYTES_LEAST = 32 * MIB
 
 
 class PortRange(NamedTuple):
-    """Consecutive TCP ports of one interface, and the setting that chose them."""
+    """
+    The consecutive TCP ports of one interface on which a machine's groups (shards)
+    serve HTTP or Redis, and the setting that chose them, for error messages.
+    """
 
     setting: Variable
     interface: str
@@ -83,17 +86,25 @@ class PortRange(NamedTuple):
 
 
 class GroupLayout(NamedTuple):
-    """The configuration, slots and ports with which a group's process is started."""
+    """
+    What the child process of one group (shard) is started with: its configuration, its
+    hash slots and the machine's ports.
+    """
 
     configuration: Configuration
-    """The group's configuration; its node name and VIEW are those of the machine."""
+    """The configuration of the process of one group (shard); its node name and VIEW are
+    those of the whole machine."""
     slot_range: SlotRange
     http: PortRange
-    """The machine's HTTP ports: the public port, then one for each group."""
+    """The machine's HTTP ports: the public port, which all groups (shards) share, then
+    one for each group."""
     redis: PortRange | None
 
     def check_ports(self) -> None:
-        """Raise ``BadConfiguration`` unless all ports of the machine are free."""
+        """
+        Raise ``BadConfiguration`` unless the HTTP and Redis ports of all groups
+        (shards) of the machine are free.
+        """
         for needed in filter(None, (self.http, self.redis)):
             for port in needed.ports:
                 needed.listen(port).close()
@@ -101,7 +112,8 @@ class GroupLayout(NamedTuple):
 
 def lay_out(machine: Configuration, reactor: IReactorCore) -> list[GroupLayout]:
     """
-    Derive each group's configuration, slots and ports from those of the machine.
+    Derive the configuration, hash slots and ports of the process of each group (shard)
+    from the configuration of the whole machine.
 
     :raises BadConfiguration: with one line, if ports overlap or do not exist.
     """
@@ -159,7 +171,10 @@ def _check_last(setting: Variable, port: int) -> None:
 
 
 def check_names(names: Sequence[Name], groups: int) -> None:
-    """Raise ``BadConfiguration`` unless each machine has room for its groups' ports."""
+    """
+    Raise ``BadConfiguration`` unless the ports that each named node needs for its
+    groups (shards), directly above its own, exist and overlap no other node's.
+    """
     for name in names:
         if (last := split_name(name)[1] + groups) > PORT_MAX:
             raise BadConfiguration(
@@ -196,7 +211,11 @@ def _divided(settings: Settings, groups: int) -> Settings:
 
 
 def first_view(names: Sequence[Name], slot_range: SlotRange, k: int | None) -> View:
-    """Return a group's first view: VIEW, rotated to spread the groups' replicas."""
+    """
+    Return the initial member list of a group (shard): VIEW, rotated by the group's
+    number.  The first K members are the replicas, so this spreads the groups' replicas
+    over the machines.
+    """
     if k is None or k >= len(names):
         return View.start(names)
     entries = View.start(names).entries

@@ -164,7 +164,10 @@ class Link(Protocol):
         self._is_full, self._unsent = False, 0
 
     def stopProducing(self) -> None:
-        """Do nothing; Twisted calls ``connectionLost`` next."""
+        """
+        Do nothing when Twisted stops this RPC connection as a producer:
+        ``connectionLost`` follows, and fails the open calls.
+        """
 
     def _clogged(self) -> KVSError:
         return Overloaded(f"overloaded: the process of group {self._group} is behind")
@@ -236,13 +239,17 @@ class Link(Protocol):
 
 
 class Links:
-    """The RPC connections of one group's process to all others of its machine."""
+    """
+    The RPC connections from the process of one group (shard) to those of all other
+    groups of its machine.
+    """
 
     def __init__(self, clock: IReactorTime, slot_range: SlotRange) -> None:
         self.slot_range = slot_range
         self._served: _Served = {}
         self.tickets = count(slot_range.number, slot_range.groups)
-        """Yields numbers that no other process of the machine uses."""
+        """Yields ids for requests with Redis commands that are relayed to another group
+        (shard); no other process of the machine yields the same ones."""
         self.by_group = {
             group: Link(clock, group, self._served)
             for group in range(slot_range.groups)
@@ -254,19 +261,28 @@ class Links:
     def serve(
         self, procedure: Procedure[_A, _R], function: Callable[[_A], _R | Awaitable[_R]]
     ) -> None:
-        """Register a procedure's function; its ``KVSError`` is raised at the caller."""
+        """
+        Register the function that answers a remote procedure for the processes of all
+        groups (shards); a ``KVSError`` from it is raised at the caller.
+        """
         self._served[procedure.name] = procedure, function
 
     def call(
         self, group: int, procedure: Procedure[_A, _R], argument: _A
     ) -> Deferred[_R]:
-        """Call the process of a group, which may be this one."""
+        """
+        Call a remote procedure in the process of a group (shard), which may be this
+        one.
+        """
         if group == self.slot_range.number:
             return maybeDeferred(self._served[procedure.name][1], argument)
         return self.by_group[group].call(procedure, argument)
 
     def notify(self, group: int, procedure: Procedure[_A, None], argument: _A) -> None:
-        """Send a one-way call to a group; it is never refused for overload or delay."""
+        """
+        Call a remote procedure in the process of a group (shard) without awaiting an
+        answer; such a call is never refused for overload or delay.
+        """
         if group == self.slot_range.number:
             self._served[procedure.name][1](argument)
         else:
@@ -275,13 +291,19 @@ class Links:
     def call_all(
         self, procedure: Procedure[_A, _R], argument: _A
     ) -> Deferred[list[_R]]:
-        """Call all processes; return their results in the order of the groups."""
+        """
+        Call a remote procedure in the processes of all groups (shards), including this
+        one; return the results in the order of the groups.
+        """
         groups = range(self.slot_range.groups)
         return gather([self.call(group, procedure, argument) for group in groups])
 
 
 def gather(calls: list[Deferred[_R]]) -> Deferred[list[_R]]:
-    """Wait for all calls; return their results, or fail as the first that has."""
+    """
+    Wait until all Deferreds have fired; return their results, or the failure of the
+    first in the list that has failed.
+    """
 
     def unpack(ended: list[tuple[bool, Any]]) -> Any:
         failures = (result for succeeded, result in ended if not succeeded)

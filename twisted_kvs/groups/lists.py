@@ -35,7 +35,10 @@ _T = TypeVar("_T")
 
 
 class LoadedBatch(NamedTuple):
-    """One batch of a bulk load for one group, with that group's causal payload."""
+    """
+    The writes of a bulk load that are sent to one group (shard) in one call, with that
+    group's part of the causal payload.
+    """
 
     token: str
     writes: tuple[Write, ...]
@@ -52,7 +55,10 @@ LOAD: Procedure[LoadedBatch, tuple[BatchResult, str, bool]] = Procedure(
 
 
 def serve_lists(links: Links, node: NodeApi) -> None:
-    """Let all processes list and load the keys of this group."""
+    """
+    Register the remote procedures by which all processes of the machine list and
+    bulk-load the keys of this group (shard).
+    """
 
     async def look(asked: tuple[str, RequestOptions]) -> tuple[Listed, str]:
         token, options = asked
@@ -75,7 +81,8 @@ def serve_lists(links: Links, node: NodeApi) -> None:
 
 class AllGroups:
     """
-    Runs one listing or bulk load across all groups, and tracks its causal payload.
+    Runs one client's key listing or bulk load across all groups (shards) of the
+    machine, and tracks the causal payload for its answer.
     """
 
     def __init__(
@@ -86,7 +93,8 @@ class AllGroups:
         client_left: Callable[[], bool] = bool,
     ) -> None:
         """
-        Split a client's causal payloads by group, for one listing or bulk load.
+        Prepare one key listing or bulk load across all groups (shards): split the
+        client's causal payloads into a part for each group.
 
         :raises KVSError: if a causal payload is invalid, or has too many groups.
         """
@@ -105,7 +113,10 @@ class AllGroups:
         self._tokens[group] = received or held
 
     async def look(self, options: RequestOptions) -> Listed:
-        """Return a page of keys merged from the groups; ``token`` has the payload."""
+        """
+        Return one page of a key listing, merged from the groups (shards).  Its causal
+        payload is not in the page; ``token`` returns it.
+        """
         wanted, slot_range = options.selection, self._links.slot_range
         asked = dict.fromkeys(range(slot_range.groups), options)
         if wanted.keys:
@@ -154,9 +165,10 @@ def _by_group(
 
 def merge_pages(pages: Sequence[Listed], wanted: Selection) -> Listed:
     """
-    Merge the pages of keys of several groups into one page.
+    Merge the pages that several groups (shards) return for a key listing into one.
 
-    :raises TooLarge: if the keys that are named do not fit into one.
+    :raises TooLarge: if the client has asked for specific keys, and they do not fit
+        into one page.
     """
     entries = {entry.key: entry for page in pages for entry in page.entries}
     folders = {folder for page in pages for folder in page.folders}

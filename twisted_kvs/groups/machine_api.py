@@ -1,5 +1,6 @@
 """
-The routes for operators at the public port, which combine all groups (G3, G6).
+The HTTP routes for operators (health, status, metrics, view changes) that ask all
+groups (shards) of a machine and combine their answers, at its public port (G3, G6).
 
 Invariant: a group that does not answer makes a check or a change fail.  In a report it
 is named, and does not hide the others.
@@ -40,7 +41,8 @@ _Operation: TypeAlias = Callable[[HttpRequest], Deferred[Answer]]
 
 def machine_operations(links: Links) -> OfMachine:
     """
-    Return, by path, the HTTP operations that ask all groups and merge the answers.
+    Return, by path, the handlers of the operators' HTTP requests, such as status and
+    health checks, that ask all groups (shards) and merge the answers.
     """
     ask_all, report = partial(_ask_all, links), partial(_report, links)
     # A view change that fails in some groups can be repeated in all.
@@ -81,9 +83,11 @@ def _report(
     request: HttpRequest,
 ) -> Deferred[Answer]:
     """
-    Ask all groups for a report, and merge their answers.
+    Relay an HTTP request for status, activity or metrics to all groups (shards), and
+    merge their answers.
 
-    :param merge: also gets the errors of groups, unless all have one.
+    :param merge: also gets the error answers of groups that have failed.  If all have
+        failed, this group's error is returned instead.
     """
 
     def silent(failure: Failure) -> Answer:
@@ -105,7 +109,10 @@ def _first(answers: list[Answer]) -> Answer:
 
 
 def _details(answers: list[Answer]) -> Answer:
-    """Merge the groups' node details: a replica in any group counts as a replica."""
+    """
+    Merge the answers of the groups (shards) to ``get_node_details``: the machine counts
+    as a replica if it is one in any group.
+    """
     found = [msgspec.json.decode(one.body, type=NodeDetails) for one in answers]
     return Answer(_OK, to_json(max(found, key=lambda one: one.replica == "Yes")))
 

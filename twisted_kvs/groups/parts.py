@@ -33,7 +33,10 @@ _LABELS = {str(label): label for label in range(2, 2 * COUNTS[-1])}
 
 
 class GroupParts:
-    """Splits causal payloads and checkpoints into a part per group, and joins them."""
+    """
+    Splits a client's causal payloads and change feed checkpoints into a part per group
+    (shard), and joins such parts into one token.
+    """
 
     def __init__(
         self, slot_range: SlotRange, secrets: Secrets, own: PayloadCodec
@@ -58,7 +61,8 @@ class GroupParts:
 
     def cut(self, tokens: Iterable[str]) -> dict[int, str]:
         """
-        Join encoded causal payloads, and return the encoded part of each group in them.
+        Merge a client's encoded causal payloads, and return the encoded part of each
+        group (shard) by its number.
 
         :raises KVSError: if one is invalid, or of a machine with more groups.
         """
@@ -79,7 +83,10 @@ class GroupParts:
         return self._codec(label).encode(join_payloads(payloads))
 
     def cut_checkpoint(self, token: str, *, prefix: str) -> dict[int, str]:
-        """Split a checkpoint of the change feed of ``prefix`` into a part per group."""
+        """
+        Split a client's position in the change feed of the keys under ``prefix`` into a
+        checkpoint for each group (shard).
+        """
         parts = {}
         for label, part in _labelled(token, CHECKPOINT):
             checkpoint = self._codec(label).decode_checkpoint(part, prefix=prefix)
@@ -101,8 +108,9 @@ class GroupParts:
 
     def open(self, tokens: Sequence[str]) -> tuple[Payload, Callable[[str], str]]:
         """
-        Return this group's part of a client's causal payloads, and a function that adds
-        the parts of the other groups to the encoded payload of the answer.
+        Return the part of a client's causal payloads that is for this group (shard),
+        and a function that adds the other groups' parts to the encoded payload of the
+        answer.
 
         :raises KVSError: if a payload is invalid, or of a machine with more groups.
         """
@@ -124,7 +132,10 @@ class GroupParts:
         return self._own.decode(f"{PAYLOAD}1{own}" if own else ""), complete
 
     def glue(self, parts: Mapping[int, str], letter: str = PAYLOAD) -> str:
-        """Combine the groups' payloads or checkpoints into one; empty if all are."""
+        """
+        Combine the causal payloads, or the change feed checkpoints, of the groups
+        (shards) into one token for the client; empty if all of them are empty.
+        """
         groups = self._slot_range.groups
         if groups == 1:
             return parts.get(0, "")
@@ -137,7 +148,8 @@ class GroupParts:
 
 def _pattern(slot_range: SlotRange) -> re.Pattern[str]:
     """
-    Return a regex that splits a payload into earlier, own and later groups' parts.
+    Return a regex that cuts an encoded causal payload in three: the parts of the groups
+    (shards) with lower numbers, this group's part, and those of the higher ones.
     """
     rest = r"\.[A-Za-z0-9_-]*+\.[A-Za-z0-9_-]{16}"
     each = [rf"(?:\.{one.label}{rest})?" for one in SlotRange.all_of(slot_range.groups)]
@@ -150,7 +162,10 @@ def _pattern(slot_range: SlotRange) -> re.Pattern[str]:
 
 
 def _labelled(token: str, letter: str) -> list[tuple[int, str]]:
-    """Split a payload or checkpoint into (group label, part) pairs, unverified."""
+    """
+    Split an encoded causal payload or change feed checkpoint into its parts, each with
+    the number (label) that identifies its group (shard).  Verifies no signature.
+    """
     words = token.split(".")
     if words[0] == f"{letter}2" and len(words) % 3 == 1:
         found = [
@@ -166,6 +181,9 @@ def _labelled(token: str, letter: str) -> list[tuple[int, str]]:
 
 
 def prefix_of(checkpoint: str) -> str:
-    """Return a checkpoint's key prefix, unverified; empty if it is no checkpoint."""
+    """
+    Return the key prefix of the change feed to which an encoded checkpoint belongs,
+    without verifying its signature; empty if it is no checkpoint.
+    """
     parts = _labelled(checkpoint, CHECKPOINT)
     return checkpoint_prefix(parts[0][1]) if parts else ""

@@ -34,13 +34,19 @@ class Relayed(NamedTuple):
 
     @classmethod
     def of(cls, request: HttpRequest) -> Relayed:
-        """Return the parts of an HTTP request that are relayed to another group."""
+        """
+        Return the parts of an HTTP request that are sent to the process of another
+        group (shard), which is to answer it.
+        """
         return cls(
             request.method, request.path, request.query, request.headers, request.body
         )
 
     def request(self) -> HttpRequest:
-        """Rebuild the relayed HTTP request, so that this process can route it."""
+        """
+        Rebuild the HTTP request that the process of another group (shard) has relayed,
+        so that this process can route it.
+        """
         method, path, query, headers, body = self
         return HttpRequest(method, path, query, headers, len(body), body)
 
@@ -69,7 +75,8 @@ def relay(
     procedure: Procedure[Relayed, Answer] = HTTP,
 ) -> Deferred[Answer]:
     """
-    Relay an HTTP request to a group; fail with a ``KVSError`` if it cannot answer.
+    Have the process of a group (shard) answer an HTTP request; fail with a ``KVSError``
+    if it cannot.
     """
     is_large = len(request.body) > LARGE_BYTES
     return links.call(group, LONG_HTTP if is_large else procedure, Relayed.of(request))
@@ -103,7 +110,10 @@ def relay_commands(links: Links, group: int, request: HttpRequest) -> Deferred[A
 
 
 def serve_relayed(links: Links, site: Connections) -> None:
-    """Answer the HTTP requests that other groups relay, with this group's routes."""
+    """
+    Register the remote procedures by which this group (shard) answers, with its own
+    routes, the HTTP requests that the other groups' processes relay to it.
+    """
     state = site.state
     unsent: dict[int, HttpRequest] = {}
 

@@ -22,11 +22,15 @@ from .links import Links
 from .relay import relay
 
 OfMachine: TypeAlias = Mapping[bytes, Callable[[HttpRequest], Deferred[Answer]]]
-"""The HTTP operations that answer for the whole machine, by path."""
+"""The handlers of the HTTP requests, such as status and health checks, whose answers
+cover all groups (shards) of the machine, by path."""
 
 
 class GroupRouter:
-    """Routes an HTTP request to this group, to the group of its key, or to all."""
+    """
+    Routes an HTTP request at a sharded machine: to this process's group (shard), to the
+    group that has the request's key, or to all groups.
+    """
 
     def __init__(self, links: Links, match: Match, of_machine: OfMachine) -> None:
         """
@@ -44,7 +48,10 @@ class GroupRouter:
         ]
 
     def match_own(self, request: HttpRequest) -> Route:
-        """Return the route of a request at the port of the group."""
+        """
+        Return the route of an HTTP request at the separate port of this group (shard):
+        relayed if another group has its key, else handled here.
+        """
         route, key = self._match(request), request.key
         if key and key not in RESERVED:
             owner = self._slot_range.owner(slot_of_key(key))
@@ -53,7 +60,10 @@ class GroupRouter:
         return route
 
     def match_public(self, request: HttpRequest) -> Route:
-        """Return the route of a request at the port of the machine."""
+        """
+        Return the route of an HTTP request at the public port that all groups (shards)
+        share: as ``match_own``, but operators' requests cover all groups.
+        """
         route = self.match_own(request)
         # A client may have escaped letters of a reserved name.
         path = request.path

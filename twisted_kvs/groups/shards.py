@@ -63,7 +63,10 @@ class LinkedShards(Shards):
         links.serve(SUBSCRIBERS, super().count)
 
     async def describe(self, reached: Address) -> list[Shard]:
-        """Return the nodes of each group; the result is cached for ``PROBE_KEPT_S``."""
+        """
+        Return the nodes of each group (shard) with their Redis addresses, for Redis
+        Cluster clients; the result is cached for ``PROBE_KEPT_S``.
+        """
         now, number = self._node.runtime.now, self.slot_range.number
         until, shards = self._described.get(reached) or (0.0, [])
         if now() < until:
@@ -85,7 +88,8 @@ class LinkedShards(Shards):
 
     def _guess(self, own: Shard, group: int) -> Shard:
         """
-        Guess the nodes of a group whose process is silent or not ready.
+        Guess the Redis addresses to give cluster clients for a group (shard) whose
+        process on this machine is silent or not ready.
 
         Every machine has a process of that group, and each of these takes its commands.
         """
@@ -125,7 +129,8 @@ class LinkedShards(Shards):
         wait_s: float,
     ) -> Deferred[list[_R | None]]:
         """
-        Call all other groups and return each result; None if it refuses, or is silent.
+        Call a remote procedure in all other groups (shards) of this machine, and return
+        each result; None for a group that refuses or is silent.
 
         :param wait_s: how long a group may wait for its peers.
         :raises TooLarge: if a group raises it, since the client must then ask for less.
@@ -167,10 +172,17 @@ class LinkedShards(Shards):
 
 
 def shards_of(links: Links | None) -> Callable[[NodeApi, Master, RedisSession], Shards]:
-    """Return the factory of a Redis port's ``Shards``; without groups, pass None."""
+    """
+    Return the factory of the object that answers CLUSTER, PUBLISH and PUBSUB at the
+    Redis port: across all groups (shards), or for an unsharded node if ``links`` is
+    None.
+    """
     return partial(LinkedShards, links) if links else Shards
 
 
 def _above(address: Address, distance: int) -> Address:
-    """Return the Redis address of another group of the same machine (G2)."""
+    """
+    Return the Redis address of the group (shard) of the same machine whose number is
+    ``distance`` higher: the groups have consecutive ports (G2).
+    """
     return address[0], address[1] + distance

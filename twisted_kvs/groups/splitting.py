@@ -50,11 +50,13 @@ from twisted_kvs.storage.narrowing import narrow_database
 from twisted_kvs.storage.schema import FORMAT_MIN, look_over
 
 GROWTH = 1.25
-"""Free space that a split needs, as a multiple of a store's size.  Copies take about
-the space of their original, but pages may be filled less well."""
+"""The free disk space needed to split a store among more groups (shards), as a multiple
+of its size.  Copies take about the space of their original, but pages may be filled
+less well."""
 UPGRADE_GROWTH = 2.5
-"""Free space that the split of a store of the oldest format needs, as a multiple of its
-size.  Such a store is first rewritten in place, through its write-ahead log."""
+"""The free disk space needed to split a store of the oldest format among more groups
+(shards), as a multiple of its size.  Such a store is first rewritten in place, through
+its write-ahead log."""
 GROUP_BYTES = MIB
 """Extra space that a split needs for each group.  Each new store has all version
 vectors and actors (writer ids), and needs a log when it is opened."""
@@ -62,7 +64,7 @@ PROGRESS_S = 5.0
 
 
 def directory_of(root: Path, slot_range: SlotRange) -> Path:
-    """Return the data directory of a group, given that of its machine."""
+    """Return the data directory of a group (shard), given that of its machine."""
     if slot_range.groups == 1:
         return root
     return _finished(root, slot_range.groups) / str(slot_range.number)
@@ -70,11 +72,12 @@ def directory_of(root: Path, slot_range: SlotRange) -> Path:
 
 def check(root: Path, groups: int, *, name: Name, secrets: Secrets) -> None:
     """
-    Check that a directory is this machine's and may have so many groups.
+    Check that a data directory is this machine's, and has at most ``groups`` groups
+    (shards).
 
     Nothing is changed, and nothing stays open: this is for use before a daemon forks.
 
-    :param secrets: without a label.
+    :param secrets: the cluster's secrets, not those derived for one group.
     :raises BadConfiguration: if it has more groups.
     :raises StoreRefused: if it is in use, incomplete, or of another node or cluster.
     """
@@ -122,7 +125,10 @@ def _remove_data(directory: Path) -> None:
 
 
 def _remove_groups(place: Path) -> None:
-    """Remove the stores of all groups in a directory, and the directories if empty."""
+    """
+    Delete the database files of all groups (shards) under a directory, and then the
+    directories that are empty.
+    """
     stores = [place / str(number) for number in range(COUNTS[-1])]
     for store in filter(Path.is_dir, stores):
         _remove_data(store)
@@ -135,7 +141,10 @@ def _remove_groups(place: Path) -> None:
 
 
 class _Original(NamedTuple):
-    """An existing store (database) whose keys are to be split among more groups."""
+    """
+    An existing database whose keys are to be copied into several new ones, because the
+    number of groups (shards) was raised.
+    """
 
     label: int
     database: Path
@@ -147,7 +156,8 @@ class _Original(NamedTuple):
         cls, slot_range: SlotRange, database: Path, identity: Identity
     ) -> _Original:
         """
-        Inspect a store that is to be split into more groups, and describe it.
+        Inspect a database that is to be split among more groups (shards), and return
+        its format and number of versions along with its path.
 
         :raises StoreRefused: if a node would not start with the store.
         """
@@ -156,14 +166,20 @@ class _Original(NamedTuple):
 
     @property
     def room_bytes(self) -> int:
-        """The free disk space that the split of this store needs."""
+        """
+        The free disk space needed to copy this database into those of the new groups
+        (shards).
+        """
         files = database_files(self.database)
         growth = UPGRADE_GROWTH if self.format == FORMAT_MIN else GROWTH
         return int(growth * sum(file.stat().st_size for file in files))
 
 
 class _Machine:
-    """The data directory of a machine that starts with some number of groups."""
+    """
+    Checks and locks a machine's data directory, and splits its stores into the
+    configured number of groups (shards).
+    """
 
     _log = Logger()
 
@@ -195,8 +211,8 @@ class _Machine:
 
     def prepare(self, held: ExitStack) -> None:
         """
-        Lock the machine's data directory, and split its stores if it has too few
-        groups.
+        Lock the machine's data directory, and split its stores if it has fewer groups
+        (shards) than are configured.
 
         :param held: the exit stack that will release the directory's lock.
         """
@@ -233,7 +249,10 @@ class _Machine:
         return StoreDirectory(place, name=self._name, fingerprints=fingerprints)
 
     def _inspect(self, store: StoreDirectory, slot_range: SlotRange) -> Identity | None:
-        """Return a store's identity; refuse the store of another group, naming it."""
+        """
+        Return the content of a store's ``kvs.identity``; None if it has none.  If the
+        store is that of another group (shard), raise ``StoreRefused`` and name it.
+        """
         try:
             return store.inspect()
         except StoreRefused:
@@ -252,7 +271,8 @@ class _Machine:
         self, identity: Identity, locks: ExitStack
     ) -> list[tuple[SlotRange, Path, Identity]]:
         """
-        Lock the existing stores; return each group with its database and identity.
+        Lock the existing store of each group (shard) in the data directory; return for
+        each its hash slots, its database file and the content of its ``kvs.identity``.
         """
         if identity.parts == 1:
             return [(WHOLE, self._own.database, identity)]
@@ -330,7 +350,11 @@ class _Machine:
         )
 
     def _finish(self, groups: int) -> None:
-        """Rename the copies of a recorded split into place; remove all other copies."""
+        """
+        Complete or undo a split into more groups (shards): rename the new stores into
+        place if they are for ``groups``, the number recorded in ``kvs.identity``;
+        remove those of any other unfinished split.
+        """
         for place in self.unfinished():
             if place == _unfinished(self._root, groups):
                 # A process that was killed may not have synced its record.
@@ -351,7 +375,10 @@ class _Machine:
 
 
 class _Progress:
-    """Logs how far a split is; nothing if there is no data."""
+    """
+    Logs the progress of splitting a data directory into more groups (shards); logs
+    nothing if there is no data.
+    """
 
     _log = Logger()
 

@@ -50,7 +50,10 @@ class Limited:
     """Counts the use of a resource, and raises ``Overloaded`` above its limit."""
 
     def __init__(self, most: int, what: str) -> None:
-        """Start at zero; ``what`` names the unit in the error message."""
+        """
+        Start counting the use of a resource whose limit is ``most``; ``what`` names its
+        unit in the overload error.
+        """
         self._most = most
         self._what = what
         self.used = 0

@@ -25,7 +25,7 @@ class Activity(enum.Enum):
     """The state of an incoming connection, from idle to closing."""
 
     IDLE = "idle"
-    """No request is in progress."""
+    """The state of a connection on which no request is in progress."""
     RECEIVING = "receiving"
     """The state of a connection from the first byte of a request to its last."""
     ANSWERING = "answering"
@@ -39,7 +39,10 @@ class Activity(enum.Enum):
 
 
 class CountedConnection(Protocol):
-    """What a port calls on its HTTP or Redis connections to enforce its limits."""
+    """
+    The interface of an HTTP or Redis connection through which its listening port
+    enforces time limits and the connection limit, and closes it.
+    """
 
     def check(self, now: float) -> None:
         """Close the connection if it exceeds a time limit."""
@@ -55,16 +58,22 @@ class CountedConnection(Protocol):
         """Send the answers buffered in this reactor turn, and resume reading."""
 
     def close(self) -> None:
-        """Close now, or after the answer to the request in progress."""
+        """
+        Close the connection gracefully: now if it is idle, else after the answer to the
+        request in progress.
+        """
 
     def give_way(self) -> None:
         """Close this idle connection, to make room for a new one."""
 
     def turn_away(self) -> None:
-        """Close this connection above the limit now, even during a request."""
+        """
+        Close this connection, which was accepted above the connection limit, with an
+        error; even during a request.
+        """
 
     def abort(self) -> None:
-        """Close now, without an answer."""
+        """Abort the connection now, without answering a request in progress."""
 
 
 class ConnectionLimit:
@@ -86,7 +95,10 @@ class ConnectionLimit:
 
     @property
     def clients(self) -> int:
-        """Number of connections that count towards the limit."""
+        """
+        The number of client connections that count towards the connection limit; peers
+        and connections accepted above the limit do not.
+        """
         return len(self._clients)
 
     @property

@@ -37,12 +37,16 @@ class ReturnedWrites:
         self._replica = replica
         self._rng = rng
         self._writers: dict[tuple[bool, int], Writer] = {}
-        """The actors for the copies, by whether this node has the whole causal past of
-        the key, and by the version's position among its siblings."""
+        """The writer identities (actors) under which the lost writes are written again,
+        by whether this node has the whole causal past of the key, and by the version's
+        position among its siblings."""
 
     @property
     def dots(self) -> VersionVector:
-        """The version vector of all copies written so far."""
+        """
+        The version vector of the new versions written so far to rescue writes that the
+        cluster had declared lost.
+        """
         return {writer.actor: writer.counter for writer in self._writers.values()}
 
     def write(self, key: str) -> list[Version]:

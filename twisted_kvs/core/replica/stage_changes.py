@@ -15,14 +15,14 @@ from twisted_kvs.core.wire import WireVector
 @dataclass(frozen=True, slots=True)
 class StagePart:
     """
-    One part of a multi-part delta, to be stored.  Its versions stay invisible until all
-    parts have arrived.
+    One part of an anti-entropy delta that is too large for one message, for a commit to
+    store.  Its versions stay invisible until all parts have arrived.
     """
 
     stage: int
-    """The number under which all parts of the delta are stored (its stage), above 0 and
-    below 2**49.  Counts from a random start, so that a restarted process does not reuse
-    the number of an old stage."""
+    """The number under which the store keeps all parts of this anti-entropy delta until
+    it is complete; above 0 and below 2**49.  Counts from a random start, so that a
+    restarted process does not reuse the number of an old delta."""
     versions: tuple[Version, ...]
     live: LiveDots = field(default_factory=dict)
     """In a full resynchronisation: more ids (dots) of versions that the sender still
@@ -36,15 +36,17 @@ class StagePart:
 @dataclass(frozen=True, slots=True)
 class ValidateStage:
     """
-    The instruction to make a completely received multi-part delta visible, in the
-    transaction that advances the version vector (R7).
+    Tells the store to make an anti-entropy delta visible whose parts have all arrived,
+    in the transaction that advances the version vector (R7).
     """
 
     stage: int
     covered: WireVector
-    """The node's version vector before this delta.  Staged versions that it covers are
-    dropped: they were applied or overwritten while the delta was in transit."""
+    """The node's version vector before it applies this multi-part anti-entropy delta.
+    Received versions that it covers are dropped: they were applied or overwritten while
+    the delta was in transit."""
     fence: Fence | None = None
-    """For a full join: says which local versions the sender has deleted or overwritten.
-    These become invisible now, and are removed while the delta is merged into the store
-    (R10).  The fence's dots were stored with the delta's parts."""
+    """In a full resynchronisation of a node that has missed compacted deletes: tells
+    which local versions the sender has deleted or overwritten.  These become invisible
+    now, and are removed while the delta is merged into the store.  The ids of the
+    versions to keep were stored with the delta's parts (R10)."""

@@ -41,32 +41,33 @@ real write reaches it."""
 
 class Staging:
     """
-    Tracks the multi-part deltas that a replica is receiving, and stores their parts
-    invisibly until each delta is complete.
+    Tracks the anti-entropy deltas that a replica is receiving in several messages, and
+    stores their parts invisibly until each delta is complete.
     """
 
     def __init__(self, commits: CommitCollector, rng: random.Random) -> None:
         """
-        Start with no multi-part delta being received.
+        Prepare to receive multi-part anti-entropy deltas; none is in progress yet.
 
-        :param rng: draws the number under which the first one is stored.
+        :param rng: draws the start of the numbers that identify them in the store.
         """
         self._commits = commits
         self._last = rng.getrandbits(STAGE_BITS)
         self._receiving: set[int] = set()
         self._stored: set[int] = set()
-        """The numbers of multi-part deltas that have parts on disk and are not visible
-        yet."""
+        """The ids of the multi-part anti-entropy deltas that have parts on disk and are
+        not visible yet; used to find abandoned ones and free their space."""
         self._forgotten = 0
-        """Multi-part deltas up to this number were dropped together with all other
-        data."""
+        """The id of the last multi-part anti-entropy delta begun before this replica
+        dropped all its data to become a proxy.  Deltas up to it have lost their parts,
+        and must not become visible."""
 
     def begin(self, delta: Delta) -> Stage:
         """
-        Start receiving a multi-part delta; it stays invisible until
-        ``Replica.finish_stage``.
+        Start receiving an anti-entropy delta that comes in several parts, and return
+        the record of its progress.  It stays invisible until ``Replica.finish_stage``.
 
-        :raises BadPeerMessage: if the delta contradicts itself (``refuse_floor``).
+        :raises BadPeerMessage: if it could hide compacted deletes (``refuse_floor``).
         """
         assert delta.session, "a whole delta is applied at once"
         refuse_floor(delta)
@@ -86,11 +87,12 @@ class Staging:
 
     def resume(self, stage: Stage, delta: Delta) -> None:
         """
-        Continue an interrupted multi-part delta from a later snapshot of the sender,
-        which leaves out what was already received (``stage.staged``).
+        Continue an interrupted multi-part anti-entropy delta from a later snapshot of
+        the sender, which leaves out what was already received (``stage.staged``).
 
-        :raises BadPeerMessage: if the delta contradicts itself, or comes from a store
-            that knows or has forgotten less than before.  Drop the stage then.
+        :raises BadPeerMessage: if the delta could hide compacted deletes, or the
+            sender's version vector or compaction floor has gone back.  The caller must
+            then ``drop`` the parts received so far.
         """
         refuse_floor(delta)
         if not (leq(stage.claim, delta.claim) and leq(stage.floor, delta.floor)):
@@ -107,13 +109,15 @@ class Staging:
         self, stage: Stage, versions: list[Version], live: LiveDots | None = None
     ) -> int:
         """
-        Store one part of a multi-part delta; its versions stay invisible.
+        Store one received part of a multi-part anti-entropy delta; its versions stay
+        invisible until all parts have arrived.
 
-        :param live: in a full join, more dots of versions that are live at the sender
-            (R10).
-        :returns: the commit that makes it durable.
-        :raises BadPeerMessage: if a version is not covered by the delta's claim, or the
-            list is not in order.  Drop the stage then.
+        :param live: in a full resynchronisation, more ids (dots) of versions that the
+            sender still has; the receiver removes the unlisted ones (R10).
+        :returns: the number of the commit that makes the part durable.
+        :raises BadPeerMessage: if the version vector that the delta announced does not
+            cover a version, or ``live`` is unexpected or out of order.  The caller must
+            then ``drop`` the parts received so far.
         """
         refuse_early(versions, stage.claim)
         if live:
@@ -135,22 +139,23 @@ class Staging:
 
     def void(self, stage: Stage, vv: VersionVector) -> bool:
         """
-        Return whether a multi-part delta must be discarded instead of made visible.
+        Return whether a multi-part anti-entropy delta must be discarded instead of made
+        visible.
 
-        Either this node has lost writes that the delta's base assumes (hole H5), or it
-        has dropped all its data meanwhile.
+        Either this node has dropped all its data meanwhile, or it has lost writes that
+        the sender left out because this node had them (hole H5).
         """
         return stage.number <= self._forgotten or not leq(stage.base, vv)
 
     def drop(self, stage: Stage) -> None:
-        """Drop an unfinished delta, and free the disk space of its parts."""
+        """Abandon a partly received anti-entropy delta, and free its disk space."""
         self._drop(stage.number)
         self._receiving.discard(stage.number)
 
     def drop_leftovers(self) -> None:
         """
-        Drop the parts of abandoned multi-part deltas that could not be dropped while
-        the disk was full (R6).
+        Remove the stored parts of abandoned anti-entropy deltas that could not be
+        removed while the disk was full (R6).
         """
         for number in sorted(self._stored - self._receiving):
             self._drop(number)
@@ -181,7 +186,8 @@ class Staging:
 
     def forget_all(self) -> None:
         """
-        Record that the parts of all multi-part deltas are dropped with all other data.
+        Record that the replica drops all its data to become a proxy, so that no partly
+        received anti-entropy delta becomes visible afterwards.
         """
         self._forgotten = self._last
 
@@ -213,8 +219,11 @@ def refuse_early(versions: list[Version], claim: VersionVector) -> None:
 
 def refuse_floor(delta: Delta) -> None:
     """
-    Check that a delta cannot hide compacted deletes: if its base is below the sender's
-    compaction floor, it must be a full join, which lists all live versions (R10).
+    Check that an anti-entropy delta cannot make this node miss deletes.
+
+    The sender has no tombstones below its compaction floor.  A delta that starts below
+    that floor must be a full resynchronisation, which lists all versions that the
+    sender still has, and whose version vector covers the floor (R10).
 
     :raises BadPeerMessage: if it is not.
     """

@@ -32,15 +32,18 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     were removed; at most ``vv`` (R10, R11).  A peer that lacks writes below it may have
     missed deletes, and needs a full resynchronisation."""
     retired: bytes = b""
-    """The encoded generations (agreed sets) of retired actors (R20).  One marker entry
-    may replace a generation in ``clock`` and ``floor``, but not in ``vv``, which says
-    what is stored."""
+    """The encoded table that shortens version vectors: named sets (generations) of
+    ended writers (actors) with their last counters.  One entry with a set's name may
+    replace the set in ``clock`` and ``floor``, but not in ``vv``, which says what is
+    stored (R20)."""
     shared: str = ""
-    """The name of the last generation of retired actors that every member is known to
-    have, so that causal payloads may be shortened by it (R20)."""
+    """The name of the last agreed set of ended writers (a generation of retired actors)
+    that every member is known to have.  Causal payloads may carry this name instead of
+    a version vector entry for each of these writers (R20)."""
     dropped: WireVector = {}
-    """The version vector of own writes that this node dropped on becoming a proxy,
-    after all replicas had them (R15)."""
+    """The version vector of own writes that this node removed from its store when it
+    turned from a replica into a proxy, after all replicas had them.  It tells peers of
+    writes of this node that ``vv`` no longer shows (R15)."""
     horizon: WireVector | None = None
     """The version vector above which the store remembers every compacted delete for the
     change feed (R26).  None in a store of an older release, which remembered none: the
@@ -50,8 +53,9 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     and that ``vv`` covers all the same: for each actor, the last counter before them
     (R28)."""
     bypass: Bypass | None = None
-    """The absent members for which compaction has stopped waiting, so that their writes
-    may have lost against tombstones that are gone; None if there are none (R45)."""
+    """The record that compaction has stopped waiting for some absent members; None if
+    it has not.  Their late writes are evicted, because the tombstones that would hide
+    them may be gone (R45)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,7 +66,8 @@ class GraveyardChanges:
     """
 
     emptied: bool
-    """Whether the commit first removes all earlier records of compacted deletes."""
+    """Whether the commit first clears the list of compacted deletes that the store
+    keeps for readers of the change feed."""
     graves: tuple[tuple[Dot, str], ...]
     """The deletes to remember for readers of the change feed, because this commit drops
     their last tombstones: the dot (write id) and the key of each."""
@@ -71,25 +76,27 @@ class GraveyardChanges:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pasts:
     """
-    A range of one actor's versions whose causal pasts compaction drops in bulk.  Only
-    versions for which ``loses_by_range`` holds are affected (R11).
+    A range of stored versions of one writer (actor) from which compaction removes the
+    causal history in bulk, because every member has it.  It affects only plain values
+    that are small or very large; see ``loses_by_range`` (R11).
     """
 
     actor: Actor
     above: int
     last: int
-    """The last counter in the range, inclusive; ``above`` is the exclusive lower
-    bound."""
+    """The write counter of the last version whose causal past this bulk compaction
+    drops, inclusive; ``above`` is the exclusive lower bound."""
     count: int
     upto: VersionVector
-    """The dot and causal past of the range's last version.  That version comes after
-    the others, so this vector covers their pasts, too."""
+    """The version vector of the last version in this range of bulk compaction: its dot
+    and causal past.  That version comes after the others, so the vector also covers
+    their pasts, which are dropped."""
 
     @classmethod
     def until(cls, last: Version, *, above: int, count: int) -> Pasts:
         """
-        Return the range of versions after the counter ``above``, up to the version
-        ``last``.
+        Return the range of versions whose causal pasts compaction is to drop in bulk:
+        those of ``last``'s writer after the counter ``above``, up to ``last``.
         """
         actor, counter = last.dot
         return cls(actor=actor, above=above, last=counter, count=count, upto=last.upto)
@@ -104,20 +111,24 @@ class Commit:
     durable in this order."""
     state: ReplicaState
     insert: tuple[Version, ...] = ()
-    """The versions to insert, which the store does not show yet.  Each replaces a copy
-    with the same dot that a multi-part delta has staged."""
+    """The versions that this commit adds to the store; none is visible there yet.  Each
+    replaces an invisible copy with the same dot (write id) that a multi-part
+    anti-entropy delta has brought."""
     remove: tuple[Dot, ...] = ()
-    """The dots of the versions to remove: replaced by an insert of this or an earlier
-    commit, or removed by compaction.  A dot may be absent from the store."""
+    """The dots (write ids) of the versions that this commit removes from the store:
+    replaced by an insert of this or an earlier commit, or removed by compaction.  A dot
+    may be absent from the store."""
     removed: tuple[Version, ...] = ()
-    """The versions whose dots are in ``remove``, in the same order; empty if they are
-    not known.  A store without staged deltas contains all of them, so it need not look
-    them up."""
+    """The versions that this commit removes, in the order of their ids in ``remove``;
+    empty if they are not known.  They save the store from looking them up: it has all
+    of them, unless it holds parts of a multi-part anti-entropy delta."""
     forget_pasts: tuple[Dot, ...] = ()
-    """The dots of stored versions whose causal past compaction drops (R11)."""
+    """The dots (write ids) of stored versions whose causal history this commit erases
+    to save space, because every member has those earlier writes (R11)."""
     forget_ranges: tuple[Pasts, ...] = ()
-    """Ranges of stored versions whose causal pasts compaction drops.  Only while no
-    multi-part delta is still being merged into the store."""
+    """Ranges of stored versions whose causal history this commit erases in bulk, as
+    part of compaction.  Allowed only while no multi-part anti-entropy delta is still
+    being merged into the store."""
     stage: StagePart | None = None
     validate: ValidateStage | None = None
     drop_stage: int | None = None
@@ -127,8 +138,9 @@ class Commit:
     store.  Those that another version of their key replaces are dropped, the others
     become ordinary versions."""
     forget_all: bool = False
-    """Whether to drop all versions, staged deltas and records of compacted deletes
-    first, because the replica becomes a proxy (R15)."""
+    """Whether the commit first empties the store, because the replica becomes a proxy:
+    all versions, parts of anti-entropy deltas and records of compacted deletes
+    (R15)."""
     burials: GraveyardChanges | None = None
     conflicts: int = 0
     """Number of keys at which a new version has siblings, so that timestamps decide
@@ -140,7 +152,10 @@ class Commit:
 
 
 class CommitResult(msgspec.Struct, frozen=True, gc=False):
-    """What the store reports after a commit, read in the same transaction."""
+    """
+    The store's checksum and its remaining cleanup work after a commit, read in the same
+    transaction.
+    """
 
     live_hash: int
     """The store's checksum: the 64-bit XOR of ``version_hash`` over all visible

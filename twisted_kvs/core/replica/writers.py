@@ -42,10 +42,11 @@ class Writer:
     upto: VersionVector = field(default_factory=dict)
     """The version vector of this actor's last write and its causal past."""
     known: int = 0
-    """The counter of this actor's last write that a peer is known to have."""
+    """The counter of the last write under this writer identity (actor) that a peer is
+    known to have; later writes may exist only at this node."""
     after_missing: bool = False
-    """Whether this is the process's second actor, whose writes causally follow writes
-    that are missing at this node."""
+    """Whether this is the writer identity (actor) that the process reserves for writes
+    which causally follow writes that are missing at this node."""
 
     def mint(
         self,
@@ -107,7 +108,9 @@ class Writers:
 
     @property
     def used(self) -> bool:
-        """Whether either actor of this process has written anything."""
+        """
+        Whether this process has made any write under its current writer identities.
+        """
         return self.first.counter > 0 or self.second.counter > 0
 
     def is_unsent(self, version: Version) -> bool:
