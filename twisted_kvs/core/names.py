@@ -142,7 +142,10 @@ def is_actor(text: str) -> bool:
 
 
 def is_ip(name: Name) -> int:
-    """Return 4 or 6 for a name with an IPv4 or IPv6 address, 0 for any other text."""
+    """
+    Return the IP version, 4 or 6, of a node's address (``host:port``); 0 if it has a
+    host name or is not a canonical address.
+    """
     return {_V4: 4, _V6: 6}.get(_order(name)[0], 0)
 
 

@@ -79,9 +79,9 @@ class Payload(NamedTuple):
     """The version vector of every write that the client depends on, directly or
     indirectly."""
     lamport: int
-    """A Lamport counter (L in the protocol) that grows with every answer.  It makes a
-    read's payload later than the one that the client sent, without naming a new
-    write."""
+    """The causal payload's Lamport counter, which grows with every answer.  It orders
+    the payload that a read returns after the one that the client sent, even if both
+    have the same version vector.  The protocol calls it L."""
 
 
 EMPTY_PAYLOAD = Payload(EMPTY, 0)
@@ -103,19 +103,20 @@ class Checkpoint(NamedTuple):
     prefix: str
     """The key prefix that the change feed is restricted to."""
     done: VersionVector
-    """The version vector of the changes that the reader has been told.  It may cover a
-    write without that write's causal past."""
+    """The version vector of the changes that the change feed has reported to its
+    reader.  It may cover a write without that write's causal past."""
     seen: VersionVector
-    """The version vector of the node that made the last page: covers ``done`` and all
-    that was reported.  Only a node that covers it can continue the feed."""
+    """The version vector of the node that made the last page of the change feed; it
+    covers all that the reader has received, and ``done``.  Only a node that has these
+    writes can continue the feed."""
     after: str | None = None
     """The last key sent in the feed's initial listing of all keys; None once that
     listing is complete."""
 
     def convert(self, change: Callable[[VersionVector], VersionVector]) -> Checkpoint:
         """
-        Return this checkpoint with ``change`` applied to both version vectors, for
-        example to abbreviate or expand retired actors (R20).
+        Return this checkpoint of the change feed with ``change`` applied to both of its
+        version vectors, for example to abbreviate or expand retired actors (R20).
         """
         return self._replace(done=change(self.done), seen=change(self.seen))
 

@@ -28,9 +28,9 @@ class Operation(enum.StrEnum):
     DELETE = "DELETE"
     BATCH = "BATCH"
     KEYS = "KEYS"
-    """Lists keys."""
+    """A request for a key listing: one page of keys by prefix, or named keys."""
     VERSIONS = "VERSIONS"
-    """Reads all versions of a key."""
+    """A request for all siblings of a key, including those that reads do not show."""
     WATCH = "WATCH"
     """Reads a page of the change feed (R26)."""
     QUERY = "QUERY"
@@ -40,7 +40,7 @@ class Operation(enum.StrEnum):
 
     @property
     def reads(self) -> bool:
-        """Whether the operation is read-only."""
+        """Whether a client's request of this kind only reads."""
         return self in _READS
 
 
@@ -65,14 +65,19 @@ class Write(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The condition: the key must have one of these ETags; ``ANY_VALUE``: any value;
     empty: no value.  None: there is no condition."""
     checks_only: bool = False
-    """Whether only the condition is checked, and nothing is written to this key."""
+    """Whether this key only adds its condition (``expects``) to a write request, and is
+    not written itself."""
     ttl_s: Annotated[int, msgspec.Meta(ge=0, le=TTL_S_MAX)] = 0
-    """The TTL in seconds, counted from the write's timestamp; 0: use ``expires``."""
+    """The written value's TTL in seconds, counted from the write's timestamp; 0: the
+    absolute time in ``expires`` applies."""
     expires: Annotated[int, msgspec.Meta(ge=0, le=COUNTER_MAX)] = 0
     """When the value expires, microseconds since the epoch; 0: never."""
 
     def expires_at(self, ts: int) -> int:
-        """Return when the value expires if it gets this timestamp; 0: never."""
+        """
+        Return the expiry time of this write's value, given the write's timestamp, from
+        which a TTL counts; 0: never.
+        """
         return ts + self.ttl_s * 1_000_000 if self.ttl_s else self.expires
 
     def made_version(self, status: int) -> bool:
@@ -138,8 +143,8 @@ class Selection(
     """The parameters of a key listing: which keys, how many, with or without values."""
 
     keys: Annotated[tuple[str, ...], msgspec.Meta(max_length=KEYS_MAX)] = ()
-    """If not empty, list exactly these keys; all other fields but ``values`` are then
-    ignored."""
+    """The keys to return, if the client of a key listing names them instead of giving a
+    prefix.  If there are any, all other fields but ``values`` are ignored."""
     prefix: str = ""
     after: str = ""
     """The cursor: list only what sorts after this key or folder.  With neither cursor
@@ -148,7 +153,7 @@ class Selection(
     """The folder separators of a key listing: keys that contain one of these characters
     after the prefix are grouped into folders."""
     limit: Annotated[int, msgspec.Meta(ge=1, le=LISTED_MAX)] = 100
-    """The page size: limit for keys and folders together."""
+    """The page size of a key listing: limit for keys and folders together."""
     values: bool = True
 
 
@@ -168,7 +173,8 @@ class ExpiryPlace(msgspec.Struct, frozen=True, array_like=True, gc=False):
     done_us: Natural = 0
     upto_us: Natural = 0
     below_us: Natural = 0
-    """The expiry time at which the current backward scan continues; 0: it has ended."""
+    """The expiry time at which the search for keys to report as ``expired`` continues,
+    backwards through the expiry index; 0: this round of the search has ended."""
     below_row: Annotated[int, msgspec.Meta(ge=-1, le=2**63 - 1)] = 0
 
     @property
@@ -177,8 +183,8 @@ class ExpiryPlace(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     def is_ahead(self, expires: int) -> bool:
         """
-        Return whether the reader's scan has not reached the expiry time ``expires``
-        yet.
+        Return whether the search for ``expired`` keyspace notifications has yet to
+        reach the expiry time ``expires``, for this reader.
         """
         return expires > self.upto_us or self.done_us < expires <= self.below_us
 
@@ -195,18 +201,18 @@ class WatchOptions(
 
     prefix: str = ""
     since: str = ""
-    """The checkpoint to resume from.  Empty: begin with a listing of all keys; ``NOW``:
-    only future changes."""
+    """The checkpoint from which the change feed resumes.  Empty: begin with a listing
+    of all keys; ``NOW``: only future changes."""
     values: bool = True
     all: bool = False
-    """Whether the feed also has what only a backup needs: losing siblings, and the keys
-    of all Redis databases."""
+    """Whether the change feed also has what only a backup needs: losing siblings, and
+    the keys of all Redis databases."""
     hidden: bool = True
     """Whether a change feed for a backup (``all``) includes the losing siblings; if
     False, it adds only the keys of the other Redis databases."""
     may_reset: bool = False
-    """Whether the feed restarts from scratch if this node lacks writes that the reader
-    has received; if False, the node refuses the request."""
+    """Whether the change feed restarts from scratch if this node lacks writes that the
+    reader has already received; if False, the node refuses the request."""
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
     """How long to wait for a change if there is none (long polling)."""
     events: ExpiryPlace | None = None
@@ -245,7 +251,8 @@ class Ticket(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 class Wait(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """
-    What the primary needs to keep a blocking command until it can be served (R44).
+    The identity and timing of a blocking Redis command, such as BLPOP, which the
+    primary needs to queue it until there is data for it (R44).
     """
 
     ticket: Ticket
@@ -311,30 +318,34 @@ class RequestOptions(
     copies: Annotated[int, msgspec.Meta(ge=1)] = 1
     """How many replicas should have the write on disk before it is answered."""
     unless: tuple[str, ...] = ()
-    """For GET, the ETags of ``If-None-Match``: the client needs no value if the key has
-    one of them."""
+    """For an HTTP GET, the ETags of ``If-None-Match``: if the key has one of them, the
+    client already has the value, and the answer need not carry it."""
     tried: tuple[Name, ...] = ()
-    """The replicas that got this write before and did not answer; for a conditional
-    write, also those that should have decided it as the primary and could not (R23)."""
+    """The replicas that were sent this write before and did not answer; for a
+    conditional write, also unreachable ones that should have been the primary.  The
+    node that runs the write first pulls from them, as they may have executed it or a
+    conflicting one (R23)."""
     selection: Selection = ALL_KEYS
-    """For KEYS: which keys to list."""
+    """For a key listing (``Operation.KEYS``): which keys to list."""
     following: WatchOptions = EVERYTHING
-    """For WATCH: which keys the change feed follows, and where it resumes."""
+    """For a request to the change feed (``Operation.WATCH``): which keys it follows,
+    and where it resumes."""
     dot: Dot | None = None
-    """For VERSIONS: the id of a write; the answer also says whether that write is
-    shown, hidden or replaced."""
+    """For a request for a key's siblings (``Operation.VERSIONS``): the id of a write;
+    the answer also says whether that write is shown, hidden or replaced."""
     max_staleness_s: Annotated[float, msgspec.Meta(ge=0)] | None = None
     """Bounded staleness for a read: pull from the other members first if this node may
     lack writes that were acknowledged more than this many seconds ago (R25)."""
     hidden: dict[str, tuple[Hidden, ...]] | None = None
-    """For a BATCH that restores a backup: by key, the siblings to recreate as losers
-    against the written value, highest rank first."""
+    """For a batch write that restores a backup: by key, the siblings that had lost a
+    conflict, highest rank first.  They are recreated so that they lose against the
+    restored value."""
     bare: bool = False
     """Whether the HTTP client wants the raw value in its own media type, not wrapped in
     JSON.  Only ``web/`` reads this."""
     steps: tuple[Step, ...] = ()
-    """For QUERY and STEPS: the Redis commands to run.  The request's ``writes`` then
-    only list their keys, without values."""
+    """The Redis commands and transactions that the request runs, if it is of such a
+    kind (QUERY, STEPS).  Its ``writes`` then only list their keys, without values."""
     decided: bool = False
     """Whether the Redis commands include a conditional write, so that only the primary
     may run them (R23)."""
@@ -345,8 +356,9 @@ class RequestOptions(
     """Whether the request goes to the primary first, as long as the primary answers, so
     that Redis clients see one order of commands (R30)."""
     skipped: tuple[Name, ...] = ()
-    """The replicas that a request meant for the primary has bypassed, because they have
-    just failed."""
+    """The replicas that have just failed, so that a request meant for the primary was
+    routed past them.  The node that runs its Redis commands first pulls from the other
+    replicas, which may have the last writes of these (R30)."""
     patient: bool = False
     """For a forwarded read: whether the forwarding node uses a time limit that is long
     enough for an answer of many megabytes."""
@@ -380,13 +392,14 @@ class Executed(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Hash of the request's writes, if a client chose the id: the same id with another
     request is an error."""
     first: Dot
-    """The dot (write id) of the request's first version; its other versions have the
-    following counters."""
+    """The dot (write id) of the first version that the executed write request created;
+    its other versions have the following counters."""
     ts: Natural
-    """The timestamp of the request's versions, microseconds since the epoch."""
+    """The timestamp of the versions that the executed write request created, in
+    microseconds since the epoch."""
     statuses: list[Natural]
-    """The result of each write of the request: ``CREATED``, ``DONE`` or
-    ``NOTHING_TO_DELETE``."""
+    """The HTTP status of each key's write in the executed request, kept to answer a
+    retry: ``CREATED``, ``DONE`` or ``NOTHING_TO_DELETE``."""
     replies: list[bytes] = []
     """For Redis commands: the packed reply of each command or transaction that has run;
     empty for a reply that was too long to keep."""
@@ -394,7 +407,7 @@ class Executed(msgspec.Struct, frozen=True, array_like=True, gc=False):
     @property
     def last(self) -> Dot:
         """
-        The dot (write id) of the request's last version.  Valid only for a request of
-        Redis commands (STEPS), which has one status for each version.
+        The dot (write id) of the last version that the executed request created.  Valid
+        only for a request of Redis commands, which has one status for each version.
         """
         return self.first[0], self.first[1] + len(self.statuses) - 1

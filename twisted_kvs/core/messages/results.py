@@ -46,8 +46,8 @@ class Read(_Result, frozen=True, kw_only=True, tag="Read"):
     etag: str
     """The key's ETag, a hash of its siblings' ids; empty if the key has no value."""
     siblings: Natural
-    """The number of concurrent versions, without the tombstones of compaction
-    (seals)."""
+    """The number of concurrent versions of the key that was read, not counting the
+    tombstones that compaction writes (seals)."""
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -55,13 +55,14 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     key: str
     value: bytes | None = None
-    """The value in stored form; None if the key has none, empty if values were not
-    asked for."""
+    """The listed key's value in stored form; None if it has none, empty if the client
+    did not ask for values."""
     expires: Natural = 0
     etag: str = ""
     ts: Natural = 0
     node: Natural = 0
-    """The number of the node that has taken the write."""
+    """The node that first processed the write of this key's value, given by its number
+    in the cluster's view."""
     siblings: Natural = 0
     hidden: tuple[Hidden, ...] = ()
     """For a backup (``WatchOptions.all``): the losing siblings, also if the key shows
@@ -89,7 +90,8 @@ class Sibling(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ts: Natural
     node: Natural
     joined: bool = False
-    """Whether this sibling is part of the CRDT merge in ``Examined.merged``."""
+    """Whether this sibling is one of those that are merged as a CRDT into the value
+    that reads of its key show (``Examined.merged``)."""
 
 
 class Examined(_Result, frozen=True, kw_only=True, tag="Examined"):
@@ -100,13 +102,14 @@ class Examined(_Result, frozen=True, kw_only=True, tag="Examined"):
     CRDT.  If ``etag`` is empty, reads show none of them."""
     etag: str
     fate: FateName | None = None
-    """What has become of the write that the client asked about: shown, hidden by a
-    concurrent write, replaced, or unknown to this node."""
+    """What has become of the write whose id the client gave when it asked for a key's
+    siblings: shown, hidden by a concurrent write, replaced, or unknown to this node."""
     held_by: list[Natural] = []
-    """The numbers of the replicas known to have the write that the client asked
-    about."""
+    """The replicas known to have the write whose id the client gave when it asked for a
+    key's siblings; each by its number in the cluster's view."""
     merged: Hidden | None = None
-    """The merged value of the siblings, if they are merged as a CRDT (R32)."""
+    """The value that results from merging the key's concurrent versions, if they are
+    merged as a CRDT (R32)."""
 
 
 class KeyEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -124,19 +127,19 @@ class Watched(
     """
 
     reset: bool
-    """Whether the reader must discard its copy of the keys before it applies this
-    page."""
+    """Whether the change feed starts over with this page, so that its reader must first
+    discard its copy of the keys."""
     entries: list[Entry]
     checkpoint: str
-    """The signed checkpoint after this page; the reader sends it as ``since`` to
-    resume."""
+    """The position in the change feed after this page, as a signed token; the reader
+    sends it as ``since`` to resume."""
     live: bool
-    """Whether the reader has caught up with this node; if not, more pages follow at
-    once."""
+    """Whether the change feed's reader has caught up with this node after this page; if
+    not, more pages follow at once."""
     events: list[KeyEvent] = []
     place: ExpiryPlace | None = None
-    """The cursor for ``expired`` events, to send as ``WatchOptions.events`` for the
-    next page."""
+    """How far the ``expired`` keyspace notifications have been sent.  The reader passes
+    this cursor as ``WatchOptions.events`` to get the next page."""
 
 
 class Replied(_Result, frozen=True, kw_only=True, tag="Replied"):
@@ -153,7 +156,8 @@ class Changed(_Result, frozen=True, kw_only=True, tag="Changed"):
     """The result of a write request that was executed, now or in an earlier try."""
 
     executed: Executed | None
-    """The record of what the request wrote; None if there was nothing to write."""
+    """The record of the executed write request: its first dot, its timestamp and the
+    status of each key.  None if there was nothing to write."""
     copies: Natural = 0
     """How many replicas are known to have the write on disk."""
     repeated: bool = False
@@ -165,29 +169,35 @@ class Changed(_Result, frozen=True, kw_only=True, tag="Changed"):
 
 class Rejected(_Result, frozen=True, kw_only=True, tag="Rejected"):
     """
-    The result of a request that failed because of the stored data, for example on a
-    condition.  Any other replica would reject it, too.
+    The result of a client's request that failed because of the stored data, such as a
+    conditional write with the wrong ETag.  Any other replica would reject it, too.
     """
 
     code: str
     message: str
     at: Natural | None = None
     etag: str = ""
-    """The ETag of the key whose condition has failed; empty if that key has no
-    value."""
+    """For a failed conditional write: the present ETag of the key whose condition did
+    not hold; empty if that key has no value."""
 
     @classmethod
     def of(
         cls, error: KVSError, payload: Payload = EMPTY_PAYLOAD, etag: str = ""
     ) -> Rejected:
-        """Return the rejection that carries ``error`` back to the client's node."""
+        """
+        Wrap the exception of a failed request in a result, which can be sent back to
+        the node that the client is connected to.
+        """
         return cls(
             code=error.code, message=str(error), at=error.at, payload=payload, etag=etag
         )
 
     @property
     def error(self) -> KVSError:
-        """The rejection as an exception, to raise or to show to the client."""
+        """
+        The exception that this result of a failed request stands for, to raise or to
+        show to the client.
+        """
         return error_of(self.code)(self.message, at=self.at)
 
 

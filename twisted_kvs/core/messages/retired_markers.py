@@ -46,11 +46,12 @@ def shrink(message: _Message, retired: Retired, generation: str) -> _Message:
 
 def grow(message: _Message, retired: Retired) -> _Message:
     """
-    Return a received peer message with full version vectors: each marker entry is
-    replaced by the retired actors that it stands for.
+    Return a received peer message with its version vectors in full: where the sender
+    abbreviated a set of retired actors (writer identities of ended processes) by one
+    marker entry, they are listed again.
 
-    :raises BadPeerMessage: if a marker outside of a client's payload names a
-        generation that is not known here.
+    :raises BadPeerMessage: if a marker outside of a client's payload stands for a set
+        (generation) that is not known here.
     """
 
     def convert(vector: VersionVector) -> VersionVector:

@@ -52,17 +52,19 @@ class FeedPage(NamedTuple):
     """
 
     reset: bool
-    """Whether the reader must discard its copy of the keys before it applies this
-    page."""
+    """Whether the change feed starts over with this page, so that its reader must first
+    discard its copy of the keys."""
     keys: list[tuple[str, Antichain]]
-    """The changed keys, each once, with its siblings; those of a deleted key show no
-    value."""
+    """The keys that this page of the change feed reports, each once, with its siblings;
+    those of a deleted key show no value."""
     checkpoint: Checkpoint
     live: bool
-    """Whether the reader has caught up with this node; otherwise more pages follow."""
+    """Whether the change feed's reader has caught up with this node after this page;
+    otherwise more pages follow."""
     upto: VersionVector
-    """The version vector for the reader's causal payload: covers every version examined
-    and its past, also those of keys without a value."""
+    """The version vector for the causal payload that goes with this page of the change
+    feed.  It covers every version read for the page and its causal past, also those of
+    keys without a value."""
 
 
 class Place(NamedTuple):
@@ -73,8 +75,8 @@ class Place(NamedTuple):
 
     since: Checkpoint | None
     round: VersionVector | None
-    """The version vector up to which the current round reports changes; None between
-    rounds."""
+    """The version vector up to which the change feed reports changes in its current
+    round: the node's own when the round began.  None between rounds."""
 
 
 class _Page:
@@ -85,7 +87,12 @@ class _Page:
         self._room = bytes_max
 
     def add(self, key: str, siblings: Antichain, *, values: bool) -> bool:
-        """Add a key, with or without values; return False if there is no room."""
+        """
+        Add a key to this page of the change feed; return False if that would exceed the
+        page's limit in bytes.  The first key always fits.
+
+        :param values: whether the key's values count towards the limit.
+        """
         size = answer_bytes(key, siblings, values=values)
         if self.keys and size > self._room:
             return False
@@ -139,8 +146,8 @@ class Feed:
         self._bytes_max = bytes_max
         self._examined_max = examined_max
         self._round: VersionVector | None = None
-        """The version vector up to which the current round reports changes; None
-        between rounds."""
+        """The version vector up to which the change feed reports changes in its current
+        round: the node's own when the round began.  None between rounds."""
 
     def lacks(self, vv: VersionVector) -> bool:
         """
@@ -154,8 +161,8 @@ class Feed:
     @property
     def checkpoint(self) -> Checkpoint | None:
         """
-        The checkpoint after the last page that was read; before the first page, the one
-        that the feed began with, or None.
+        The reader's position in the change feed after the last page that was read;
+        before the first page, the checkpoint that it resumes from, or None.
         """
         return self._since
 
@@ -169,23 +176,24 @@ class Feed:
 
     def go_on(self, place: Place) -> None:
         """
-        Jump to the position that another feed has reached from this one's position,
-        after sharing that feed's page.
+        Move this reader of the change feed to ``place``, the position after a page that
+        it did not read itself, but shared with another reader at the same position.
         """
         self._since, self._round = place
 
     def is_live(self, vv: VersionVector) -> bool:
         """
-        Return whether the reader has caught up with a node that has the version vector
-        ``vv``.
+        Return whether the change feed has reported all writes in a node's version
+        vector ``vv``, so that its reader has caught up with that node.
         """
         since = self._since
         return since is not None and since.after is None and leq(vv, since.done)
 
     def skip(self, vv: VersionVector) -> None:
         """
-        Advance the checkpoint to the version vector ``vv`` without reading a page,
-        because no key of this feed has changed until then.
+        Advance the reader's checkpoint in the change feed to the version vector ``vv``
+        without reading a page, because none of the keys that it follows has changed
+        until then.
 
         Only while the reader has caught up.
         """
@@ -231,8 +239,11 @@ class Feed:
         self, antichains: PendingSiblings, after: str, page: _Page
     ) -> tuple[str | None, VersionVector]:
         """
-        Fill a page from the initial listing of all keys.  Return the last key, None at
-        the end; and the version vector of what was read.
+        Fill a page with the next part of the listing of all keys with which a change
+        feed begins.
+
+        :returns: the key to continue after, None at the end of the listing; and a
+            version vector that covers what was read.
         """
         antichains_read: list[Antichain] = []
         for key, siblings in self._following(antichains, after):
@@ -265,8 +276,8 @@ class Feed:
         page: _Page,
     ) -> VersionVector:
         """
-        Fill a page with the keys of the next changes; return the version vector of all
-        changes reported so far.
+        Fill a page of the change feed with keys that were changed by writes beyond the
+        version vector ``done``; return ``done`` extended by the writes dealt with.
         """
         if self._round is None:
             self._round = vv
@@ -306,8 +317,9 @@ def for_reader(checkpoint: Checkpoint, durable: Frontier) -> Checkpoint:
 
 def from_reader(checkpoint: Checkpoint, durable: Frontier) -> Checkpoint | None:
     """
-    Return a reader's checkpoint for use at this node: extended over the writes that
-    were given up as lost, so that the feed does not wait for them (R28).
+    Return the checkpoint that a reader of the change feed has sent, extended over the
+    writes that the cluster has given up as lost, so that the feed does not wait for
+    them (R28).
 
     :returns: None if the reader must start over: it has received writes that were given
         up.
@@ -325,7 +337,7 @@ def from_reader(checkpoint: Checkpoint, durable: Frontier) -> Checkpoint | None:
 
 def until(vector: VersionVector, last: Dot) -> VersionVector:
     """
-    Return the part of a version vector up to the dot ``last``, in the order of actor,
-    then counter.
+    Return the part of a version vector that a scan of writes, in the order of actor,
+    then counter, has passed when it stops at the dot ``last``.
     """
     return {a: n for a, n in vector.items() if a < last[0]} | dict([last])

@@ -28,12 +28,14 @@ READ_BYTES_MAX = 4 * 2**20
 """Limit for the bytes of values that are read for one page of a key listing, including
 values that the page does not show."""
 EXAMINED_MAX = 2000
-"""Limit for the keys and folders that one page examines, deleted keys included."""
+"""Limit for the keys and folders that are examined for one page of a key listing,
+deleted keys included."""
 _STATE_BYTES = 250
 """The most bytes that the metadata of one listed key takes in an answer."""
 _CODE_POINT_BYTES = 4
 _LAST = chr(0x10FFFF) * KEY_CODE_POINTS_MAX
-"""A suffix that sorts after the rest of every key; appended to a folder to skip it."""
+"""A suffix that sorts after the rest of every key.  A key listing appends it to a
+folder (a common prefix of keys) to skip all keys in that folder."""
 
 
 class KeyPage(NamedTuple):
@@ -42,14 +44,16 @@ class KeyPage(NamedTuple):
     """
 
     keys: list[tuple[str, Antichain]]
-    """The listed keys that have a value, with their siblings; if the client has named
-    the keys, also those without one."""
+    """The keys on this page of a key listing, with their siblings.  Keys without a
+    value are included only if the client has asked for them by name."""
     folders: list[str]
     next: str | None
-    """The cursor for the next page (``Selection.after``); None on the last page."""
+    """The cursor for the next page of the key listing (``Selection.after``); None on
+    the last page."""
     upto: VersionVector
-    """A version vector that covers every version examined and its causal past, also
-    tombstones and losing siblings."""
+    """A version vector for the client's causal payload: covers every version read for
+    this page of a key listing, also tombstones and losing siblings, and their causal
+    pasts."""
 
 
 def read_keys(antichains: PendingSiblings, selection: Selection) -> KeyPage:
@@ -150,7 +154,10 @@ def _start(selection: Selection) -> str:
 
 
 def _folder(key: str, selection: Selection) -> str:
-    """Return the folder of a key, up to its first delimiter; empty if it is in none."""
+    """
+    Return the folder under which a key listing groups a key: the key up to and
+    including the first delimiter after the prefix; empty if there is no such delimiter.
+    """
     folder = ""
     for delimiter in selection.delimiter:
         if end := (folder or key).find(delimiter, len(selection.prefix)) + 1:
@@ -180,8 +187,9 @@ def _value_bytes(siblings: Antichain) -> int:
 
 def join_upto(examined: Iterable[Antichain]) -> VersionVector:
     """
-    Return a version vector that covers all versions in ``examined`` and their causal
-    pasts.  Fast for the usual case that compaction has dropped the pasts.
+    Return a version vector that covers the given siblings of several keys and their
+    causal pasts, for the causal payload of a client that has read these keys.  Fast for
+    the usual case that compaction has dropped the pasts.
     """
     dots: dict[Actor, int] = {}
     pasts = []

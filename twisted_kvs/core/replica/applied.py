@@ -87,8 +87,9 @@ class AppliedState:
     @property
     def actor(self) -> Actor:
         """
-        The writer identity that this node announces to peers: the first of its two
-        actors.
+        The writer identity (actor) that this node announces to peers, and normally
+        writes under.  It has a second one for writes that causally follow writes which
+        are missing here.
         """
         return self.writers.first.actor
 
@@ -99,8 +100,8 @@ class AppliedState:
         """The name of the last generation (agreed set) of retired actors that every
         member is known to have (R20)."""
         self._frontiers: dict[int, Frontier] = {}
-        """For each commit in flight, by number: the vectors that are durable after
-        it."""
+        """For each commit that is on its way to the disk, by number: the replica's
+        version vectors that become the durable ones when that commit is stored."""
         self.durable = frontier = self.frontier_of(stored)
         self._vv: VersionVector = frontier.vv
         self._clock = frontier.clock
@@ -205,11 +206,11 @@ class AppliedState:
 
     def forget_all(self, rng: random.Random) -> int:
         """
-        Become a proxy: drop all data and take a new writer identity.  The clock, the
-        vector of all writes heard of, is kept (R15).
+        Turn this replica into a proxy: drop all data and take a new writer identity.
+        The clock, the vector of all writes heard of, is kept (R15).
 
-        Only while ``idle``, and when every replica has all the writes that this one
-        has.
+        Call only when all changes are on disk (``idle``), and every replica has all the
+        writes that this one has.
         """
         assert self.idle, "versions under way would be dropped"
         self._clock = join(self._clock, self._vv)
@@ -227,14 +228,18 @@ class AppliedState:
         return self._commits.close(forget_all=True)
 
     def take_commit(self) -> Commit | None:
-        """Return the next commit to be stored; None if there is none."""
+        """
+        Return the replica's next batch of changes (commit), for the caller to write to
+        disk; None if there is none.
+        """
         if not self._commits.waiting and self._commits.dirty:
             self._commits.close()
         return self._commits.take()
 
     def committed(self, commit: Commit) -> None:
         """
-        Record that a commit is durable, so that clients and peers may see its changes.
+        Record that a batch of the replica's changes (commit) is on disk, so that
+        clients and peers may see these changes.
         """
         assert commit.number == self.durable_commit + 1, "durable in order (R6)"
         self.durable_commit = commit.number

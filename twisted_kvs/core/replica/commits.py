@@ -29,7 +29,7 @@ class CommitCollector:
         close: Callable[[], tuple[ReplicaState, GraveyardChanges | None]],
     ) -> None:
         """
-        Start with an empty open commit, number 1.
+        Start collecting a replica's changes for the disk, in an empty commit number 1.
 
         :param pending: knows what a commit changes at each key.
         :param close: called when a commit is closed; returns its state record, and what
@@ -75,7 +75,10 @@ class CommitCollector:
         self._touched[key] = None
 
     def minted(self, version: Version) -> None:
-        """Add a new write of this node, to be pushed when the commit is durable."""
+        """
+        Add a new write of this node to the next disk commit; it is pushed to peers when
+        that commit is durable.
+        """
         self._touched[version.key] = None
         self._minted.append(version)
 
@@ -85,8 +88,8 @@ class CommitCollector:
 
     def stage(self, part: StagePart) -> None:
         """
-        Add a part of a multi-part delta to the open commit, which must not have one yet
-        (``filling``).
+        Let the next disk commit store one received part of a large anti-entropy
+        transfer.  That commit must not have such a part yet (``filling``).
         """
         self._stage_part = part
 
@@ -111,7 +114,8 @@ class CommitCollector:
         self, validate: ValidateStage | None = None, *, forget_all: bool = False
     ) -> int:
         """
-        Close the open commit and open the next one.
+        Queue the changes collected so far as one commit for the storage to write, and
+        start collecting the next commit.
 
         :returns: the number of the closed commit.
         """
@@ -147,24 +151,25 @@ class CommitCollector:
 
     def take(self) -> Commit | None:
         """
-        Remove and return the oldest closed commit, for the storage to write; None if
-        there is none.
+        Remove and return the oldest commit that is queued for the storage to write;
+        None if there is none.
         """
         return self._ready.pop(0) if self._ready else None
 
     def each_minted(self) -> list[Version]:
         """
-        Return this node's own writes in all commits that were not handed to the storage
-        yet.
+        Return the versions that this node has created and not yet handed to the storage
+        in a commit; for the simulator's invariant checks.
         """
         closed = [version for commit in self._ready for version in commit.minted]
         return closed + self._minted
 
     def drop_all(self) -> int:
         """
-        Drop all commits that were not handed to the storage yet, after one has failed.
+        Discard all changes that still wait to be handed to the storage, because an
+        earlier disk commit has failed.
 
-        :returns: the last number that was in use; numbers are not reused.
+        :returns: the last commit number that was in use; numbers are not reused.
         """
         self._ready.clear()
         self._clear()

@@ -1,6 +1,6 @@
 """
-Opens CRDT values for changes by this process (R33), and garbage-collects their history
-(R34).
+Prepares the stored value of a key for CRDT changes by this process, such as INCR or
+SADD, and garbage-collects the history that CRDTs keep for merging (R33, R34).
 """
 
 from __future__ import annotations
@@ -48,8 +48,8 @@ class Forgettable(NamedTuple):
     """A time that the wall clocks of all members have passed; only CRDT writers older
     than that may be forgotten (R27)."""
     kept_from_us: int = COUNTER_MAX
-    """CRDT history from this wall-clock time on is kept, for a removed node that may
-    return."""
+    """The wall-clock time from which CRDT history must be kept, so that the changes of
+    a removed node can still be merged if it returns."""
     ended: Callable[[], Container[bytes]] = tuple
     """Returns the CRDT writer ids of retired processes, whose writes every member has
     (R20)."""
@@ -65,28 +65,33 @@ class CrdtEditor:
 
     def __init__(self, actor: Callable[[], Actor]) -> None:
         """
+        Make the editor through which one process changes CRDT values.
+
         :param actor: returns an actor (writer identity) under which the process writes
             now.
         """
         self._actor = actor
         self.decoded = DecodedValues()
         self._stamp = 2**32
-        """The clock for CRDT changes, which never goes back.  Starts at 2**32: with
-        lower stamps a packed cell could be as short as a tag, and the two are told
-        apart by length."""
+        """The clock for the timestamps of CRDT changes, which never goes back.  Starts
+        at 2**32: with lower ones, an item's full merge metadata (a cell) could pack as
+        short as its compact form (a tag), and the two are told apart by length."""
         self._known = Forgettable()
         self._doubted: dict[Dot, None] = {}
 
     @property
     def stable(self) -> VersionVector:
         """
-        The version vector of the writes that every member has, whose CRDT history this
-        process may drop.
+        The version vector of the writes that every member is known to have, so that
+        CRDTs may drop the history that they keep to merge these writes.
         """
         return self._known.stable
 
     def learn(self, known: Forgettable) -> None:
-        """Update the knowledge that decides which CRDT history may be dropped."""
+        """
+        Update what this node knows about the other members, such as the writes that all
+        of them have.  That decides which merge history CRDTs may drop.
+        """
         self._known = known
 
     def inspect(self, siblings: Antichain) -> None:
@@ -116,7 +121,8 @@ class CrdtEditor:
         state: State | None = None,
     ) -> Draft:
         """
-        Return a changeable CRDT draft of the value that a key's siblings show.
+        Return the value that a key's siblings show as a mutable CRDT (``Draft``), to
+        which a command applies its changes.
 
         :param replaces: whether the caller will only replace the whole value.
         :param state: the value, if the caller has it decoded; the draft changes it.
@@ -144,8 +150,9 @@ class CrdtEditor:
 
     def resume(self, state: State, wall_us: int) -> Draft:
         """
-        Return a new draft for further changes to a CRDT state that was opened in this
-        turn of the event loop.
+        Wrap a decoded CRDT in a new mutable ``Draft``, so that a further command can
+        change it.  The CRDT must have been prepared for changes (``begin``) in this
+        turn of the event loop, or be empty.
         """
         history, writer = state.history, writer_of(self._actor())
         # The stamp must be above every stamp that any node may fold; apart from that it
@@ -158,7 +165,10 @@ class CrdtEditor:
         return Draft(state, self._tick, writer, wall_us)
 
     def new_tag(self) -> bytes:
-        """Return a timestamp and writer id that no other change in the cluster has."""
+        """
+        Return an id that is unique in the cluster, as for a CRDT change or the record
+        of a list pop: a new timestamp, then this process's writer id.
+        """
         return make_tag(self._tick(), writer_of(self._actor()))
 
     def _tick(self) -> int:
@@ -169,9 +179,11 @@ class CrdtEditor:
         self, siblings: Antichain, value: bytes | None, expires: int, wall_us: int
     ) -> tuple[bytes | None, int]:
         """
-        Convert an overwrite or delete of a whole key into a CRDT value that records
-        what it removes, so that it merges with concurrent changes.  Return that value
-        and its expiry; the given ones if the conversion fails.
+        Convert an overwrite or delete of a whole key (SET, DEL) into a CRDT value that
+        records which contents it removes, so that concurrent changes such as SADD still
+        merge with it.
+
+        :returns: that value and its expiry; the given ones if the conversion fails.
         """
         try:
             draft = self.begin(siblings, wall_us, replaces=True)
@@ -182,7 +194,8 @@ class CrdtEditor:
 
     def _plan_sweep(self, state: State, dot: Dot, ts: int) -> None:
         """
-        Record in a CRDT which history can be dropped once every member has the version
+        Plan a CRDT's garbage collection: note in its history which records of removals
+        and of old, ended writers can be dropped once every member has the version
         ``dot``.
         """
         history, known = state.history, self._known

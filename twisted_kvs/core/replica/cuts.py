@@ -73,30 +73,36 @@ class Cuts:
         """
         self.known: VersionVector = EMPTY
         self.heard: VersionVector = EMPTY
-        """For each actor, the counter above which any node is known to have declared
-        its writes lost.  Ahead of ``known`` while this node may still have such writes,
-        which it must first save under new ids."""
+        """The writes that this node or any peer has declared lost (on no member's
+        disk): for each actor, the last counter before them.  Differs from ``known``,
+        which this node has accepted, while it may still have such writes and must first
+        save them under new ids."""
         self._on_change = on_change
 
     def load(self, stored: VersionVector) -> None:
-        """Reset the record of lost writes to the one on disk."""
+        """
+        Reset the record of the writes that the cluster has given up as lost to the one
+        on disk; at the start, and after a failed commit.
+        """
         self.known = self.heard = stored
 
     @property
     def settled(self) -> bool:
         """
-        Whether this node agrees with all that its peers have told it about which writes
-        are lost.
+        Whether this node has accepted every report from its peers that certain writes
+        are lost (on no member's disk).
 
-        If not, it may still have such writes, and must first save them under new ids.
+        If not, it may itself have a copy of such writes, which it must first write
+        again under new ids.
         """
         return self.heard is self.known
 
     @property
     def new(self) -> VersionVector:
         """
-        The writes that peers have declared lost and this node has not yet, because it
-        may still have them: for each actor, the last counter before them.
+        The writes that peers have declared lost (on no member's disk) and this node has
+        not yet, because it may have a copy to save first: for each actor, the last
+        counter before them.
         """
         return {a: n for a, n in self.heard.items() if self.known.get(a) != n}
 
@@ -107,10 +113,11 @@ class Cuts:
         self, theirs: VersionVector, claim: VersionVector, vv: VersionVector
     ) -> bool:
         """
-        Return whether versions from a peer may be applied, which requires that both
-        nodes have given up the same lost writes.
+        Return whether the versions in an anti-entropy transfer from a peer may be
+        applied, which requires that both nodes have given up the same writes as lost.
 
-        :param theirs: the cuts that the peer knows.
+        :param theirs: the writes that the peer has given up: for each actor, the last
+            counter before them.
         :param claim: the version vector that covers the peer's versions.
         :param vv: this node's version vector.
         """
@@ -134,10 +141,10 @@ class Cuts:
 
     def take_over(self) -> None:
         """
-        Accept as lost all writes that peers have declared lost, so that this node can
-        exchange data with them again.
+        Stop waiting for the writes that peers have declared lost (on no member's disk),
+        too.  Nodes exchange versions only if they agree on these.
 
-        It must have none of these writes any more.
+        This node must have no copy of these writes any more.
         """
         if not self.settled:
             self.known = self.heard
@@ -145,8 +152,9 @@ class Cuts:
 
     def give_up(self, lost: VersionVector, vv: VersionVector) -> None:
         """
-        Declare writes lost that no member has, so that nothing waits for them: for each
-        actor in ``lost``, all after the last counter that this node has.
+        Declare writes that are on no member's disk lost for good, so that reads and
+        compaction stop waiting for them.  For each actor in ``lost``, these are all
+        writes after the last one that this node has.
 
         :param vv: this node's version vector.
         """

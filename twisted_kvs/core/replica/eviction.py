@@ -31,13 +31,16 @@ def evict(
     names: bool,
 ) -> list[Version]:
     """
-    Evict keys, and return the new versions.
+    Evict keys to free space, by writing versions that remove their values; return these
+    versions.
 
     A key is left out if its eviction might replace a write that the replica lacks.
 
-    :param shown: what different keys show in the applied state.
+    :param shown: the winning version of each key to evict, including changes that are
+        not durable yet.
     :param stable: the version vector of the writes that every member has (R12).
-    :param names: whether all members understand ``Version.evicted``.
+    :param names: whether the new versions may list the versions that they evict
+        (``Version.evicted``), which all members must understand.
     """
     removals = [_removal(replica, one, stable, wall_us) for one in shown]
     return _remove(replica, removals if names else [(*r[:2], ()) for r in removals])
@@ -82,6 +85,7 @@ def _removal(
 def is_eviction(shown: Version, removal: Version) -> bool:
     """
     Return whether the version ``removal``, which removed the unexpired value ``shown``,
-    is an eviction and not a client's delete.
+    is an eviction and not a client's delete.  That decides between the keyspace
+    notifications ``evicted`` and ``del``.
     """
     return removal.is_seal or removal.ts == shown.ts - 1

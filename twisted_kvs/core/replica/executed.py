@@ -83,18 +83,21 @@ class ExecutedRequests:
         self._now = 0.0
         self._by_id: dict[str, Executed] = {}
         self._indexed: dict[Actor, dict[int, Executed]] = {}
-        """The executed requests by actor and counter of their first version, in
-        ascending order."""
+        """The records of executed write requests that are sent to peers with their
+        versions, so that peers recognise retries: by actor and counter of the request's
+        first version, in ascending order."""
         self._ends: tuple[deque[tuple[float, Executed]], ...] = deque(), deque()
-        """Two queues of (time to forget, request): one for ids of clients, one for ids
-        of forwarding nodes."""
+        """The write requests that are remembered to recognise retries, each after the
+        time at which to forget it.  One queue is for idempotency ids that clients
+        chose, the other for those that forwarding nodes made."""
         self._long: deque[tuple[int, list[bytes]]] = deque()
         """The Redis replies remembered for retries, of those requests that have long
         replies (above ``KEPT_BYTES_MAX``), with their size; the oldest first."""
         self._long_bytes = 0
         self.elsewhere: VersionVector = EMPTY
         """A version vector that covers the writes of the requests which this node has
-        forwarded and other nodes have executed."""
+        forwarded and other nodes have executed.  It goes into the causal payload when
+        this node answers a retry."""
 
     def __len__(self) -> int:
         return len(self._by_id)
@@ -104,7 +107,8 @@ class ExecutedRequests:
 
     def add_forwarded(self, request: Executed, vector: VersionVector) -> None:
         """
-        Remember a request that another node has executed for this one.
+        Remember a write request that this node has forwarded and another has executed,
+        so that a retry of it is recognised here.
 
         :param vector: the version vector of the causal payload in the answer.
         """
@@ -113,12 +117,14 @@ class ExecutedRequests:
 
     def add(self, request: Executed, *, indexed: bool = True) -> None:
         """
-        Remember an executed request.  If one id was executed twice, ``find`` returns
-        the first execution.
+        Remember an executed write request, so that a retry of it is not executed again.
 
-        Both are sent to peers, which may get the versions of only one.
+        If one idempotency id was executed twice, ``find`` returns the first execution.
+        The records of both executions are sent to peers, which may get the versions of
+        only one.
 
-        :param indexed: False if this node only forwarded it.
+        :param indexed: False if this node only forwarded the request; the record is
+            then not sent to peers.
         """
         known = self._by_id.get(request.id)
         if known is None:
@@ -149,8 +155,8 @@ class ExecutedRequests:
 
     def add_known(self, requests: Iterable[Executed], vv: VersionVector) -> None:
         """
-        Remember those executed requests from a peer whose writes this node's version
-        vector ``vv`` covers.
+        Remember the write requests that a peer reports as executed, to recognise their
+        retries; only those whose writes this node's version vector ``vv`` covers.
         """
         for request in sorted(requests, key=lambda request: request.first):
             if covers(vv, request.first):
@@ -158,7 +164,8 @@ class ExecutedRequests:
 
     def of(self, versions: Iterable[Version]) -> list[Executed]:
         """
-        Return the records of the requests that made ``versions``, to push with them.
+        Return the records of the client requests that made ``versions``.  They are
+        pushed to peers with the versions, so that the peers recognise retries.
         """
         found = []
         for version in versions if self._indexed else ():

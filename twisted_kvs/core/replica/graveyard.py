@@ -52,9 +52,9 @@ class Graveyard:
         self._graves_min = graves_min
         self.horizon: VersionVector = EMPTY
         self.packed_horizon: VersionVector = EMPTY
-        """The version vector above which the change feed can still report every delete,
-        in stored form: with retired actors abbreviated (R20).  Packed only when it
-        rises, because every commit stores it."""
+        """The version vector above which the change feed can still report every delete
+        (the horizon), as written to disk: with retired actors abbreviated.  Cached
+        until it rises, because every commit stores it (R20)."""
         self._clear(0)
 
     def _clear(self, graves: int) -> None:
@@ -87,18 +87,22 @@ class Graveyard:
 
     def lose(self) -> None:
         """
-        Record that the open commit removes keys without remembering their deletion, so
-        that readers of the change feed who are behind must start over.
+        Record that the next disk commit removes keys without remembering their deletion
+        for the change feed, so that readers of the feed that are behind must start
+        over.
         """
         self._traceless = True
 
     def close(self, floor: VersionVector, retired: Retired) -> GraveyardChanges | None:
         """
-        Return what the open commit changes in the list of compacted deletes; None if
-        nothing.  Raises the horizon if the list is too long or has become incomplete.
+        Return how the next disk commit changes the list of deleted keys that is kept
+        for the change feed; None if not at all.
 
-        :param floor: the compaction floor after this commit; covers every seal that was
-            dropped.
+        If the list is too long or has become incomplete, it is given up: the horizon,
+        the version vector below which readers must start over, rises to ``floor``.
+
+        :param floor: the compaction floor after this commit; covers every tombstone
+            (seal) that compaction has dropped.
         :param retired: the retired actors, to abbreviate the stored horizon.
         """
         if not (self._new or self._traceless or self._outdated):

@@ -66,8 +66,8 @@ def hidden_versions(siblings: Antichain) -> tuple[list[Version], int]:
 
 def _loses(one: Hidden, won: Version) -> bool:
     """
-    Return whether a restored sibling would lose against ``won`` and stay hidden, rather
-    than be merged with it as a CRDT (R32).
+    Return whether a losing sibling from a backup, once restored, would lose against the
+    key's winner ``won`` again, rather than be merged with it as a CRDT (R32).
     """
     if not (merges(one.value) or merges(won.value)):
         return True

@@ -35,13 +35,14 @@ def fresh_state(
 
 class Membership:
     """
-    One node's view, replication factor K and protocol version, including changes that
-    are not durable yet.
+    One node's record of the cluster: the list of members (view), the replication factor
+    K and the protocol version, including changes that are not durable yet.
     """
 
     def __init__(self, record: ViewRecord, *, on_change: Callable[[], None]) -> None:
         """
-        Start from the membership record that is on disk.
+        Load the cluster's members, K and the protocol version from this node's stored
+        record.
 
         :param on_change: called after each change, which the next commit stores.
         """
@@ -78,8 +79,9 @@ class Membership:
 
     def drop_assumption(self) -> None:
         """
-        Stop assuming that the cluster speaks the newest protocol version: after a
-        restart, too, use only the version that the members have agreed on (R29).
+        Record that a new node no longer assumes that its cluster speaks the newest
+        protocol version, because a peer uses an older one.  After a restart, too, it
+        then uses only the version that the members have agreed on (R29).
         """
         self._change(assumed=0)
 

@@ -69,8 +69,9 @@ class Frontier(msgspec.Struct, frozen=True, gc=False):
     @property
     def closed(self) -> VersionVector:
         """
-        The replica's version vector if it covers the causal past of each of its writes,
-        as it usually does; otherwise the empty vector.
+        A version vector for a causal payload that stands for all that this replica has:
+        its own, if that covers the causal past of each of its writes, as it usually
+        does; otherwise the empty vector.
         """
         return self.vv if leq(self.clock, self.vv) else EMPTY
 
@@ -98,7 +99,8 @@ class Minted(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """Whether the write created the key: the node showed no value of it before."""
     payload: Payload
     commit: int
-    """The number of the commit that must be durable before the write is answered."""
+    """The number of the disk commit that stores this local write; the client is
+    answered only when that commit is durable."""
 
 
 class Compacted(msgspec.Struct, frozen=True, gc=False, kw_only=True):
@@ -106,11 +108,11 @@ class Compacted(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
     commit: int
     changed: int
-    """The number of keys at which a causal past was dropped, or a seal (compaction's
-    tombstone) was dropped or written."""
+    """The number of keys that this compaction has changed: it dropped a causal past, or
+    dropped or wrote one of its own tombstones (a seal)."""
     seals: int
-    """The number of seals (compaction's tombstones) written.  They are ordinary writes,
-    to be pushed to peers (R9)."""
+    """The number of seals that this compaction has written: tombstones that lose every
+    conflict.  They are ordinary writes, to be pushed to peers (R9)."""
 
 
 class Taken(msgspec.Struct, frozen=True, gc=False, kw_only=True):
@@ -119,7 +121,9 @@ class Taken(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     commit: int
     """The number of the commit that must be durable before the push is acknowledged."""
     gap: bool
-    """Whether writes are missing before a pushed one: pull from the sender (R8)."""
+    """Whether a write that a peer has pushed could not be applied, because earlier
+    writes of its actor are missing here.  This node must then pull from that peer
+    (R8)."""
     taken: int
     """The number of pushed versions that were new to this node."""
 
@@ -136,8 +140,9 @@ class Stage:
     claim: VersionVector
     lamport: int
     upto: VersionVector
-    """A version vector that covers the received versions and their causal pasts.  It is
-    merged into the node's clock when the delta becomes visible."""
+    """A version vector that covers the versions received in this anti-entropy transfer,
+    and their causal pasts.  When the transfer becomes visible, it is merged into the
+    node's vector of all writes heard of (the clock)."""
     floor: VersionVector = field(default_factory=dict)
     """The version vector below which the sender of this transfer has compacted
     tombstones and history.  The receiver gets none of these either, so it raises its
@@ -150,15 +155,16 @@ class Stage:
     """The records of the requests that made the delta's versions, to recognise
     retries."""
     staged: dict[Actor, int] = field(default_factory=dict)
-    """The version vector of what has been received so far; a resumed delta leaves it
-    out."""
+    """The version vector of what this multi-part anti-entropy transfer has delivered so
+    far.  If the transfer is interrupted and resumed, the sender leaves that out."""
     last: Actor | None = None
-    """The actor of the last version received; the sender lists one actor after the
-    other."""
+    """The actor (writer identity) of the last version received in this anti-entropy
+    transfer.  Versions arrive grouped by actor, so a new actor means that the previous
+    one is complete."""
     relists: bool = False
-    """Whether the sender of a full resynchronisation starts its list of the versions to
-    keep anew with the next part, because the transfer was resumed from a new
-    snapshot."""
+    """Whether a full resynchronisation was just resumed from a new snapshot of the
+    sender.  The sender lists all versions that it has, so that the receiver can remove
+    the others; that list then starts anew, and the part stored so far is deleted."""
     cuts: VersionVector = field(default_factory=dict)
     """The lost writes that the sender of this transfer has stopped waiting for: for
     each actor, the last counter before them.  The transfer may be applied only if this

@@ -67,15 +67,18 @@ class _Validation:
 
 
 class Difference(NamedTuple):
-    """The versions that a commit inserts, removes or strips of their causal past."""
+    """
+    What one disk commit changes in the store: the versions that it inserts, removes, or
+    strips of their causal past.
+    """
 
     inserted: list[Version]
     removed: list[Version]
     without_past: list[Dot]
     """The dots of the versions whose causal past compaction drops (R11)."""
     conflicts: int
-    """The number of keys that got a new version and have several siblings now, for the
-    metric of conflicts."""
+    """The number of keys to which a disk commit adds a version and that then have
+    several siblings; for the metric of write conflicts."""
 
 
 class PendingSiblings:
@@ -94,8 +97,8 @@ class PendingSiblings:
         self._steps: dict[str, list[tuple[int, Antichain]]] = {}
         self._validations: list[_Validation] = []
         self._forgotten: int | None = None
-        """The number of the commit in flight that drops all stored data, if there is
-        one."""
+        """The number of the disk commit that drops all stored data because this replica
+        becomes a proxy, while that commit is under way; otherwise None."""
         self._recent: LruCache[str, Antichain] = LruCache(
             CACHE_BYTES_MAX,
             size=_size,
@@ -114,7 +117,10 @@ class PendingSiblings:
         return siblings
 
     def is_in_memory(self, key: str) -> bool:
-        """Return whether the siblings of a key are known without reading the store."""
+        """
+        Return whether a key's siblings are cached or part of a pending commit, so that
+        looking them up needs no disk read.
+        """
         return key in self._steps or self._recent.get(key) is not None
 
     def prepare(self, keys: Iterable[str]) -> None:
@@ -186,7 +192,8 @@ class PendingSiblings:
         self, prefix: str, choose: KeyFilter, *, applied: bool = False
     ) -> Iterator[tuple[str, Antichain]]:
         """
-        Yield the chosen keys with a prefix and their siblings, in no order.
+        Search for keys, for KEYS or SCAN in a Lua script: yield those that begin with
+        ``prefix`` and pass the filter ``choose``, with their siblings, in no order.
 
         Of the other keys only the names are read.  Values may be ``UNREAD``.
 
@@ -213,7 +220,10 @@ class PendingSiblings:
         return list(self._steps)
 
     def growth_bytes(self) -> int:
-        """Return the bytes of keys and values that the commits in flight add."""
+        """
+        Return by how many bytes the stored keys and values will grow once the pending
+        commits are on disk; negative if they shrink.  Eviction counts these, too.
+        """
         changes = self._steps.values()
         after = data_bytes([version for steps in changes for version in steps[-1][1]])
         before = data_bytes([version for steps in changes for version in steps[0][1]])
@@ -250,9 +260,9 @@ class PendingSiblings:
 
     def _listed_step(self, *, applied: bool) -> int:
         """
-        Return the index of the state that a key listing shows, among the states of a
-        key with commits in flight: the newest (-1) if ``applied``, else the durable one
-        (0).
+        Return which entry a key listing should show from a key's list of states, which
+        has the one on disk and then one for each pending commit: the last (-1) if
+        ``applied``, else the first (0).
         """
         if applied and (self._validations or self._forgotten is not None):
             raise Overloaded("this node is storing many writes of others; try again")
@@ -298,9 +308,11 @@ class PendingSiblings:
         before: Antichain | None = None,
     ) -> None:
         """
-        Record that ``commit``, the newest one, changes a key to ``siblings``.
+        Set a key's siblings in memory, as a change that the newest disk commit, number
+        ``commit``, will store.
 
-        :param before: what ``applied`` returned in this turn; None: it is read again.
+        :param before: the key's siblings until now, if the caller got them from
+            ``applied`` in this turn of the event loop; None: they are read again.
         """
         steps = self._steps.get(key)
         if steps is None:
@@ -336,8 +348,8 @@ class PendingSiblings:
 
     def difference(self, keys: Iterable[str], commit: int) -> Difference:
         """
-        Return the versions that ``commit``, the newest one, inserts and removes at
-        ``keys``.
+        Return the versions that the storage must insert and remove at ``keys`` to carry
+        out the newest disk commit, number ``commit``.
 
         A version that came and went within the commit does not appear.
         """
@@ -395,13 +407,17 @@ class PendingSiblings:
         self._validations.append(validation)
 
     def forget_all(self, commit: int) -> None:
-        """Record that ``commit`` drops all keys.  No other commit may be in flight."""
+        """
+        Treat all keys as gone from the disk commit number ``commit`` on, which empties
+        the store of a replica that becomes a proxy.  No other commit may be in flight.
+        """
         assert not self._steps and not self._validations
         self._forgotten = commit
 
     def published(self, commit: int) -> None:
         """
-        Record that all commits up to ``commit`` are durable, so that reads show them.
+        Record that all disk commits up to number ``commit`` are durable, so that
+        clients' reads show their changes from now on.
         """
         if self._forgotten is not None and self._forgotten <= commit:
             self._forgotten = None
@@ -422,7 +438,10 @@ class PendingSiblings:
         self._steps = left
 
     def clear(self) -> None:
-        """Drop every change that is not durable, after a failed commit (R6)."""
+        """
+        Drop the cache and all changes of keys that are only in memory, to roll back
+        after a failed disk commit (R6).
+        """
         self._steps.clear()
         self._validations.clear()
         self._forgotten = None

@@ -34,7 +34,10 @@ class VersionReader(Protocol):
         """
 
     def keys(self, first: str, count: int) -> list[str]:
-        """Return ``count`` sorted keys from ``first`` on; some may have no siblings."""
+        """
+        Return the names of up to ``count`` stored keys from ``first`` on, sorted,
+        without reading their versions; some may turn out to have no siblings.
+        """
 
     def listed(
         self, first: str, *, values: bool = True

@@ -38,7 +38,10 @@ class ReadTimes:
             self.times = self.latest(self._size_max * 3 // 4)
 
     def latest(self, count: int) -> dict[int, int]:
-        """Return the ``count`` read times, by key hash, that this node learned last."""
+        """
+        Return when keys were last read, by key hash, for the ``count`` keys whose reads
+        this node has learned of most recently; for LRU eviction.
+        """
         return dict(islice(self.times.items(), max(len(self.times) - count, 0), None))
 
 

@@ -129,8 +129,8 @@ class Replica(AppliedState):
 
     def applied_lacks(self, key: str, vector: VersionVector) -> bool:
         """
-        Return whether a read of ``key`` would miss writes that ``vector`` names even
-        after the pending commits are on disk.
+        Return whether a read of ``key`` would miss writes that a client's causal
+        payload (``vector``) depends on, even after the pending commits are on disk.
         """
         if leq(vector, self._vv):
             return False
@@ -139,8 +139,8 @@ class Replica(AppliedState):
 
     def etag(self, key: str, *, wall_us: int) -> str:
         """
-        Return the ETag of a key, including uncommitted changes; empty if the key has no
-        value.
+        Return the ETag of a key, including changes that are not on disk yet; empty if
+        the key has no value.
         """
         siblings = self.antichains.applied(key)
         return siblings_etag(siblings) if visible(siblings, wall_us=wall_us) else ""
@@ -149,8 +149,8 @@ class Replica(AppliedState):
         self, keys: Sequence[str], payload: Payload, *, repeated: bool = False
     ) -> Payload:
         """
-        Return the causal payload for an answer that shows no version: it covers the
-        client's payload and all committed writes of ``keys``.
+        Return the causal payload for an answer that is not a plain read, as for a
+        failed condition: it covers the client's and all committed writes of ``keys``.
 
         Advances the Lamport counter, as a read does.
 
@@ -250,7 +250,8 @@ class Replica(AppliedState):
         self, writes: Sequence[tuple[tuple[str, bytes | None, int], int, Evicted]]
     ) -> list[Version]:
         """
-        Write a batch for no client: it replaces only the versions that this node has.
+        Write a batch on the node's own behalf, as for eviction.  With no client's
+        causal payload, it replaces only the versions that this node has.
 
         :param writes: each as for ``put_together``, with its timestamp and the
             versions that it evicts.
@@ -290,7 +291,9 @@ class Replica(AppliedState):
         return join(self._floor, *upto)
 
     def _add(self, version: Version, siblings: Antichain) -> None:
-        """Add a local write, which replaces ``siblings``: all versions of its key."""
+        """
+        Put a local write into the next commit, in place of all its key's siblings.
+        """
         self.antichains.change(
             version.key, (version,), self._commits.number, before=siblings
         )
@@ -298,8 +301,8 @@ class Replica(AppliedState):
 
     def _advance(self, writer: Writer, knew: VersionVector) -> None:
         """
-        Extend version vector and clock by the latest writes of ``writer``, whose causal
-        past was ``knew``.
+        Add the latest local writes, made by ``writer`` with the causal past ``knew``,
+        to the replica's version vector and its vector of all writes heard of (clock).
         """
         vv, upto = self._vv, writer.upto
         # Usually ``knew``, VV and the clock are one object, and no join is needed.
@@ -319,20 +322,22 @@ class Replica(AppliedState):
 
     def hear_clock(self, vector: VersionVector) -> None:
         """
-        Merge a peer's version vector into a proxy's clock, the vector of all writes
-        that it has heard of.  ``vector`` must cover the causal past of each of its
-        writes (R12).
+        On a proxy, record that the writes in a peer's version vector exist: merge it
+        into the clock, the vector of all writes heard of.  ``vector`` must cover the
+        causal past of each of its writes (R12).
         """
         self._clock = join(self._clock, vector)
 
     @property
     def reported_clock(self) -> VersionVector:
         """
-        The vector of all writes that this node has heard of, as it may be reported to
-        peers for compaction (R12).
+        The version vector of all writes that this node has heard of, to report to
+        peers, which decide by it what they may compact (R12).
 
-        While a commit is pending, this is the vector of the last commit: it must name
-        nothing that was heard after a local write that is not on disk yet (hole H20).
+        While a commit is pending, this is the vector on disk: it must name nothing
+        heard after a local write that is not durable yet.  Otherwise peers could
+        compact a delete before that older write reaches them, and then show the write
+        (hole H20).
         """
         return self._clock if self.idle else self.durable.clock
 
@@ -394,13 +399,13 @@ class Replica(AppliedState):
 
     def finish_stage(self, stage: Stage) -> int | None:
         """
-        Finish receiving a multi-part delta: make all its staged versions visible, and
-        advance the version vectors and the Lamport counter in the same turn (R7).
+        Finish a multi-part anti-entropy transfer: make all its versions visible, and
+        advance the version vectors and the Lamport counter at the same time (R7).
 
         All parts must be durable.
 
-        :returns: the commit that does it; None if the stage must not become valid any
-            more (``Staging.void``) and was dropped.
+        :returns: the commit that does it; None if the transfer can no longer be applied
+            (see ``Staging.void``) and was dropped.
         """
         taken = self._holds_all and self.cuts.admit(stage.cuts, stage.claim, self._vv)
         if not taken or self.staging.void(stage, self._vv):
@@ -424,9 +429,9 @@ class Replica(AppliedState):
 
     def fold(self, versions: int) -> None:
         """
-        Let the next commit do one slice of the cleanup after a large anti-entropy
-        transfer: merge up to ``versions`` of the received versions, which were stored
-        apart, into the ordinary ones (R7).
+        Let the next commit do part of the cleanup after a large anti-entropy transfer,
+        whose versions are at first stored apart from the others: merge up to
+        ``versions`` of them into the ordinary ones (R7).
         """
         self._commits.fold(versions)
 
@@ -530,11 +535,11 @@ class Replica(AppliedState):
 
     def forget_pasts(self, pasts: Pasts) -> None:
         """
-        Drop the stored causal pasts of a range of versions, if the compaction floor
-        covers these pasts (R11).
+        Compact a range of stored versions: drop their causal pasts, if the compaction
+        floor, the version vector that then stands in for them, covers these (R11).
 
-        That floor must already be on disk: a read may see the rows of a commit before
-        the node has published the commit's floor.  Versions in the cache keep their
+        That floor must already be on disk: a read may see a commit's changes in the
+        store before the node uses the commit's floor.  Versions in the cache keep their
         pasts, which does no harm.
         """
         assert self.compactable, "staged versions may need the pasts"
@@ -555,7 +560,7 @@ class Replica(AppliedState):
         return lost
 
     def add_concurrent(self, version: Version) -> None:
-        """Add a local write that leaves the versions concurrent with it as siblings."""
+        """Put a local write into the next commit; concurrent versions stay siblings."""
         self._accept(version)
         self._commits.minted(version)
         self._vv = including(self._vv, version.dot)
@@ -587,8 +592,8 @@ class Replica(AppliedState):
 
 def _self_contained(siblings: Antichain) -> list[Version]:
     """
-    Return the siblings whose value alone reflects all earlier writes of their key: all
-    but lists and streams, whose elements are stored under separate internal keys (rows)
-    that this node may not have received yet (R42).
+    Return the siblings that can be read without waiting for earlier writes of their
+    key: all but lists and streams, whose elements are stored under separate internal
+    keys (rows) that this node may not have received yet (R42).
     """
     return [one for one in siblings if not kind_of(one.value or b"").is_sequence]
