@@ -1,4 +1,4 @@
-"""Answers in HTTP, complete or as a stream."""
+"""The types that HTTP endpoints return: a complete response, or a streamed one."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from twisted_kvs.core.values import JSON
 
 
 class Answer(NamedTuple):
-    """An answer to a client."""
+    """A complete HTTP response: its status, body and headers."""
 
     status: int
     body: bytes
@@ -44,7 +44,8 @@ class Chunks(Protocol):
 
 class Stream(NamedTuple):
     """
-    An answer of any length, which may stay open for days.
+    A streamed HTTP response of any length, such as the change feed; it may stay open
+    for days.
 
     When it starts, the port drops the body of the request.
     """

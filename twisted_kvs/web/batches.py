@@ -1,4 +1,4 @@
-"""Parse the body of a batch."""
+"""Parse the body of ``POST /v1/batch``, an atomic write of several keys."""
 
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ BODY_BYTES_MAX = 22 * 2**20
 """Size limit for the body of ``POST /v1/batch``, independent of the configured limit
 for values.  The largest possible value fits into it in base64."""
 DEPTH_MAX = parsing.JSON_DEPTH_MAX + 2
-"""Limit for JSON nesting in a batch, whose values are two levels deeper."""
+"""Limit for JSON nesting in the body of ``POST /v1/batch``, where a value lies two
+levels deeper than in a write of one key."""
 _ELEMENT_ITEMS = ITEMS_MAX // ELEMENTS_MAX
 _ETAG = re.compile("[!#-~]+")
 _PLACE = re.compile(r"\$\[([0-9]+)\]")
@@ -34,7 +35,10 @@ epoch.  It has enough digits for any time that a version can hold."""
 
 
 class KeyWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A key and what it should hold, as clients send it."""
+    """
+    The JSON object by which a client writes or deletes one key in a batch or a bulk
+    load.
+    """
 
     key: str | msgspec.UnsetType = msgspec.UNSET
     key_base64: bytes | msgspec.UnsetType = msgspec.UNSET
@@ -58,7 +62,7 @@ class KeyWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     base64: bytes | msgspec.UnsetType = msgspec.UNSET
     """A binary value to write, in base64; sent in place of the JSON field ``value``."""
     content_type: str | msgspec.UnsetType = msgspec.UNSET
-    """The media type of a binary value."""
+    """The media type to store with the binary value in ``base64``."""
     ttl: Annotated[int, msgspec.Meta(ge=1, le=TTL_S_MAX)] | msgspec.UnsetType = (
         msgspec.UNSET
     )
@@ -182,9 +186,11 @@ def _parse_write(text: bytes, value_bytes_max: int) -> Write:
 
 def expiring(write: Write, item: KeyWrite) -> Write:
     """
-    Return a write with the ``ttl`` or ``expires`` that the client has given.
+    Return ``write`` with the expiry that the client has given in the JSON field ``ttl``
+    or ``expires``, if any.
 
-    :raises BadRequest: if it has no value, or two such times.
+    :raises BadRequest: if ``write`` has no value, both fields are given, or ``expires``
+        is invalid.
     """
     if item.ttl is msgspec.UNSET and item.expires is msgspec.UNSET:
         return write
@@ -206,10 +212,13 @@ def parse_value(
     item: KeyWrite, value_bytes_max: int | None, *, offset: int = 0
 ) -> bytes | msgspec.UnsetType | None:
     """
-    Return the value of a write as it is stored.
+    Convert the value in a client's JSON write (of a batch or a bulk load) to the bytes
+    that are stored.
 
-    :param value_bytes_max: None for a value that a cluster has stored.
-    :param offset: how many elements of a list or stream earlier lines have had.
+    :param value_bytes_max: the size limit; None for a value that a cluster has stored
+        before, such as one from a backup.
+    :param offset: how many elements of this list or stream were in earlier lines of the
+        bulk load.
     :returns: None if the write deletes; ``UNSET`` if it says nothing about the value.
     :raises KVSError: if it is invalid or too large.
     """

@@ -30,7 +30,10 @@ Reason: TypeAlias = Literal["timestamp", "address", "merge"]
 
 
 def to_json(body: object) -> bytes:
-    """Return a body as it is sent: with a line break, for clients in a terminal."""
+    """
+    Encode an HTTP response body as JSON, with a final line break for clients in a
+    terminal.
+    """
     return msgspec.json.encode(body) + b"\n"
 
 
@@ -41,7 +44,7 @@ class Success(
 
 
 class Error(msgspec.Struct, frozen=True, tag_field="result", tag="error"):
-    """The answer if a request fails."""
+    """The JSON body of an HTTP error response."""
 
     msg: str
     """What was wrong, and what is expected."""
@@ -57,7 +60,10 @@ class DetailedError(Error, frozen=True):
 
 
 class ValueFields(TypedDict, total=False):
-    """The fields of a value, which several bodies have."""
+    """
+    The JSON fields that describe a stored value; shared by several kinds of HTTP
+    response.
+    """
 
     kind: KindName
     length: int
@@ -96,7 +102,7 @@ class KeyState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     content_type: Optional[str] = UNSET
     """The media type of a binary value."""
     deleted: Optional[OnlyTrue] = UNSET
-    """True if the key has no value."""
+    """True if the key is deleted or does not exist; it has no value then."""
     expires: Optional[str] = UNSET
     """When the value expires, in seconds since the epoch with six decimals."""
     siblings: Optional[int] = UNSET
@@ -104,7 +110,7 @@ class KeyState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 
 class KeyLine(KeyState, frozen=True, kw_only=True, tag_field="type", tag="key"):
-    """A line of the feed: the state of a key."""
+    """A line of the change feed (``GET /v1/watch``): the current state of one key."""
 
     hidden: Optional[list[ValueFields]] = UNSET
     """The key's concurrent versions that have lost against the shown one, the highest
@@ -115,7 +121,10 @@ class KeyLine(KeyState, frozen=True, kw_only=True, tag_field="type", tag="key"):
 
 
 class ResetLine(msgspec.Struct, frozen=True, tag_field="type", tag="reset"):
-    """A line of the feed: discard your copy, all keys follow."""
+    """
+    A line of the change feed that tells the reader to discard its copy of the keys,
+    because all of them are sent next.
+    """
 
 
 class CheckpointLine(
@@ -127,11 +136,12 @@ class CheckpointLine(
 
     checkpoint: str
     live: bool
-    """Whether the reader has caught up with the node; otherwise more follows at
-    once."""
+    """Whether the reader of the change feed has caught up with the node at this
+    checkpoint; otherwise more lines follow at once."""
     causal_payload: str
     stale: Optional[bool] = UNSET
-    """True while the node may lack writes that the request's causal payload names."""
+    """True while the node that sends the change feed may lack writes that the client
+    has already seen, according to its causal payload."""
 
 
 class Listing(Success, frozen=True, kw_only=True):
@@ -177,7 +187,10 @@ class VersionState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 
 class Fate(msgspec.Struct, frozen=True, kw_only=True):
-    """What has become of an earlier write: whether it won, lost or was replaced."""
+    """
+    In ``GET /v1/versions/KEY``: whether the earlier write that the client asks about
+    has won, has lost to a concurrent write, or was replaced.
+    """
 
     dot: str
     fate: FateName
@@ -203,7 +216,7 @@ class Versions(Success, frozen=True, kw_only=True):
 
 
 class Stored(Success, frozen=True, kw_only=True):
-    """The answer to a write of one key."""
+    """The JSON answer to a successful PUT or DELETE of one key."""
 
     node_id: int
     """Number of the node that first stored the write."""
@@ -212,7 +225,10 @@ class Stored(Success, frozen=True, kw_only=True):
 
 
 class Found(Stored, frozen=True, kw_only=True):
-    """The answer of ``GET /kv-store/KEY``; the other fields are about its write."""
+    """
+    The answer of ``GET /kv-store/KEY``: the value, and the node and time at which it
+    was written.
+    """
 
     value: msgspec.Raw
     kind: Optional[KindName] = UNSET
@@ -224,7 +240,7 @@ class Found(Stored, frozen=True, kw_only=True):
 
 
 class WriteResult(msgspec.Struct, frozen=True, kw_only=True):
-    """What one write of a batch has done."""
+    """The outcome of one write in ``POST /v1/batch``, with its own HTTP status."""
 
     status: Literal[200, 201, 404]
     etag: Optional[str] = UNSET
@@ -265,29 +281,38 @@ class Loaded(Success, frozen=True, kw_only=True):
 
 
 class NodeDetails(Success, frozen=True):
-    """Whether a node is a replica."""
+    """
+    The answer of ``GET /kv-store/get_node_details``: whether the node is a replica,
+    which stores keys, or only forwards requests.
+    """
 
     replica: Literal["Yes", "No"]
 
 
 class Replicas(Success, frozen=True):
-    """The addresses of the replicas."""
+    """
+    The answer of ``GET /kv-store/get_all_replicas``: the addresses of the nodes that
+    store the keys.
+    """
 
     replicas: list[str]
 
 
 class ViewUpdated(Success, frozen=True, kw_only=True):
-    """The answer to a change of the view."""
+    """
+    The answer of ``PUT /kv-store/update_view``, which changes the cluster's list of
+    members.
+    """
 
     msg: Literal["success"] = "success"
     node_id: Optional[int] = UNSET
-    """Number of the node that was added."""
+    """The number of the node that the request has added to the cluster."""
     number_of_nodes: int
     """How many members of the cluster are alive."""
 
 
 def line_of(entry: Entry) -> KeyState:
-    """Return the state of a key as a line of the feed."""
+    """Convert a key's entry to the JSON object that the change feed sends for it."""
     line = state_of(entry, KeyLine)
     if not (entry.hidden or entry.omitted):
         return line
@@ -324,7 +349,10 @@ def listing_of(page: Listed, token: str) -> Listing:
 
 
 def versions_of(found: Examined, token: str, dot: Dot | None) -> Versions:
-    """Return the versions of a key, and what has become of the write ``dot``."""
+    """
+    Build the JSON body of ``GET /v1/versions/KEY``: a key's concurrent versions and, if
+    the client has given the id of a write (``dot``), whether that write has won.
+    """
     siblings = found.siblings
     decided_by: Reason | None = None
     merged: Optional[ValueFields] = UNSET

@@ -83,7 +83,10 @@ def check_type(headers: Mapping[bytes, bytes]) -> None:
 
 
 def check_line_nesting(text: bytes) -> Iterator[None]:
-    """Check that no value is nested too deeply; like ``parsing.check_nesting``."""
+    """
+    Raise ``BadRequest`` if a JSON value in a line of a bulk load is nested too deeply.
+    Yields between steps, like ``parsing.check_nesting``.
+    """
     try:
         yield from parsing.check_nesting(text)
     except BadRequest as too_deep:
@@ -167,7 +170,10 @@ class LineSplitter:
         yet."""
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Return the lines that end in ``data``, without their ends."""
+        """
+        Take the next bytes of a bulk load's body; return the lines that they complete,
+        without line breaks.
+        """
         start, newline, rest = data.partition(b"\n")
         self._begun.append(start)
         self.begun_bytes += len(start)
@@ -179,5 +185,8 @@ class LineSplitter:
         return lines
 
     def end(self) -> list[bytes]:
-        """Return the last line, if the body does not end with a line break."""
+        """
+        At the end of a bulk load's body, return its last line if that has no line
+        break.
+        """
         return [b"".join(self._begun)] if self.begun_bytes else []

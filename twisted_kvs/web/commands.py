@@ -36,7 +36,7 @@ _EXPECTED = "expected one for keys, strings, counters, hashes, sets, lists or st
 
 
 class Bytes(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """An argument or a result that is no text."""
+    """A binary argument or result of a Redis command in ``POST /v1/commands``."""
 
     base64: bytes
 
@@ -151,9 +151,10 @@ def _of_command(at: int, error: KVSError) -> KVSError:
 
 def results_of(packed: bytes) -> list[object] | KVSError | None:
     """
-    Return the replies of a transaction as JSON values, or the error that aborted it.
+    Decode the packed outcome of ``POST /v1/commands``: the Redis replies as JSON
+    values, or the error that aborted the transaction.
 
-    :returns: None if it is repeated, and its outcome was too long to be kept (R22).
+    :returns: None for a retried request whose outcome was too long to be kept (R22).
     """
     if not packed:
         return None

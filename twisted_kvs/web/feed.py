@@ -1,4 +1,4 @@
-"""Writes the pages of the feed as lines, each a JSON object (R26)."""
+"""Encodes the change feed of ``GET /v1/watch`` as one JSON object per line (R26)."""
 
 from __future__ import annotations
 
@@ -69,7 +69,10 @@ class FeedLines:
 
 
 class _Pages(NamedTuple):
-    """The body of one reader's change feed: encoded pages, as ``Chunks``."""
+    """
+    The streamed HTTP body of one client's change feed: waits for each page of changes
+    and encodes it.
+    """
 
     watch: Watch
     write: Callable[[Watched], bytes]

@@ -31,7 +31,10 @@ class HealthApi:
     """Answers liveness and readiness probes."""
 
     def __init__(self, obstacle: Callable[[], str | None]) -> None:
-        """Report on a node; ``obstacle`` returns why it is not ready, or None."""
+        """
+        Set up a node's health checks; ``obstacle`` returns why the node is not ready
+        for clients, or None.
+        """
         self._obstacle = obstacle
 
     def live(self, request: HttpRequest) -> Answer:

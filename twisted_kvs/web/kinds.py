@@ -65,7 +65,7 @@ _RANKED = msgspec.json.Decoder(dict[str, float | Literal["inf", "-inf"]]).decode
 
 
 class Shown(NamedTuple):
-    """A value as HTTP clients get it."""
+    """A stored value converted for an HTTP response, with its data type and length."""
 
     value: bytes
     """The value to show to an HTTP client, as JSON text or binary; a CRDT is converted
@@ -179,7 +179,10 @@ def _of_entries(
 
 
 def _strings(text: bytes) -> int:
-    """Count the strings of a JSON text; to decode millions would block the reactor."""
+    """
+    Count the strings in a client's JSON text without decoding it, to check size limits
+    first: decoding millions would block the reactor.
+    """
     return text.replace(b"\\\\", b"").replace(b'\\"', b"").count(b'"') // 2
 
 

@@ -29,14 +29,19 @@ from .port.request import HttpRequest, Reply, Right, Route
 
 
 class _AnyPath(PathConverter):
-    """The rest of a path, whatever slashes it has."""
+    """
+    A URL converter that matches the whole rest of a path, so that a key may contain any
+    slashes.
+    """
 
     regex = ".*"
     part_isolating = False
 
 
 def make_app() -> Klein:
-    """Return an app without routes, for a class that declares its own."""
+    """
+    Return a Klein web app without routes that keeps the slashes in keys as they are.
+    """
     app = Klein()
     # A key may contain any slashes.  Klein would merge them and redirect the client.
     app.url_map.merge_slashes = False

@@ -143,7 +143,10 @@ def listed_names(query: bytes) -> list[str]:
 
 
 def _pairs(query: bytes) -> tuple[int | None, list[tuple[str, str]]]:
-    """Return the database that a query names, and all of its parameters."""
+    """
+    Parse the URL query of a key listing or change feed: return its Redis database
+    (``db``), if any, and all parameters as name-value pairs.
+    """
     if not query:
         return None, []
     database, fields_max = database_of(query), KEYS_MAX + len(_PARAMETERS)

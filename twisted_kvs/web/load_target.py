@@ -24,7 +24,8 @@ class BatchResult(NamedTuple):
 
     versions: int
     origin: tuple[int, int] | None
-    """Node number and timestamp of the batch's versions; None if it wrote none."""
+    """Node number and timestamp of the versions that this batch of a bulk load has
+    written; None if it wrote none."""
 
 
 class LoadTarget(Protocol):
@@ -42,10 +43,13 @@ class LoadTarget(Protocol):
         """
 
     def divide(self, writes: tuple[Write, ...]) -> Iterable[tuple[Write, ...]]:
-        """Split writes into batches that ``change`` can each write atomically."""
+        """
+        Split a bulk load's writes by group (shard), so that ``change`` can write each
+        part atomically.
+        """
 
     async def look(self, options: RequestOptions) -> Listed:
-        """Return a page of keys."""
+        """Read one page of a key listing, as ``options.selection`` specifies it."""
 
     async def change(
         self,
@@ -54,12 +58,16 @@ class LoadTarget(Protocol):
         name: str,
     ) -> BatchResult:
         """
-        Write a batch with ``name`` as idempotency key; raise ``KVSError`` on failure.
+        Write one batch of a bulk load atomically, with ``name`` as its idempotency key;
+        raise ``KVSError`` on failure.
         """
 
 
 class NodeTarget:
-    """The ``LoadTarget`` for the keys of a node."""
+    """
+    Executes the reads and writes of a bulk load through one node, without routing them
+    to other shards.
+    """
 
     def __init__(
         self,

@@ -57,7 +57,8 @@ class LoadLine(Struct, gc=False):
     hidden: tuple[Hidden, ...]
     sequence: LoadedSequence | None
     appends: bool
-    """Whether the line continues the list or stream of the line before."""
+    """Whether this line of a bulk load appends to the list or stream of the line
+    before."""
 
 
 class LoadBatch:

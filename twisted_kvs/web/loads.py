@@ -58,15 +58,15 @@ LONG_BYTES = 4 * 2**20
 """A line of a bulk load with more bytes than this counts as long.  Only one load of a
 node at a time may hold a long line, which bounds memory."""
 IN_FLIGHT = 2
-"""How many batches of a load are written at once, so that the node works while one
+"""How many batches of a bulk load are written at once, so that the node works while one
 waits for the disk or for another node."""
 RETRY_S = 30.0
 """How long a bulk load retries a batch while the node is overloaded."""
 RETRY_FIRST_S = 0.05
 RETRY_WAIT_MAX_S = 1.0
 _AGAIN = frozenset({503, 504})
-"""Statuses after which a batch is retried: nothing was written, or a replica recognizes
-the batch by its id."""
+"""The HTTP error statuses after which a bulk load retries a batch.  That is safe:
+nothing was written, or a replica recognizes the batch by its idempotency key."""
 
 _log = Logger()
 
@@ -117,7 +117,10 @@ class Load:
         writes.  The set grows by some bytes per batch."""
 
     async def run(self) -> Answer:
-        """Write all lines, or those before the first error; return the HTTP answer."""
+        """
+        Run the bulk load: write all lines of the request body, or those before the
+        first error; return the HTTP answer.
+        """
         error: KVSError | None = None
         try:
             await self._read()

@@ -46,7 +46,9 @@ _END = b"# EOF\n"
 
 
 class NodeCollector(Collector):
-    """Collects the metrics of one node."""
+    """
+    The Prometheus collector that turns a node's counters into metrics at each scrape.
+    """
 
     def __init__(
         self,
@@ -65,7 +67,10 @@ class NodeCollector(Collector):
         self._counts, self._certificates = counts, certificates
 
     def describe(self) -> Iterable[Metric]:
-        """Return nothing: the registry calls this before the node has started."""
+        """
+        Declare no metrics in advance: Prometheus' registry calls this before the node
+        has started, when they cannot be collected yet.
+        """
         return ()
 
     def collect(self) -> Iterator[Metric]:
@@ -432,7 +437,10 @@ class NodeCollector(Collector):
 
 
 class _OfGroup(Collector):
-    """Adds the label ``group`` to the metrics of other collectors."""
+    """
+    Wraps Prometheus collectors, and labels all their samples with this process's
+    ``group`` (shard number).
+    """
 
     def __init__(self, collectors: Sequence[Collector], group: int) -> None:
         self._collectors, self._label = collectors, {"group": str(group)}
@@ -451,7 +459,11 @@ class MetricsApi:
     """Answers with the metrics of a node and its process."""
 
     def __init__(self, collector: Collector, slot_range: SlotRange = WHOLE) -> None:
-        """:param slot_range: with groups, every sample has the label ``group``."""
+        """
+        Register the node's and the process's metrics for ``GET /metrics``.
+
+        :param slot_range: with groups (shards), every sample has the label ``group``.
+        """
         self._registry = CollectorRegistry()
         collectors = [collector, ProcessCollector(registry=None)]
         if slot_range.groups > 1:

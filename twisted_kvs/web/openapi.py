@@ -44,7 +44,8 @@ Schema: TypeAlias = Mapping[str, object]
 JSON = "application/json"
 LINES = "application/x-ndjson"
 BINARY = "application/octet-stream"
-"""The media type of binary bodies; generated clients cannot send bytes as another."""
+"""The media type that the OpenAPI document gives binary bodies; clients generated from
+it cannot send bytes under any other type."""
 FORM = parsing.FORM.decode()
 TEXT: Schema = {"type": "string"}
 BYTES: Schema = {"type": "string", "format": "binary"}
@@ -196,7 +197,10 @@ HEADERS: Mapping[str, tuple[Schema, str]] = {
 
 
 class KindFacts(NamedTuple):
-    """The OpenAPI parameters, headers and errors that all routes of one kind share."""
+    """
+    The OpenAPI parameters, headers and errors shared by all routes for one kind of
+    request, such as GET of a key or bulk load.
+    """
 
     parameters: tuple[str, ...] = ()
     headers: tuple[str, ...] = ()
@@ -283,21 +287,24 @@ Token: TypeAlias = Annotated[str, msgspec.Meta(extra_json_schema=dict(TOKEN))]
 
 
 class Value(msgspec.Struct):
-    """Any JSON to write."""
+    """The JSON body of ``PUT /kv-store/KEY``: ``val`` is the value, any JSON."""
 
     val: msgspec.Raw
     causal_payload: Token = ""
 
 
 class TextValue(msgspec.Struct):
-    """A string to write."""
+    """The form body of ``PUT /kv-store/KEY``: ``val`` is the value, a string."""
 
     val: str
     causal_payload: Token = ""
 
 
 class Batch(msgspec.Struct, forbid_unknown_fields=True):
-    """Writes of different keys: all of them are executed, or none."""
+    """
+    The body of ``POST /v1/batch``: writes of different keys, of which all are executed
+    or none.
+    """
 
     writes: Annotated[
         list[BatchWrite], msgspec.Meta(min_length=1, max_length=WRITES_MAX)
@@ -306,7 +313,10 @@ class Batch(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Member(msgspec.Struct):
-    """The address of a node."""
+    """
+    The body of ``PUT /kv-store/update_view``: the address of the node to add, move or
+    remove.
+    """
 
     ip_port: Annotated[str, msgspec.Meta(extra_json_schema={"format": "ip-port"})]
 
@@ -319,7 +329,8 @@ class RouteFacts(NamedTuple):
     media types."""
     parameters: tuple[str, ...] = ()
     bodies: Mapping[str, type[msgspec.Struct] | None] = {}
-    """The type of the request body by media type; None: any bytes."""
+    """For the OpenAPI document: each media type that a route accepts, with the class of
+    that request body; None: any bytes."""
 
 
 _UPDATE_VIEW = RouteFacts(

@@ -23,8 +23,9 @@ class TokenParts(Protocol):
 
     def open(self, tokens: Sequence[str]) -> tuple[Payload, Callable[[str], str]]:
         """
-        Return this group's part of causal payloads, and a function that adds the other
-        groups' parts to the payload of the answer.
+        Extract this shard's part from a client's causal payloads (session tokens).
+        Also return a function that adds the other shards' parts to the response's
+        payload.
         """
 
     def cut_checkpoint(self, token: str, *, prefix: str) -> dict[int, str]:
@@ -32,21 +33,28 @@ class TokenParts(Protocol):
 
 
 class OtherGroups(Protocol):
-    """Serves requests that may concern other groups; see ``groups/ports.py``."""
+    """
+    Serves HTTP requests whose keys may belong to other groups (shards) of this machine;
+    see ``groups/ports.py``.
+    """
 
     def pass_on(
         self, request: HttpRequest, keys: Iterable[str]
     ) -> Deferred[Answer] | None:
         """
-        Forward a request to the group that stores its keys; None if this group does.
+        Forward an HTTP request to the group (shard) that stores its keys; return None
+        if this group stores them.
 
-        :raises BadRequest: if the keys have several slots.
+        :raises BadRequest: if the keys have several hash slots.
         """
 
     def all_keys(
         self, tokens: Sequence[str], client_left: Callable[[], bool] = bool
     ) -> LoadTarget:
-        """Return a ``LoadTarget`` that reads and writes the keys of all groups."""
+        """
+        Return the object by which a bulk load or listing reaches the keys of all groups
+        (shards).
+        """
 
     async def watch(
         self, watch_options: WatchOptions, tokens: Sequence[str], *, ends: bool

@@ -40,13 +40,16 @@ JSON_ENDS_MAX = 2_000_000
 innermost arrays and objects.  It bounds the check of the nesting depth, which takes 0.1
 s for this many."""
 JSON_DEPTH_MAX = 100
-"""Limit for nested arrays and objects, not counting the body's own object."""
+"""Limit for the nesting depth of arrays and objects in a JSON request body, not
+counting the outermost object."""
 
 Fields: TypeAlias = Mapping[str, str | msgspec.Raw]
-"""The fields of a body by name: text from a form, or JSON text as received."""
+"""The fields of an HTTP request body by name: text from a form, or JSON text as
+received."""
 
 KEYS = b"/kv-store/"
-"""Prefix of the paths of keys."""
+"""The start of the URL path ``/kv-store/KEY``, at which clients read and write a
+key."""
 FORM = b"application/x-www-form-urlencoded"
 _PERCENT = ord("%")
 """``%`` as an integer, for fast ``in`` tests: to look for bytes in bytes, Python first
@@ -223,7 +226,10 @@ def parse_json(
 
 
 def _unreadable(text: bytes, why: str) -> BadRequest:
-    """Return the error for a text that is no JSON; it names the cause if it can."""
+    """
+    Return the ``BadRequest`` for input that is not valid JSON; it adds a hint if the
+    input looks like gzip or UTF-16.
+    """
     if text.startswith(b"\x1f\x8b"):
         why += "; it is compressed, so unpack it"
     elif text.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) or b"\0" in text[:2]:
@@ -271,7 +277,8 @@ def parse_body(
 @lru_cache(maxsize=100)
 def parse_type(content_type: bytes, content_encoding: bytes | None) -> bytes:
     """
-    Return the media type of a text in a body.
+    Return the media type in the ``Content-Type`` header of a text body, in lower case
+    and without parameters.
 
     :raises UnsupportedBody: if the charset or the encoding is not supported.
     """
@@ -287,7 +294,7 @@ def parse_type(content_type: bytes, content_encoding: bytes | None) -> bytes:
 
 def text_field(fields: Fields, name: str) -> str:
     """
-    Return a text field; empty if it is missing or null.
+    Return a string field of a parsed request body; empty if it is missing or null.
 
     :raises BadRequest: if it is any other JSON than a string.
     """
@@ -364,10 +371,12 @@ def check_nesting(
     text: bytes, depth_max: int = JSON_DEPTH_MAX, *, ends_max: int | None = None
 ) -> Iterator[None]:
     """
-    Check that arrays and objects within the outermost object are not nested too deeply.
+    Check that the arrays and objects within a client's JSON object are not nested too
+    deeply.
 
     :param ends_max: limit for brackets and braces, without the innermost ones.
-    :returns: steps of some milliseconds; a short text needs none.
+    :returns: an iterator that does the check, and yields every few milliseconds so that
+        the caller can let the reactor run; for a short text it never yields.
     :raises BadRequest: if they are, or if there are too many.
     """
     # Exact for valid JSON, and for invalid JSON up to its first error.

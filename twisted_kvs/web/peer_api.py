@@ -32,14 +32,18 @@ from .port.request import HttpRequest
 
 
 class PeerApi:
-    """Answers the messages of peers."""
+    """The HTTP endpoint for the signed messages that other nodes send to this one."""
 
     def __init__(self, node: NodeApi, *, gate: PeerGate) -> None:
-        """Answer for ``node``; ``gate`` is the one that the port uses, too."""
+        """
+        Serve other nodes' messages to ``node``.  ``gate`` verifies their signatures; it
+        is the one that the HTTP port uses, too.
+        """
         self._node = node
         self._gate = gate
         self.answering = 0
-        """Requests being answered, including those of peers that have disconnected."""
+        """How many requests of other nodes are being answered, including those whose
+        sender has disconnected."""
 
     def answer(self, request: HttpRequest) -> Answer | Deferred[Answer]:
         """

@@ -1,4 +1,4 @@
-"""Connects the operations of a node to its port."""
+"""Assembles a node's HTTP server from its endpoints, routes and authentication."""
 
 from __future__ import annotations
 

@@ -29,7 +29,10 @@ _KEY = "<path:key>"
 
 
 class Operators(NamedTuple):
-    """The operations for operators and monitoring."""
+    """
+    The HTTP endpoints for operators and monitoring: health, metrics, status and
+    activity.
+    """
 
     live: Operation
     ready: Operation
@@ -39,7 +42,7 @@ class Operators(NamedTuple):
 
 
 class Routes:
-    """The routes of one node."""
+    """A node's HTTP routing table: finds the endpoint for a method and path."""
 
     def __init__(
         self, clients: ClientApi, peers: PeerApi, operators: Operators

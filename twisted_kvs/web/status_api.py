@@ -15,10 +15,10 @@ from twisted_kvs.service.site_names import similar_sites
 
 def describe_groups(counts: GroupCounts) -> dict[str, object]:
     """
-    Return the fields of the status that are about groups.
+    Return the fields of ``GET /kvs/status`` that are about groups (shards).
 
     Only the process of a group has ``group``, its number.  ``other_group_counts`` maps
-    silent members and seeds to their ``group_count``, if that is another one.
+    unreachable members and seeds to their ``group_count``, if it differs from ours.
     """
     number, groups = counts.slot_range
     return {

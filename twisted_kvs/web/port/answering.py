@@ -37,7 +37,8 @@ _log = Logger()
 
 def respond(request: HttpRequest) -> Reply | Deferred[Reply]:
     """
-    Return the answer of a request's route; errors become answers, too.
+    Call the endpoint of a routed HTTP request and return its response; errors become
+    responses, too.
 
     The Deferred never fails.  Do not cancel it: a write must finish even if its client
     has disconnected.
@@ -73,7 +74,10 @@ def _failed(failure: Failure, request: HttpRequest) -> Answer:
 
 
 def refusal(request: HttpRequest, error: KVSError) -> Answer:
-    """Return the answer for an error, signed if the request is a verified peer's."""
+    """
+    Build the HTTP response that reports an error: JSON for a client, a signed message
+    for another node whose request was verified.
+    """
     if request.envelope is None:
         return error_answer(error, detailed=request.path.startswith(DETAILED))
     return signed_answer(request, Refused(error.status, str(error)))

@@ -21,7 +21,7 @@ _NONE, _KNOWN, _ADMIN = Right.NONE, Right.KNOWN, Right.ADMIN
 
 
 class ClientGate:
-    """Decides whether a client may make a request."""
+    """Authenticates and authorizes a client's HTTP request by its access token."""
 
     def __init__(
         self,
@@ -30,6 +30,8 @@ class ClientGate:
         wall_us: Callable[[], int],
     ) -> None:
         """
+        Set up the check of clients' access tokens.
+
         :param decode: returns the token in a header ``Authorization``, which may have
             expired, or raises ``Unauthorized``.  None: clients need no token.
         :param wall_us: wall clock in microseconds since the epoch.
@@ -70,7 +72,8 @@ class ClientGate:
 
 def check_writes(token: AccessToken, writes: Sequence[Write]) -> None:
     """
-    Check the keys and the conditions of writes.
+    Check that a client's access token allows the keys of its writes, and allows reading
+    if a write has a condition.
 
     :raises Forbidden: if the token does not allow one of them.
     """

@@ -49,7 +49,7 @@ from .request import HttpRequest, Reply
 from .request_log import log_request
 
 READ_AHEAD_BYTES = 16 * 1024
-"""Reading pauses if more than this arrives while a request is being answered."""
+"""Reading pauses if more bytes of pipelined HTTP requests than this are waiting."""
 UNREAD_BYTES_MAX = 64 * 1024
 """Limit for a client's unread answers; above it, its next request has to wait."""
 REQUEST_S = 30.0
@@ -61,7 +61,7 @@ must load balancers: else one may send a request while the node closes.  Theirs 
 in nginx and AWS, 90 s in Traefik, 120 s in Caddy and 600 s in Google's."""
 LINGER_IDLE_S = 2.0
 LINGER_S = 30.0
-"""Limits for dropping input after an early refusal: without input, and in total."""
+"""Seconds to drain a refused HTTP request before closing: if silent, and in total."""
 SURPLUS_S = 2.0
 """How long a connection above the connection limit has to prove that it is a peer."""
 _MISLED = "refused a connection from {peer}: {reason}"
@@ -84,13 +84,14 @@ class Connection(Protocol):
     outbox: Outbox
     stage = _IDLE
     request: HttpRequest | None = None
-    """The current request, from the end of its headers to its answer."""
+    """The HTTP request being served, from the end of its headers until its answer."""
     stream: OpenStream | None = None
-    """The answer to the current request, if it is a stream that has started."""
+    """The streamed HTTP response being sent, such as a change feed; else None."""
     _token_due = 0.0
     """The time at which the access token of a stream or bulk load is checked again."""
     _outlived_pause = False
-    """Whether the connection predates the last suspension of this process or VM."""
+    """Whether this HTTP connection predates the last suspension of the process or VM;
+    it then takes no writes, because its client may have given up."""
     _input = b""
     """The bytes that have arrived on this HTTP connection and are not parsed yet."""
     _reads = False
@@ -98,11 +99,11 @@ class Connection(Protocol):
     _received = 0
     """Bytes that have arrived of the request being received."""
     _head_bytes = 0
-    """Bytes of the memory budget reserved for headers that arrive in pieces."""
+    """Bytes of the port's memory limit reserved for incomplete HTTP request headers."""
     _input_ends = True
-    """False while the rest of a refused request may still arrive."""
+    """Whether the socket can close without draining a refused HTTP request first."""
     _ended = False
-    """Whether the last answer is sent; further input is dropped."""
+    """Whether this HTTP connection has sent its last response, and drops all input."""
     _since = 0.0
     """When the connection entered its current state, such as idle or receiving."""
     _heard = 0.0
@@ -123,7 +124,7 @@ class Connection(Protocol):
         self.site.made(self)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Release everything that the connection has reserved."""
+        """Release the closed HTTP connection's request, stream and reserved memory."""
         if self.stream is not None:
             self._leave_stream(self.stream)
         self._enter(_CLOSING)
@@ -145,7 +146,10 @@ class Connection(Protocol):
         return str(getattr(self.transport.getPeer(), "host", "unknown address"))
 
     def asker_left(self) -> bool:
-        """Return whether the client has closed the connection, or may have given up."""
+        """
+        Return whether the HTTP client has disconnected, or may have given up while this
+        process was suspended.
+        """
         self.site.notice_pause()
         return (
             self._outlived_pause
@@ -154,7 +158,7 @@ class Connection(Protocol):
         )
 
     def outlive_pause(self) -> None:
-        """After a suspension of the process: refuse writes, and close when idle."""
+        """After a process suspension: refuse HTTP writes here; close when idle."""
         self._outlived_pause = True
         if self.request is None and self.stage is _IDLE:
             self._hang_up()
@@ -166,7 +170,7 @@ class Connection(Protocol):
     # Input.
 
     def dataReceived(self, data: bytes) -> None:
-        """Read requests; after the last answer, drop the input."""
+        """Parse bytes from the socket as HTTP; drop them after the last response."""
         if self._ended:
             self._heard = self.site.reactor.seconds()
         else:
@@ -174,7 +178,7 @@ class Connection(Protocol):
             self._read_on()
 
     def _read_on(self) -> None:
-        """Parse buffered requests until one awaits its answer, or answers pile up."""
+        """Parse pipelined HTTP requests until one must wait, or responses pile up."""
         if self._reads:
             return
         self._reads = True
@@ -237,7 +241,7 @@ class Connection(Protocol):
     # Requests.
 
     def _begin(self, request: HttpRequest, *, whole: bool) -> None:
-        """Admit a request before its body is read; ``whole``: the body is here, too."""
+        """Admit or refuse an HTTP request by its headers; ``whole``: body arrived."""
         if self._head_bytes:
             self._hold_head(0)
         self.request = request
@@ -274,7 +278,7 @@ class Connection(Protocol):
                 self._refuse(request, error, input_ends=False)
 
     def _end(self, request: HttpRequest) -> None:
-        """Answer a request that has arrived."""
+        """Hand an HTTP request, or the end of its streamed body, to its endpoint."""
         if self.stage is not _IDLE:
             self._enter(_ANSWERING)
         if request.incoming is not None:
@@ -289,7 +293,7 @@ class Connection(Protocol):
 
     @property
     def incoming(self) -> IncomingBody | None:
-        """The body that an operation reads while it arrives."""
+        """The current HTTP request's body if its endpoint streams it (a bulk load)."""
         return None if self.request is None else self.request.incoming
 
     def _leave_request(self) -> None:
@@ -304,7 +308,7 @@ class Connection(Protocol):
     # Answers.
 
     def _respond(self, request: HttpRequest) -> None:
-        """Call the operation of a request, and answer at once or later."""
+        """Call an HTTP request's endpoint, and send the response when it is ready."""
         answer = respond(request)
         if isinstance(answer, Answer):
             self._say(answer, request)
@@ -333,13 +337,13 @@ class Connection(Protocol):
     def _refuse(
         self, request: HttpRequest, error: KVSError, *, input_ends: bool = True
     ) -> None:
-        """Answer with an error; close if the rest of the body may still arrive."""
+        """Send an HTTP error; close the connection if more body bytes may arrive."""
         if not input_ends:
             self._input_ends = request.keeps = False
         self._say(refusal(request, error), request)
 
     def _say(self, answer: Answer, request: HttpRequest) -> None:
-        """Send an answer in this reactor turn, then read on or close."""
+        """Send a complete HTTP response, then serve the next request or close."""
         site, of_peer = self.site, request.envelope is not None
         state = site.state
         body = b"" if request.method == b"HEAD" else answer.body
@@ -373,12 +377,12 @@ class Connection(Protocol):
             self._finish(keeps=keeps)
 
     def _put(self, *pieces: bytes, counted: int = 0) -> None:
-        """Queue bytes to be sent at the end of this turn of the reactor."""
+        """Queue HTTP response bytes, to be sent at the end of this reactor turn."""
         if self.outbox.put(*pieces, counted=counted):
             self.site.send_soon(self)
 
     def _finish(self, *, keeps: bool) -> None:
-        """End a request: read the next one, or close the connection."""
+        """After an HTTP response: read the next request, or close the connection."""
         if keeps:
             self._enter(_IDLE)
             self._go_on()
@@ -399,7 +403,7 @@ class Connection(Protocol):
             log_request(request, status, seconds)
 
     def end_turn(self) -> None:
-        """Send the answers of this turn of the reactor, and read on."""
+        """Flush the HTTP responses queued in this reactor turn; parse more requests."""
         self._send()
         if self.stream is not None and not self.outbox.full:
             # The client has taken the last piece.
@@ -412,7 +416,7 @@ class Connection(Protocol):
             self.site.state.connection_limit.idles(self, False)
 
     def pauseProducing(self) -> None:
-        """Send and read no more for now: the client does not take its answers."""
+        """Stop sending and reading; Twisted calls this when its send buffer is full."""
         self.outbox.full = True
         self.transport.pauseProducing()
 
@@ -434,7 +438,7 @@ class Connection(Protocol):
     # Streams.
 
     def _start_stream(self, stream: Stream, request: HttpRequest) -> None:
-        """Answer with a stream, or with an error if there are too many."""
+        """Start a streamed HTTP response; refuse on shutdown or if too many run."""
         site, state = self.site, self.site.state
         try:
             if state.draining or site.closing:
@@ -462,7 +466,7 @@ class Connection(Protocol):
             self.stream.end()
 
     def _send_piece(self, data: bytes) -> None:
-        """Send a piece of a stream at once, so that only unread bytes are counted."""
+        """Send streamed HTTP data now, so only unread bytes count as used memory."""
         self._put(data, counted=len(data))
         self._send()
         answers = self.site.state.answers
@@ -505,7 +509,7 @@ class Connection(Protocol):
     # Closing.
 
     def _refuse_unread(self, error: KVSError) -> None:
-        """Answer an invalid or incomplete request with an error, and close."""
+        """Refuse an invalid or incomplete HTTP request, and close the connection."""
         if self.incoming is not None:
             # Its operation answers, and says how much of the body counts.
             self.incoming.fail(error)
@@ -522,7 +526,7 @@ class Connection(Protocol):
         self._refuse_unread(error)
 
     def _hang_up(self) -> None:
-        """Close when all answers are sent; after an early refusal, linger first."""
+        """Close after the last HTTP response; first drain a refused request's body."""
         self._send()
         self._input = b""
         closes = self._input_ends or self._ended
@@ -569,7 +573,7 @@ class Connection(Protocol):
             self.stream.end()
 
     def close(self) -> None:
-        """Close now, or after the answer to the request; end a stream."""
+        """For shutdown: close now or after the HTTP response; end any stream."""
         if self.stage in (_IDLE, _LINGERING):
             self._input_ends = True
             self._hang_up()

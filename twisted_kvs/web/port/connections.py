@@ -42,6 +42,8 @@ class Connections(Port):
         line: str = "",
     ) -> None:
         """
+        Set up what all HTTP connections of one listening port share.
+
         :param match: finds the route of a request.
         :param gate: verifies peers.
         :param client_gate: checks the tokens of clients; None: they need none.
@@ -63,7 +65,10 @@ class Connections(Port):
         each second, and the fixed line that was passed to the constructor, if any."""
 
     def beside(self, match: Match, line: str) -> Self:
-        """Return a second listener with other routes that shares this one's limits."""
+        """
+        Return a listener for a further HTTP port that shares this one's limits and
+        authentication, but has its own router and fixed response header ``line``.
+        """
         return type(self)(
             match,
             state=self.state,
@@ -80,7 +85,8 @@ class Connections(Port):
         self, request: HttpRequest, connection: CountedConnection, *, unread: bool
     ) -> None:
         """
-        Route and authenticate a request, and check the budget that will count it.
+        Route and authenticate an HTTP request, and check the limits on requests in
+        flight and on their bytes.
 
         :param unread: whether the client has not read all of its answers.
         :raises KVSError: if the request is refused.
@@ -125,7 +131,10 @@ class Connections(Port):
             raise TooLarge(f"the body is too large; the limit is {limit} bytes")
 
     def lines(self, request: HttpRequest) -> str:
-        """Return the header lines of an answer that do not depend on its content."""
+        """
+        Return the header lines that the port adds to any HTTP response: ``Date``, its
+        fixed line if any, and the request's CORS headers.
+        """
         if self._origins is None:
             return self.date
         return self.date + self._origins.lines(request)

@@ -32,7 +32,8 @@ class IncomingBody:
         self._since = clock.seconds()
         self.complete = False
         self.error: KVSError | None = None
-        """The error that has ended the reading of the body; None if there is none."""
+        """The error that has stopped the reading of this streamed HTTP request body;
+        None if there is none."""
 
     async def next(self, *, limit_s: float | None = None) -> bytes | None:
         """
@@ -78,7 +79,10 @@ class IncomingBody:
         self._wake()
 
     def fail(self, error: KVSError) -> None:
-        """Stop reading the body; the endpoint gets the error from ``next``."""
+        """
+        Abort a streamed HTTP request body; the endpoint that reads it gets ``error``
+        from ``next``.
+        """
         if self.error is None:
             self.error = error
             self._wake()

@@ -21,7 +21,8 @@ from twisted_kvs.core.errors import KVSError
 from twisted_kvs.web.api import Stream
 
 TOKEN_CHECK_S = 5.0
-"""How often the access token of a stream is checked again."""
+"""How often the client's access token is checked again during a streamed HTTP response
+or a bulk load, because it may expire meanwhile."""
 
 
 class OpenStream:
@@ -38,9 +39,9 @@ class OpenStream:
         end: Callable[[bool], None],
     ) -> None:
         """
-        Prepare to send a stream; ``ask`` fetches its first piece.
+        Prepare to send a streamed HTTP response; ``ask`` fetches its first piece.
 
-        :param chunked: whether pieces leave as chunks; else as they are.
+        :param chunked: whether to use chunked transfer encoding.
         :param send: sends bytes; the caller calls ``ask`` when there is room for more.
         :param end: called when there are no more pieces; False: because of an error.
         """

@@ -17,7 +17,7 @@ from twisted_kvs.web.bodies import to_json
 from .request import HttpRequest, Match, Right, Route
 
 PREFLIGHT_S = 600
-"""How long a browser may remember the answer to a preflight."""
+"""How many seconds a browser may cache the answer to a CORS preflight request."""
 _LINES = "Access-Control-Allow-Origin: %s\r\nAccess-Control-Expose-Headers: *\r\n"
 _ALLOWED = Answer(
     200,
@@ -33,7 +33,7 @@ _PREFLIGHT = Route(lambda request: _ALLOWED, Kind.OTHER, Right.NONE)
 
 
 class Origins:
-    """The origins whose pages may use a node."""
+    """The CORS policy: the web origins whose pages may call a node from a browser."""
 
     def __init__(self, allowed: Iterable[str]) -> None:
         """

@@ -59,10 +59,13 @@ class SimpleReader:
     """
 
     _missing = 0
-    """Bytes of the body that have not arrived yet."""
+    """Bytes of the current HTTP request's body that the parser has yet to receive."""
 
     def feed(self, data: bytes) -> Events | None:
-        """Parse input into events; return None if the request needs ``WebReader``."""
+        """
+        Parse received bytes into an HTTP request's head and body pieces; return None if
+        the request is unusual and needs the full parser, ``WebReader``.
+        """
         if self._missing:
             body = data[: self._missing]
             self._missing -= len(body)
@@ -147,7 +150,10 @@ class WebReader(HTTPChannel):
             super().lineReceived(line)
 
     def headerReceived(self, line: bytes) -> bool:
-        """Read a header; shorten a huge length, which ``int`` would refuse."""
+        """
+        Parse an HTTP header line; cap a ``Content-Length`` of more than 18 digits,
+        because ``int`` refuses very long numbers.
+        """
         name, _, value = line.partition(b":")
         digits = value.strip(b" \t")
         if name.lower() == b"content-length" and digits.isdigit() and len(digits) > 18:

@@ -39,9 +39,11 @@ class Right(enum.StrEnum):
     KNOWN = "known"
     """The permission level of routes that any client with a valid token may use."""
     READ = "read"
-    """Clients whose token has the right "read", and allows all keys of the request."""
+    """The permission level of routes that need a token with the right "read", which
+    must also allow all keys of the request."""
     WRITE = "write"
-    """Clients whose token has the right "write", and allows all keys of the request."""
+    """The permission level of routes that need a token with the right "write", which
+    must also allow all keys of the request."""
     ADMIN = "admin"
     """The permission level of routes that need a token with the right "admin".  That
     right gives no access to keys."""
@@ -77,7 +79,8 @@ class Route(NamedTuple):
 
 
 Match: TypeAlias = "Callable[[HttpRequest], Route]"
-"""Returns the route of a request, even of an invalid one; sets the request's key."""
+"""A router function: returns the route of an HTTP request, even of an invalid one, and
+sets ``request.key`` from the URL path."""
 
 
 class Asker(Protocol):
@@ -117,7 +120,7 @@ class HttpRequest(Struct, eq=False):
     route: Route | None = None
     """The route that answers the request; None until the request was matched."""
     key: str = ""
-    """The key in the path, if there is one; set with the route."""
+    """The store's key that the URL path names, if any; the router sets it."""
     connection: Asker | None = None
     """The client's connection; None if the request did not come through a node's
     port."""
@@ -131,8 +134,8 @@ class HttpRequest(Struct, eq=False):
     """The limit on requests in flight that counts this request until it is answered or
     its stream begins; None if the request is exempt."""
     counted: int | None = None
-    """Bytes of the body charged to ``budget``; None while the request is not
-    counted."""
+    """Bytes of this request's body charged to the port's limit on requests in flight
+    (``budget``); None while the request is not counted there."""
     on_sent: Callable[[bool], None] | None = None
     """A callback, set if the request's Redis commands have popped elements.  The port
     calls it once, with whether the answer has left this machine; if it has not, the
@@ -142,7 +145,10 @@ class HttpRequest(Struct, eq=False):
     def of(
         cls, method: bytes, uri: bytes, headers: Headers, length: int | None
     ) -> HttpRequest:
-        """Convert what twisted.web has read of a request, without its body."""
+        """
+        Build an ``HttpRequest``, still without its body, from the request line and
+        headers that twisted.web has parsed.
+        """
         # Clients of HTTP proxies send the whole URL; servers must accept it (RFC 9112).
         scheme, found, _ = uri.partition(b"://")
         if found and scheme.lower() in {b"http", b"https"}:
