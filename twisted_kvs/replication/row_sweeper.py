@@ -56,20 +56,22 @@ class RowSweeper:
         self, runtime: Runtime, replica_set: ReplicaSet, able: Callable[[], bool]
     ) -> None:
         """
-        Start with a garbage collection of all list and stream elements due.
+        Schedule a first garbage collection that scans the stored elements of all lists
+        and streams for unused ones.
 
         :param able: returns whether this node may write final tombstones (seals) now.
         """
         self._runtime, self._replica_set, self._able = runtime, replica_set, able
         self._due: dict[str, tuple[VersionVector, str]] = {ROWS: (EMPTY, ROWS)}
         """The lists and streams whose removed elements await garbage collection, by the
-        prefix of their internal keys.  For each: the writes that every member must have
-        first, and the key at which the scan continues."""
+        prefix of their internal keys.  For each: a version vector of the writes that
+        all members must have before the collection starts, and the key at which its
+        scan of the store continues."""
         self._running = False
         self._hurried = {ROWS: ROWS}
-        """The lists and streams whose removed elements ``hurry`` frees, without waiting
-        for other members, when the node is at its data size limit.  For the prefix of
-        each one's internal keys: the key at which the scan continues."""
+        """The lists and streams whose removed elements are garbage-collected at once
+        (by ``hurry``) if the node reaches its data size limit.  Maps the prefix of each
+        one's internal keys to the key at which the scan of the store continues."""
 
     def committed(self, commit: Commit) -> None:
         """
@@ -94,8 +96,8 @@ class RowSweeper:
 
     def changed(self, head: str) -> None:
         """
-        Note that a list or stream may have lost elements, so that ``hurry`` can free
-        their space if the node reaches its data size limit.
+        Note that elements may have been removed from a list or stream, so that they are
+        garbage-collected at once if the node reaches its data size limit.
         """
         if len(self._hurried) > NOTED_MAX:
             self._hurried = {ROWS: ROWS}

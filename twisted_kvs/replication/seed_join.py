@@ -92,7 +92,10 @@ class SeedJoin:
         self._ask_at = self._runtime.now() + RETRY_S
 
     async def _join_through(self, seed: Name) -> str:
-        """Ask a seed to add this node; return the reason if no view has arrived."""
+        """
+        Ask a seed (a member named by ``KVS_JOIN``) to add this node to its cluster;
+        return the problem to report if this node has still not joined afterwards.
+        """
         me, header = self._members.me, self._messenger.header
         try:
             answer = await self._ask(seed, Join(header()))

@@ -42,10 +42,10 @@ HEARTBEAT = 0.25
 of ``dead_after_s``.  One node of each site (its gateway) gossips with the other in the
 first round after that time."""
 SITE_SILENT, MEMBER_SILENT = 0.55, 0.7
-"""Two thresholds of silence, as shares of ``dead_after_s``, at which a node probes all
-members of another site with which it has no writes to exchange: the first if all those
-members are silent, the second if any one is.  They allow for the delay of heartbeats,
-which are relayed by one node of each site."""
+"""Failure detection across sites while gossip between them is reduced: a node gossips
+with all such members of another site at once if all of them have been silent for the
+first share of ``dead_after_s``, or any one for the second.  The shares allow for the
+delay of heartbeats, which one node of each site relays."""
 REFRESH_S = 25.0
 """How often a replica gossips with each member at another site even if there are no
 writes to exchange.  This keeps their connection from being closed as unused, since a
@@ -85,9 +85,10 @@ def neighbours(members: Members) -> list[Name]:
 
 def detours(members: Members) -> list[Name]:
     """
-    List the extra members to gossip with in every round while the link to a live member
-    at another site fails; empty if no such link fails.  That member's heartbeats must
-    then be relayed in time by up to two other nodes.
+    List the extra members to gossip with in every round while this node's link to a
+    live member at another site fails; empty if no such link fails.  That member's
+    heartbeats must then reach this node through up to two other nodes, in time to keep
+    it from being believed dead.
     """
     live = [name for name in sorted(members.alive()) if crosses_sites(members, name)]
     working = [name for name in live if members.peer(name).failed_since is None]
@@ -138,8 +139,10 @@ class FetchTurn:
 
     def objects(self, asker: Name) -> bool:
         """
-        Whether to refuse ``asker`` this site's lock for fetching from another site:
-        this node holds it, or asks for it too and wins, as the lower name does.
+        Whether to refuse ``asker`` the lock that lets one node of this site at a time
+        fetch a large delta from another site.  It is refused if this node holds the
+        lock, or is asking for it too and has not yielded to a node whose name sorts
+        first.
         """
         self._yielded |= asker < self._members.me
         return self._held or (self._asking and not self._yielded)
@@ -147,8 +150,8 @@ class FetchTurn:
 
 class _Exchanged(NamedTuple):
     """
-    The start time of the last successful gossip exchange with a peer at another site,
-    and the hash of the peer's state in that exchange.
+    The last successful gossip exchange with a peer at another site: its start time, and
+    the hash of the peer's state.  Used to skip gossip while nothing changes.
     """
 
     at: float = -math.inf
@@ -189,11 +192,12 @@ class IdleLinks:
 
     def to_tell(self, peer: Name) -> list[Name]:
         """
-        List the members of this site to which this node at once relays that ``peer`` is
-        alive; empty unless that is a peer at another site with which gossip is reduced.
+        List the members of this site to which this node should at once relay a
+        heartbeat of ``peer``.  Empty unless ``peer`` is at another site, and gossip
+        with it is reduced because there are no writes to exchange.
 
-        By the next gossip round the news may be so old that these members would probe
-        the other site themselves.
+        Relayed only in the next gossip round, the heartbeat may be so old that these
+        members would probe the other site themselves.
         """
         is_idle = peer in self._exchanged and peer in self._idle_peers()
         return neighbours(self._members) if is_idle else []
@@ -235,7 +239,11 @@ class IdleLinks:
         return due
 
     def _idle_peers(self) -> list[Name]:
-        """List the live members at other sites that know this node's present state."""
+        """
+        List the live members at other sites with which gossip can be reduced: this node
+        has gossiped with them since its own state (writes, view and so on) last
+        changed.
+        """
         members = self._members
         if not self._exchanged or members.removed:
             return []

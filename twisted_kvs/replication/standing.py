@@ -74,28 +74,29 @@ class OwnStanding:
         self._alive: frozenset[Name] = frozenset()
         self._demoted_at: float | None = None
         self._covered_since: float | None = None
-        """Since when all replicas have had every write that this proxy stores; None if
-        they lack one, or it stores none.  The proxy may delete its data ``demotion_s``
-        later."""
+        """Since when all replicas have had every write that this proxy has made and
+        stored itself, as during a partition; None if they lack one, or it stores none.
+        The proxy may delete its data ``demotion_s`` later."""
         self._may_drop = False
         """Whether this proxy deletes all its data as soon as every replica is known to
         have it."""
         self._served_since_promotion = False
         self._may_serve_first = False
-        """Whether this node has gossiped with a member that would know of a serving
-        (caught-up) replica.  Only then may it serve without one to catch up with."""
+        """Whether this replica, while catching up, has got a complete delta from a
+        member that would know if any replica had caught up.  Only then may it declare
+        itself caught up when it finds none, as after a restart of the whole cluster."""
         self._must_cover: dict[Name, VersionVector | None] = {}
         """
-        The writes that this node must have before it declares itself caught up without
-        a serving replica.
+        The writes that this replica must fetch before it may declare itself caught up
+        when no other replica has caught up.
 
-        For each node that was asked: that node's version vector when it first confirmed
-        this node's view; None until then.
+        For each node that was asked: its version vector when it was first seen to know
+        this node's view (the member list); None until then.
         """
         self._alone_since = 0
-        """The number of the last commit at the time when this node declared itself
-        caught up because it was the only member.  If that commit is rolled back, the
-        node must catch up again."""
+        """The number of the store's latest commit when this node declared itself caught
+        up because it was the cluster's only member.  If that commit is rolled back, the
+        removal of the other members may be, too, so the node must catch up again."""
         self._search_waiters: list[Deferred[None]] | None = None
         """The requests that wait while this node searches for a serving (caught-up)
         replica; None if no search is under way."""
@@ -220,8 +221,9 @@ class OwnStanding:
 
     def _settle_standing(self) -> None:
         """
-        Choose the catch-up state of a replica that does not serve yet: lagging,
-        provisional or serving (R15).
+        Update the catch-up state of a replica that has not caught up yet: it forwards
+        requests (lagging), gives answers that may be stale (provisional), or now counts
+        as caught up (serving) (R15).
         """
         members = self._members
         if members.joining or not self.catches_up:
@@ -239,8 +241,9 @@ class OwnStanding:
 
     def _is_behind(self) -> bool:
         """
-        Whether a node that this replica waits for while catching up may have writes
-        that this replica lacks.
+        Whether this replica must go on catching up: a node that may still answer, or
+        any member after a reordering of the view, may have writes that this replica
+        lacks.
         """
         heard = self._may_answer
         # After the view was reordered, wait for silent members, too: all were alive at
@@ -332,8 +335,9 @@ class OwnStanding:
 
     def _may_predate_move(self, peer: Name) -> bool:
         """
-        Whether a peer's delta may lack writes from before the view was reordered, and
-        so cannot end this node's catch-up.
+        Whether a peer's delta is not enough to end this replica's catch-up after the
+        view was reordered.  A reordering changes which members are replicas, and the
+        peer may lack writes that the former replicas accepted.
         """
         if not self._after_move:
             return False
@@ -397,7 +401,10 @@ class OwnStanding:
         return waiter
 
     def restarted(self, peer: Name) -> None:
-        """Stop waiting for the data of a restarted peer, which may have lost it."""
+        """
+        Let this node's catch-up stop waiting for the writes that a peer had before it
+        restarted: the peer may have lost them.
+        """
         self._must_cover.pop(peer, None)
 
     def heard_header(self) -> None:
@@ -439,11 +446,12 @@ class OwnStanding:
 
     def announce(self) -> None:
         """
-        Start a gossip exchange with every member at once, to spread this node's new
-        state.
+        Start a gossip exchange with every member at once, to tell them that this node
+        has caught up, or has declared writes lost.
 
-        Proxies prefer replicas that have caught up, and no node accepts versions from a
-        peer that disagrees about which writes are lost (R28).
+        Neither should wait for the next round: proxies prefer replicas that have caught
+        up, and no node accepts versions from a peer that disagrees about which writes
+        are lost (R28).
         """
         self._want(self._members.peers)
 
@@ -477,8 +485,8 @@ class OwnStanding:
 
     def _was_long_covered(self) -> bool:
         """
-        Whether all replicas have had this proxy's own writes for ``demotion_s``, so
-        that it may delete them.
+        Whether this proxy may delete the writes that it has made and stored itself, as
+        during a partition: all replicas have had them for ``demotion_s``.
 
         The wait saves writer identities (incarnations): each deletion costs one, and a
         node that was partitioned once is often partitioned again soon.
@@ -499,8 +507,8 @@ class OwnStanding:
 
     def heard_dropped(self, peer: Name, dropped: VersionVector) -> None:
         """
-        Stop waiting, during catch-up, for writes that a peer has dropped because all
-        replicas had them.
+        Let this node's catch-up stop waiting for writes that a peer deleted from its
+        store on becoming a proxy, because all replicas had them.
 
         If those replicas have lost the writes since, nothing would end the wait.
         """
@@ -511,8 +519,9 @@ class OwnStanding:
 
     def heard_vv(self, peer: Name) -> None:
         """
-        Use the version vector that a peer has just reported, for this node's catch-up
-        or demotion.
+        Handle the version vector that a peer has just reported in gossip: note the
+        writes that this node needs to catch up, or finish its demotion from replica to
+        proxy.
 
         A demoted node deletes its data here, once every replica has it.  It does so in
         the turn in which a replica confirms that: an older confirmation may be about a

@@ -147,12 +147,13 @@ class Takeover:
 
     def _is_within_site(self) -> bool:
         """
-        Whether this node can become its site's primary without asking other sites.
+        Whether this node can become its site's primary without asking the members at
+        other sites for consent.
 
-        That requires that they have long known its place in the failover order, so that
-        none of their replicas acts as this site's primary.  This node must also reach
-        all live replicas of its site: other sites might still reach one that it does
-        not.
+        Its place in the failover order must have been unchanged for ``dead_after_s``,
+        so that the other sites know it and none of their replicas stands in as this
+        site's primary.  This node must also reach all live replicas of its site: other
+        sites might still reach one that it does not.
         """
         order, sites = self.primary_order, self.members.sites
         placed_s = self.runtime.now() - self._placed[1]
@@ -212,7 +213,10 @@ class Takeover:
         return True
 
     async def _fetch(self, peer: Name, vv: VersionVector) -> bool:
-        """Pull from a peer; return whether this node then covers ``vv``."""
+        """
+        Before a takeover as the primary, pull the writes of a peer's version vector
+        ``vv`` that this node lacks; return whether it then has all of them on disk.
+        """
         if not leq(vv, self.replica_set.replica.durable.vv):
             connect_s = self.runtime.settings.gossip_connect_s
             await self.pulls.pull(peer, connect_s=connect_s)
@@ -234,7 +238,10 @@ class Takeover:
         )
 
     def _probe_s(self) -> float:
-        """Return the time in which every live member can answer a message."""
+        """
+        Return the time limit for a liveness probe or a handover during a failover:
+        ``probe_s`` plus an allowance for the network delay to the farthest member.
+        """
         delay_s = self.members.longest_delay_s()
         return self.runtime.settings.probe_s + ANSWER_TRIPS * delay_s
 

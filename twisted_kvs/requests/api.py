@@ -40,7 +40,10 @@ from .write.writes import WriteRequests
 
 
 class MembersApi(Protocol):
-    """What a port may read of the cluster's membership; see ``Members``."""
+    """
+    The read-only interface to the cluster's membership (``Members``) for a node's HTTP
+    and Redis front ends.
+    """
 
     sites: Sites
 

@@ -62,15 +62,17 @@ class CausalFetch:
         self.pulls = pulls
         self._exchanges = exchanges
         self._lost: dict[Actor, tuple[int, float]] = {}
-        """A negative cache of missing writes.  For each actor: the first counter that
-        no node could send, and until when to believe that."""
+        """A negative cache of the writes that clients' causal payloads name and no node
+        could send, so that later requests do not wait for them.  For each writer
+        (actor): the counter of the missing write, and when the entry expires."""
         self.fetches = 0
         """How many requests had to wait for writes that their causal payload names."""
 
     async def for_read(self, key: str, vector: VersionVector, deadline: float) -> None:
         """
-        Wait until this node has, on disk, the writes of ``vector`` that a read of
-        ``key`` must see, or time is up.
+        Before a read of ``key``, fetch the writes that it must see according to the
+        client's causal payload (``vector``); wait until they are on disk, or time is
+        up.
         """
         settings = self.runtime.settings
         left = deadline - settings.answer_reserve_s - self.runtime.now()
@@ -84,8 +86,9 @@ class CausalFetch:
 
     async def for_write(self, key: str, vector: VersionVector, deadline: float) -> None:
         """
-        Wait briefly for the writes of ``vector`` that this node lacks, to learn whether
-        a PUT creates ``key`` or replaces its value (R3).
+        Before a PUT, wait briefly for the writes that the client's causal payload
+        (``vector``) names and this node lacks, to learn whether the PUT creates ``key``
+        or replaces its value (R3).
         """
         settings, replica = self.runtime.settings, self.replica_set.replica
         left = deadline - settings.answer_reserve_s - self.runtime.now()
@@ -128,8 +131,9 @@ class CausalFetch:
 
     def obtainable(self, missing: VersionVector) -> VersionVector:
         """
-        Return the missing writes that are worth waiting for: without those that no node
-        could send a moment ago.
+        Of the writes that a client's causal payload names and this node lacks, return
+        those worth waiting for: all but the ones that no node could send a moment ago,
+        which count as lost.
 
         Later dots of the same actor are left out, too: the version vector can cover
         them only after the lost one.  A dot that has arrived since is no longer lost.
@@ -144,8 +148,8 @@ class CausalFetch:
 
     def remember_lost(self, missing: VersionVector) -> None:
         """
-        Remember that no node could send these writes, so that requests do not wait for
-        them during ``lost_dots_s``.
+        Remember that no node could send these writes, which a client's causal payload
+        names, so that requests do not wait for them during ``lost_dots_s``.
         """
         if len(self._lost) + len(missing) > LOST_ACTORS_MAX:
             self._lost.clear()
@@ -181,16 +185,20 @@ class _Fetch:
         self._done: Deferred[None] = Deferred()
         self._asked: set[Name] = set()
         self._distant: list[Name] = []
-        """The distant nodes that made missing writes.  Near replicas are asked before
-        them: one of those has probably shown the writes to the client (R39)."""
+        """The distant nodes that made writes which the client has seen and this node
+        lacks.  Near replicas are asked for these writes first: the client has probably
+        read them at one of those (R39)."""
         self._waiting = 0
-        """How many operations this request for missing writes still waits for: pulls
-        from peers, and pauses before a pull is retried."""
+        """How many operations are under way to fetch the writes that the client has
+        seen and this node lacks: pulls from peers, and pauses before a pull is
+        retried."""
         self._busy: set[Name] = set()
-        """Peers that may still have the missing writes: the pull failed because they or
-        this node were busy with a large delta."""
+        """The peers that may yet send the writes which the client has seen and this
+        node lacks: the pull failed only because they or this node were busy with a
+        large delta."""
         self._asked_all = False
-        """Whether all live replicas have been asked for the missing writes."""
+        """Whether the search for the writes that the client has seen and this node
+        lacks was widened from the nodes that made them to all live replicas."""
         self._timers = [
             self._runtime.clock.callLater(limit_s, self._time_is_up),
             self._runtime.clock.callLater(
@@ -200,7 +208,9 @@ class _Fetch:
 
     async def run(self) -> None:
         """
-        Pull the missing writes and wait for them; returns at once if none can be had.
+        Pull from peers the writes that the client has seen and this node lacks, and
+        wait for them; returns at once if none is missing but those recently found to be
+        lost.
         """
         missing = self._owner.obtainable(self._missing())
         if not missing:
@@ -241,8 +251,9 @@ class _Fetch:
 
     def _is_leaving(self, name: Name) -> bool:
         """
-        Whether a node was just removed and still answers: it may have the only copy of
-        the last writes that it has acknowledged.
+        Whether a node was just removed from the cluster and still answers.  It is then
+        still asked for writes that a client has seen: it may have the only copy of the
+        last ones that it has acknowledged.
         """
         return name in self._members.leaving() and self._members.heard_lately(name)
 
@@ -304,8 +315,9 @@ class _Fetch:
 
     def _give_up(self) -> None:
         """
-        End the wait for missing writes: every peer has answered without them, or cannot
-        be reached.
+        Let the client's request go on without the writes that its causal payload names,
+        since no peer has sent them.  Remember them as lost, unless a peer was only
+        busy.
         """
         if not (self._busy or self._done.called):
             self._owner.remember_lost(self._missing())
@@ -313,8 +325,9 @@ class _Fetch:
 
     def _time_is_up(self) -> None:
         """
-        End the wait for missing writes at its timeout.  They do not count as lost while
-        a large delta is arriving, which may bring them.
+        At the timeout, end a request's wait for the writes that its causal payload
+        names.  With ``timeout_means_lost`` they are remembered as lost, unless a large
+        delta is arriving, which may bring them.
         """
         if self._timeout_means_lost and not self._owner.pulls.receiving:
             self._give_up()

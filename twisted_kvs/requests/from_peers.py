@@ -55,7 +55,8 @@ class ForwardedRequests:
 
     def __post_init__(self) -> None:
         self._unanswered: Counter[str] = Counter()
-        """How many forwarded requests with each id have no answer yet; a retry may
+        """The requests that other nodes have forwarded here and that are still running,
+        counted by request id, to answer keep-alive probes.  A count, since a retry may
         arrive while its first copy waits."""
 
     def answer_gets(self, message: ForwardGets) -> Forwarded:
@@ -181,7 +182,10 @@ class ForwardedRequests:
 
 
 def _value_bytes(result: Result) -> int:
-    """Return the size of the values that a GET or a listing has found; else 0."""
+    """
+    Return the bytes of the values in the result of a forwarded GET or key listing, to
+    check the size limits of the answer; 0 for other results.
+    """
     if isinstance(result, Read) and result.version:
         return len(result.version.value or b"")
     if isinstance(result, Listed):

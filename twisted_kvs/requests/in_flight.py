@@ -37,8 +37,8 @@ class InFlight:
 
     def run(self, operation: Coroutine[Any, Any, _T]) -> Deferred[_T]:
         """
-        Run a client operation, or a part of one, and count it so that a shutdown waits
-        for it.
+        Run a coroutine that works on a client's request, and count it as in flight so
+        that a graceful shutdown waits for it.
         """
         in_flight = ensureDeferred(operation)
         if not in_flight.called:

@@ -82,8 +82,8 @@ class Lookups:
 
     async def wait_for_turn(self, request: KeyRequest) -> None:
         """
-        Wait until a reactor turn has time budget left for a listing or for read-only
-        commands.
+        Delay a key listing or read-only Redis commands to a later turn of the event
+        loop if clients' commands have used up the time that they may take in this one.
 
         :raises Overloaded: if the request could not be answered in time any more.
         """
@@ -160,8 +160,9 @@ class Lookups:
 
     def with_elements(self, read: Read) -> Read:
         """
-        Complete the result of a GET that has found a list or stream: replace the stored
-        value, which only refers to the elements, by the first elements (R42).
+        Complete the result of an HTTP GET that has found a list or stream.  The key's
+        stored value only refers to the elements, so replace it by the first page of
+        them (R42).
         """
         replica, head = self._replica_set.replica, read.version
         if head is None or not is_sequence(head.value):
@@ -252,8 +253,10 @@ class Lookups:
 
     def list_versions(self, request: KeyRequest) -> Examined:
         """
-        Return all versions (siblings) of a key.  If the request names a write by its
-        dot, also say whether that is shown, hidden, replaced or unknown.
+        Return all concurrent versions (siblings) of a key.  If the request names a
+        write by its id (dot), also say what became of it: part of the visible value
+        (shown), a losing sibling (hidden), overwritten (replaced), or not received here
+        (unknown).
 
         :raises TooLarge: if the versions are too large together.
         """

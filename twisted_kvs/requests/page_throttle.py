@@ -30,7 +30,9 @@ class PageThrottle:
     """Throttles pages of key listings and of the change feed while the node is busy."""
 
     def __init__(self, runtime: Runtime, in_flight: InFlight) -> None:
-        """Let the first page of keys pass without delay."""
+        """
+        Set up the throttle for key listings so that the first page is not delayed.
+        """
         self._runtime = runtime
         self._in_flight = in_flight
         self._waiting = 0
@@ -53,7 +55,11 @@ class PageThrottle:
             self._waiting -= 1
 
     async def _is_busy(self) -> bool:
-        """Measure for ``LOOK_S`` whether other work needs the event loop."""
+        """
+        Return whether the node is busy, so that pages of key listings should be
+        delayed: it has used much CPU time during a sample of ``LOOK_S``, or other
+        client operations are running.
+        """
         runtime = self._runtime
         began, cpu_s = runtime.now(), runtime.cpu_s()
         await deferLater(runtime.clock, LOOK_S)

@@ -26,7 +26,10 @@ writes that ``WAIT`` waits for."""
 
 
 class Peers:
-    """Answers the questions of ports about the other members of the cluster."""
+    """
+    Gives a node's HTTP and Redis front ends what they need to know of other members,
+    such as their Redis addresses and whether they have the writes for ``WAIT``.
+    """
 
     def __init__(
         self,

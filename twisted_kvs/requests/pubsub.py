@@ -146,8 +146,9 @@ class PubSub:
         """The number of the last pub/sub batch received from each process, by its boot
         id."""
         self._hearing: set[int] = set()
-        """The boot ids of the processes whose pub/sub batch is being delivered right
-        now."""
+        """The senders (by boot id, which identifies a process) of the batches of
+        pub/sub messages that this node is delivering right now.  Another batch from one
+        of them is dropped, since it could overtake the first."""
 
     def attach(self, local_subscribers: Subscribers) -> None:
         """

@@ -58,8 +58,8 @@ from .staleness import StalenessBound
 
 _Shown = TypeVar("_Shown", Read, Listed, Examined, Replied)
 RELISTS_MAX = 3
-"""How often a page of keys is read again if it is stale only because pushes of new
-writes are still on their way."""
+"""How many times a page of a key listing is read again to avoid marking it as stale,
+when its keys depend on writes that are still being replicated to this node."""
 
 
 class ReadRequests:
@@ -106,7 +106,10 @@ class ReadRequests:
 
     @property
     def answers_alone(self) -> bool:
-        """Whether this node reads for clients without asking any other node."""
+        """
+        Whether this node answers reads from its own store instead of forwarding them:
+        it is a caught-up replica, is not stopping, and load spreading is off.
+        """
         spreads = self._runtime.settings.spread
         return self._standing.serves and not (spreads or self._in_flight.stopping)
 
@@ -262,7 +265,10 @@ class ReadRequests:
         return await self._router.answer(request, self._read_or_ask)
 
     async def _answer_through(self, request: KeyRequest, targets: list[Name]) -> Result:
-        """Answer a read through one of these replicas, or here if none answers."""
+        """
+        Forward a client's read to the replicas ``targets``; answer it at this node if
+        none of them answers.
+        """
         answer = await self._forwarder.forward(request, targets) if targets else None
         return answer or await self._read_or_ask(request)
 

@@ -24,9 +24,10 @@ _SEVERAL_KEYS = frozenset({Operation.BATCH, Operation.KEYS, Operation.WATCH})
 _BATCH = Operation.BATCH  # Attributes of an enum are slow before Python 3.12.
 TOO_BUSY = "overloaded: this node is too busy to begin the request in time"
 _OWN_RESERVE_S, _FORWARDED_RESERVE_S = 0.3, 0.1
-"""How long before its deadline a request must start, to leave time for a running Lua
-script or for the disk: for a node's own client, and for a forwarded request, which has
-little time in all."""
+"""The least time that must remain before a request's time limit for a busy node still
+to begin it, to allow for a running Lua script or for the disk.  The first is for
+requests of the node's own clients, the second for forwarded ones, which have little
+time in all."""
 
 
 class ClientLeft(Overloaded):
@@ -53,15 +54,16 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
     options: RequestOptions = NO_OPTIONS
     payload: Payload
     deadline: float
-    """When the answer is due, in monotonic seconds; includes the time that this node
-    needs to send it."""
+    """When the answer to the client's request is due, in monotonic seconds; includes
+    the time that this node needs to send it."""
     waits_until: float = 0.0
-    """Until when a Redis client waits for a busy primary and for the disk; 0 for other
-    clients.  ``deadline`` then limits only optional work, such as fetching missing
-    writes."""
+    """The extended time limit of a request whose client waits for a busy primary and
+    for the disk, as Redis clients do, in monotonic seconds; 0 for other requests.  If
+    set, ``deadline`` limits only optional work, such as fetching missing writes."""
     unanswered_at: float | None = None
-    """When a replica got this request and did not answer.  Set only if the request must
-    not take effect twice, as an ``INCR``."""
+    """The monotonic time at which this request was sent to a replica that did not
+    answer, and so may have executed it; else None.  Set only if the request must not
+    take effect twice, such as an ``INCR``."""
     upto: VersionVector = EMPTY
     """A version vector that covers the forwarding node's versions of the request's
     keys, so that the write replaces them (R13)."""
@@ -69,12 +71,13 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
     """For a forwarded request: returns whether the forwarding node has closed the
     connection.  That node has given up by then, so a late write must be refused."""
     client_left: Callable[[], bool] | None = None
-    """For a write of this node's own client: returns whether the client may have given
-    up."""
+    """For a write that a client has sent directly to this node: returns whether the
+    client may have stopped waiting.  The write is then refused, since it could
+    overwrite a newer one that the client has made at another node."""
     read_first: Callable[[], None] | None = None
-    """A hook that reads the in-memory state just before the request's versions are
-    created, so that no other write comes between.  If it raises an error, nothing is
-    written."""
+    """A callback that answers the GETs which are pipelined with this request's SETs.
+    It is called just before the SETs are executed, so that no other write comes
+    between.  If it raises an error, nothing is written."""
     is_large: bool = False
     """Whether the write request has large values that must still be preloaded: copied
     to disk and to the near replicas before the write is executed."""
@@ -97,8 +100,8 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def starts_by(self) -> float:
         """
-        When a busy node refuses the request if it has not begun yet, in monotonic
-        seconds.
+        The latest time at which work on the request may begin, in monotonic seconds; a
+        node that is too busy until then refuses it as overloaded.
         """
         is_own = self.asker_left is None
         return self.limit - (_OWN_RESERVE_S if is_own else _FORWARDED_RESERVE_S)
@@ -119,8 +122,9 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     def with_time_for_size(self, settings: Settings) -> KeyRequest:
         """
-        Return a write request with more time if it is large.  Any client then waits for
-        a busy replica and for the disk, as Redis clients do (R13).
+        Return the write request with extended time limits if its values are large, else
+        unchanged.  A large request waits for a busy replica and for the disk even if
+        its client uses HTTP, as all requests of Redis clients do (R13).
         """
         if not (more_s := self.transfer_s):
             return self
@@ -132,14 +136,18 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     def after_busy_primary(self, waited_s: float) -> KeyRequest:
         """
-        Return a Redis request with a later deadline: its time at a busy primary does
-        not count as a wait for a failover (R30).  Other requests keep their deadline.
+        Return the request with its deadline extended by the time that it was queued at
+        a node which then turned out not to be the primary, so that it still has time to
+        wait for a failover.  Never beyond ``limit``, so only requests that wait as
+        Redis clients do gain time (R30).
         """
         deadline = min(self.deadline + waited_s, self.limit)
         return msgspec.structs.replace(self, deadline=deadline)
 
     def with_options(self, **options: object) -> KeyRequest:
-        """Return a copy of the request with these options changed."""
+        """
+        Return a copy of the client's request with these ``RequestOptions`` fields set.
+        """
         changed = msgspec.structs.replace(self.options, **options)
         return msgspec.structs.replace(self, options=changed)
 
@@ -174,14 +182,19 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
         return max(self.deadline, self.waits_until)
 
     def check_client(self) -> None:
-        """Raise an error if the client has given up, and may have written elsewhere."""
+        """
+        Refuse a delayed write, by raising an error, if its client may have stopped
+        waiting: it could overwrite a newer write that the client has made at another
+        node.
+        """
         if self.client_left is not None and self.client_left():
             raise Unanswered(MAYBE_EXECUTED) if self.options.tried else ClientLeft()
 
     def worded(self, refusal: KVSError) -> KVSError:
         """
-        Return the error for the client: ``refusal``, or ``Unanswered`` if an earlier
-        try got no answer and may have written.
+        Return the error to report for a refused write: ``refusal`` itself, or
+        ``Unanswered`` (outcome unknown) if a replica that was tried earlier did not
+        answer, and so may have executed the write.
         """
         if self.unanswered_at is None:
             return refusal
@@ -197,7 +210,10 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def has_lists(self) -> bool:
-        """Whether this is a batch that writes a list or stream (R42)."""
+        """
+        Whether the request is a batch write in which a value is a list or stream, as in
+        the restore of a backup (R42).
+        """
         if self.operation is not _BATCH:
             return False
         hidden = [one.value for one in chain(*(self.options.hidden or {}).values())]
@@ -206,8 +222,9 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def judges(self) -> bool:
         """
-        Whether the request's effect depends on stored values: it has Redis commands, a
-        list, a delete or a condition.
+        Whether the effect of the write request depends on stored values, so that it
+        must wait for the writes of its causal payload as a read does: it runs Redis
+        commands, writes a list or stream, deletes a key, or has a condition.
         """
         if self.options.steps or self.has_lists:
             return True

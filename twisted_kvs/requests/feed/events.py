@@ -55,9 +55,9 @@ class KeyChange(NamedTuple):
     expires: int = 0
     """When the value that the write has set or renewed expires; 0: never."""
     late: KeyChange | None = None
-    """Alternative keyspace events of this write, for a reader that has already been
-    sent ``expired`` for the key; None unless the old value expired while the write was
-    on its way to this replica."""
+    """Set only if the key's old value expired while this write was on its way to this
+    replica: the keyspace events to send instead to a reader that has already been sent
+    ``expired`` for the key."""
 
 
 def describe(dot: Dot, before: Antichain, after: Antichain, wall_us: int) -> KeyChange:
@@ -89,7 +89,10 @@ def describe(dot: Dot, before: Antichain, after: Antichain, wall_us: int) -> Key
 
 
 def _is_same_write(one: Version, other: Version) -> bool:
-    """Return whether two versions are the same write, apart from the TTL (R31, R32)."""
+    """
+    Return whether two versions of a key hold the same write and differ at most in their
+    TTL, as after ``EXPIRE``; such a change causes no ``set`` keyspace event (R31, R32).
+    """
     if other.ts - one.ts not in (0, 1):  # See ``shown_among``.
         return False
     if one.value == other.value or one.value is None or other.value is None:
@@ -109,8 +112,8 @@ class KeyEvents:
     def __init__(self, runtime: Runtime, replica_set: ReplicaSet) -> None:
         self._runtime, self._replica_set = runtime, replica_set
         self._commits: deque[tuple[VersionVector, list[KeyChange]]] = deque()
-        """For each recent commit: the version vector after it, and its changes of
-        keys."""
+        """The log from which keyspace events are made.  For each recent commit: the
+        version vector after it, and what its writes did to their keys."""
         self._size_bytes = 0
         self._wanted_until = -1.0
 
@@ -157,8 +160,8 @@ class KeyEvents:
         self, page: FeedPage, done: VersionVector, place: ExpiryPlace
     ) -> tuple[list[KeyEvent], ExpiryPlace]:
         """
-        Return the keyspace events for a page of the change feed, and the reader's next
-        position among the expiries.
+        Return the keyspace events for a page of the change feed, and the reader's new
+        cursor in the store's index of expiry times, from which ``expired`` events come.
 
         :param page: must have been read in this reactor turn.
         :param done: the vector of the changes that the reader had received before the
@@ -201,8 +204,8 @@ class KeyEvents:
         self, place: ExpiryPlace, wall_us: int
     ) -> tuple[list[str], ExpiryPlace]:
         """
-        Return the next keys whose values have expired, and the reader's position after
-        them.
+        Return the next keys for which a reader of keyspace events is due an ``expired``
+        event, and its new cursor in the store's index of expiry times.
         """
         if place.is_complete:
             upto_us = max(place.upto_us, self._settled_us(place, wall_us - GRACE_US))
@@ -228,8 +231,9 @@ class KeyEvents:
 
     def _settled_us(self, place: ExpiryPlace, upto_us: int) -> int:
         """
-        Return a time up to which ``expired`` events may be sent: no pending commit
-        changes a TTL that ends by then.
+        Return the latest expiry time, at most ``upto_us``, for which ``expired``
+        keyspace events may be sent now.  It stops short of any TTL that a commit which
+        is not yet durable changes.
         """
         antichains = self._replica_set.replica.antichains
         for key in antichains.pending_keys():

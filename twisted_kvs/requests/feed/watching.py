@@ -73,8 +73,9 @@ class SharedPage(NamedTuple):
     """A cached page of the change feed, shared by readers at the same position."""
 
     begin: Place
-    """The feed position at which the page begins.  It keeps alive the vectors whose
-    ``id`` is in the cache key."""
+    """The position in the change feed at which this cached page begins.  The cache key
+    has the ``id()`` of its version vectors, so this reference keeps them from being
+    freed and their ids from being reused."""
     end: Place
     page: Watched
     until: float
@@ -111,8 +112,9 @@ class Watches:
         self._lookups = lookups
         self._relaying = False
         self.heard: Payload = EMPTY_PAYLOAD
-        """A causal payload that covers the changes which replicas have reported to wake
-        this node's feed readers."""
+        """At a node that relays the change feed from replicas: a causal payload that
+        covers all changes which they have reported.  It is sent with each request for a
+        page, so that the page's payload covers the change that woke its reader."""
         self.readers: set[Watch] = set()
         self.lines = self.resets = 0
         """How many lines of the change feed were sent, and how many of them were
@@ -253,8 +255,9 @@ class Watches:
         self, page: FeedPage, payload: Payload, options: WatchOptions
     ) -> Watched:
         """
-        Turn a page of the change feed into the result for a reader with the causal
-        payload ``payload``.
+        Build the answer for a reader of the change feed from a page that was read from
+        the store: the entries of its keys, a checkpoint token, and a causal payload
+        that also covers the reader's own ``payload``.
         """
         replica, lookups = self.replica_set.replica, self._lookups
         if _wants_hidden(options):
@@ -499,8 +502,9 @@ def _wants_hidden(options: WatchOptions) -> bool:
 
 def _identity(place: Place) -> object:
     """
-    Return a cache key for a position in the change feed; it is unique as long as the
-    position's vectors exist.
+    Return the key for a position in the change feed, for the cache of feed pages.  It
+    uses the ``id()`` of the position's version vectors, so it is unique only as long as
+    those objects exist.
     """
     since, upto = place
     if since is None:
@@ -510,8 +514,8 @@ def _identity(place: Place) -> object:
 
 def _covers(given: Payload, wanted: Payload) -> bool:
     """
-    Return whether a cached page with the causal payload ``given`` may go to a reader
-    that has sent ``wanted``.
+    Return whether a cached page of the change feed may be reused for a reader: the
+    page's causal payload (``given``) must cover the reader's (``wanted``).
     """
     return leq(wanted.vector, given.vector) and wanted.lamport < given.lamport
 

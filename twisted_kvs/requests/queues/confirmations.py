@@ -46,7 +46,8 @@ class Confirmations:
         remove: Callable[[list[str], Payload], Awaitable[object]],
     ) -> None:
         """
-        Start with no pops to confirm.
+        Set up the confirmation of pops (``LPOP`` and the like) whose replies were sent
+        to clients; none is pending at first.
 
         :param remove: deletes receipts (the stored copies of popped elements) by their
             keys, after the writes that a causal payload covers.
@@ -66,9 +67,11 @@ class Confirmations:
 
     def begin(self, since: float | None = None) -> int:
         """
-        Register a request that may pop elements, so that the primary does not undo the
-        pops made for this node from now on, or from ``since``; return a number for
-        ``end``.
+        Register a client's request that may pop elements (``LPOP`` or the like); return
+        a number to pass to ``end`` when it is over.
+
+        Until then, the primary does not put back as undelivered any element that was
+        popped for this node's clients from now on, or from the time ``since``.
         """
         number = next(self._numbers)
         self._open[number] = self._runtime.now() if since is None else since
@@ -76,16 +79,19 @@ class Confirmations:
 
     def end(self, number: int) -> None:
         """
-        Unregister a request that ``begin`` has registered as one that may pop elements.
-        The primary may then put back elements whose delivery is not confirmed.
+        Note that a client's request which may have popped elements (``LPOP`` or the
+        like) is over; ``number`` is from ``begin``.  The primary may then put back the
+        elements whose delivery to the client is not confirmed.
         """
         del self._open[number]
 
     def hold(self, receipts: list[str], past: Payload) -> Callable[[bool], None]:
         """
-        Keep the primary from undoing pops while their reply is being sent.
+        Keep the primary from putting popped elements back as undelivered while the
+        reply that has them is being sent to the client.
 
-        :returns: a function to call once, with whether the reply has left.
+        :returns: a function to call once, with whether the reply was sent; if so, it
+            confirms the delivery.
         """
         self._sending[number := next(self._numbers)] = receipts
 
@@ -98,8 +104,9 @@ class Confirmations:
 
     def confirm(self, receipts: Iterable[str], past: Payload) -> None:
         """
-        Record that a client gets popped elements, and schedule the deletion of their
-        stored copies (receipts).  ``past`` is a causal payload that covers the pop.
+        Confirm that the reply of a pop (``LPOP`` or the like) goes to its client:
+        schedule the deletion of the copies of the elements that are stored for
+        redelivery (receipts).  ``past`` is a causal payload that covers the pop.
         """
         self._answered.update(dict.fromkeys(receipts))
         self._past = Payload(join(self._past.vector, past.vector), past.lamport)

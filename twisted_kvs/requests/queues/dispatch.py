@@ -50,7 +50,8 @@ class Dispatcher:
         """
         Start with an empty queue of blocked commands (``BLPOP`` and the like).
 
-        :param serve: makes a write request in which only blocked commands run.
+        :param serve: submits a write request with no commands of its own, so that the
+            blocked commands whose keys now have elements are executed.
         """
         self._runtime, self._members, self._serve = runtime, members, serve
         self._primary_order, self._messenger = primary_order, messenger
@@ -122,8 +123,9 @@ class Dispatcher:
 
     def revoke(self, node: Name) -> None:
         """
-        Discard the replies to blocked commands that ``node`` has not received and that
-        are not being sent; call this before the popped elements are put back.
+        Discard the saved replies to the blocked commands (``BLPOP`` and the like) of
+        ``node`` that it has not received and that are not being sent.  Call this before
+        their elements are put back for redelivery, or they could be delivered twice.
         """
         self.room.revoke(lambda one: one.node == node and one not in self._sending)
 

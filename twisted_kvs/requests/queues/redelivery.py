@@ -65,7 +65,9 @@ class Redelivery:
     messenger: Messenger
     confirmations: Confirmations
     undo: Callable[[list[list[str]]], Awaitable[list[Reply]]]
-    """Runs the command that undoes a pop, once for each list of arguments."""
+    """Puts the elements of undelivered pops back into their list or sorted set.  Runs
+    an internal command once for each argument list, which has the key of one pop's
+    stored record (receipt)."""
     dispatcher: Dispatcher
     restored: int = 0
     """How many popped elements this node has put back because no client was confirmed

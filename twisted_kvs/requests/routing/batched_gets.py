@@ -54,15 +54,18 @@ class BatchedGets:
     forwarder: Forwarder
     in_flight: InFlight
     alone: Callable[[KeyRequest, list[Name]], Coroutine[Any, Any, Result]]
-    """The fallback for a GET that the batch left unanswered: answers it through the
-    given replicas, or else at this node."""
+    """The fallback for a GET that was forwarded in one message with others and got no
+    answer: forwards it alone to the given replicas, or else answers it at this node."""
 
     def __post_init__(self) -> None:
         self._waiting: _Waiting = []
         """The GETs that will be forwarded together at the end of this reactor turn."""
 
     def takes(self, request: KeyRequest) -> bool:
-        """Return whether a GET may be forwarded in a batch with others."""
+        """
+        Return whether a client's GET may be forwarded to a replica in one message with
+        other GETs: it has no staleness bound, and its causal payload is small.
+        """
         return (
             request.options.max_staleness_s is None
             and len(request.payload.vector) <= GET_ACTORS_MAX

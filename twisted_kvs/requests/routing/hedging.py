@@ -24,7 +24,10 @@ ALL_OVERLOADED = "all replicas are overloaded; try again later"
 
 
 class HedgedRead(Generic[_T]):
-    """One read, sent to several replicas if needed; the first answer counts."""
+    """
+    A hedged read: it is forwarded to one replica, and also to the next if that one
+    fails or is slow.  The first answer is used.
+    """
 
     def __init__(
         self,
@@ -58,7 +61,8 @@ class HedgedRead(Generic[_T]):
 
     async def answer(self) -> _T | None:
         """
-        Ask replicas until one answers, all have been asked, or time is up.
+        Send the hedged read to one replica after another until one answers, all have
+        been asked, or time is up.
 
         :returns: None if no replica has answered.
         :raises Overloaded: if all replicas refused because of overload.

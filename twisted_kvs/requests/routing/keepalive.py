@@ -53,8 +53,9 @@ class _Awaited:
     asking: Deferred[Any]
     ticks_max: int
     silent_ticks: int = 0
-    """Timer ticks since the request was forwarded, or since the replica last confirmed
-    that it works on it."""
+    """For how many ticks (``TICK_S``) of the keep-alive timer the replica has been
+    silent about this forwarded request: since it was sent, or since the replica last
+    confirmed that it works on it."""
 
 
 class KeepAlive:
@@ -77,10 +78,12 @@ class KeepAlive:
         self._probes = probes
         self._awaited: dict[_Awaited, None] = {}
         self._asked: set[Name] = set()
-        """The replicas to which a keep-alive probe is under way."""
+        """The replicas that are being asked right now whether they still work on the
+        requests forwarded to them; each gets one such keep-alive probe at a time."""
         self._ticking: IDelayedCall | None = None
-        """One keep-alive timer for all forwarded requests.  A timer for each would wake
-        the process even after it was cancelled."""
+        """The timer that checks whether replicas still work on the requests forwarded
+        to them.  All requests share it: a timer for each would wake the process even
+        after it was cancelled."""
         self._may_block_until = -math.inf
         self._noticing: IDelayedCall | None = None
         """The timer that ends the wait for peers to acknowledge the notice that a long
@@ -89,11 +92,12 @@ class KeepAlive:
 
     def may_block(self, began: float) -> bool:
         """
-        Return whether a long transaction or script may block this node now: its peers
-        have been warned, and so will not take the silence for a failure.
+        Return whether a long Redis transaction or Lua script may block this node's
+        event loop now: its peers have been warned, and so will not take the silence for
+        a failure.
 
-        If not, warn them.  Work that needs the reactor turn's time budget is held back
-        until they have answered.
+        If not, warn them, and pause clients' commands until they have answered, for at
+        most ``NOTICE_S``.
 
         :param began: when the transaction or script began.  Judged by the present time,
             a slow one would outlast each warning before it turns out to be long, and
@@ -150,10 +154,12 @@ class KeepAlive:
 
     def without_silent(self, ids: list[str]) -> list[str]:
         """
-        Return request ids without those that this node has passed on to a replica which
-        is silent now.
+        Filter the ids of forwarded requests that a peer's keep-alive probe asks about:
+        leave out those that this node has forwarded further, to a replica that is
+        silent now.
 
-        If this node confirmed those to their sender, the timeouts of both would add up.
+        If this node confirmed that it works on those, the peer's timeout would start
+        only after this node's had ended.
         """
         ticks_max = self._runtime.settings.write_try_s[0] / TICK_S
         silent = {a.request_id for a in self._awaited if self._is_silent(a, ticks_max)}
