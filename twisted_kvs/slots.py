@@ -62,8 +62,9 @@ class SlotRange(NamedTuple):
     @property
     def lineage(self) -> list[int]:
         """
-        The labels (identifying numbers) of this slot range and of all larger ranges
-        from which it may have been split.
+        The labels (identifying numbers) of this group's (shard's) hash slot range and
+        of all larger ranges that contain it.  A split into more groups uses them to
+        find the new groups that inherit an old group's data.
         """
         return [self.label >> n for n in range(self.label.bit_length())]
 
@@ -74,7 +75,10 @@ class SlotRange(NamedTuple):
 
     @property
     def port_offset(self) -> int:
-        """The distance from a machine's public port to this group's own port (G2)."""
+        """
+        What to add to a machine's public TCP port to get the port of the process that
+        runs this group (shard); 0 in a cluster that is not sharded (G2).
+        """
         return 1 + self.number if self.groups > 1 else 0
 
     def owner(self, slot: int) -> int:
@@ -82,7 +86,7 @@ class SlotRange(NamedTuple):
         return slot * self.groups // SLOTS
 
     def has(self, key: str) -> bool:
-        """Return whether a stored key belongs to this group."""
+        """Return whether a stored key's hash slot belongs to this group (shard)."""
         return self.groups == 1 or self.owner(slot_of_key(key)) == self.number
 
 

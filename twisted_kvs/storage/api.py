@@ -42,7 +42,8 @@ from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaS
 from twisted_kvs.core.versions import Version
 
 Cursor = NewType("Cursor", int)
-"""An opaque position in a scan of stored versions, from which the next part starts."""
+"""An opaque position in a scan of a store's versions.  A scan returns one with each
+page of results, and the next call continues after it."""
 START = Cursor(-1)
 
 
@@ -98,7 +99,7 @@ class Outline(Struct, frozen=True, order=True, gc=False):
 
     @property
     def counter(self) -> int:
-        """The number of the write among those of its actor."""
+        """The sequence number of this version among its writer's (actor's) writes."""
         return self.cursor & STORED_COUNTER_MAX
 
 
@@ -290,9 +291,10 @@ class Storage(VersionReader, Protocol):
         self, upto: VersionVector, after: Cursor, *, versions_max: int
     ) -> tuple[Pasts | None, Cursor] | None:
         """
-        Return the next range of one actor's versions whose causal history can go.
+        Return the next range of one writer's (actor's) versions whose causal history
+        compaction can drop, because every member has it.
 
-        Compaction drops these pasts by range, without loading the versions.  The scan
+        Compaction drops it for the whole range, without loading the versions.  The scan
         examines the versions that ``unsettled`` would, but those of one actor only.
         Call it only while no received delta (valid stage) is still being merged.
 
@@ -304,12 +306,14 @@ class Storage(VersionReader, Protocol):
         self, before: Expiry, *, versions_max: int, bytes_max: int = 0
     ) -> list[tuple[Expiry, str]]:
         """
-        Return the versions whose TTL ends before ``before``, the latest first.
+        Scan the TTL index backwards: return the versions that expire before ``before``,
+        the latest first.  Compaction and the change feed find expired keys this way.
 
         :param versions_max: the most versions to return, > 0.
         :param bytes_max: a store on disk stops once the values have this many bytes,
             which the caller would have to read; 0: no limit.
-        :returns: positions and keys; also of versions that are not visible.
+        :returns: the index position and key of each; also of versions that reads do not
+            see.
         """
 
     def when_broken(self, told: Callable[[Failure], None]) -> None:

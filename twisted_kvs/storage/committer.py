@@ -83,10 +83,12 @@ class Committer:
         to their clients.  The next group commit waits that much longer for the same
         clients to write again."""
         self._crowd = 0
-        """How many writes the next commit waits for: as many as were in progress at the
-        last commit, or 0 if that was small."""
+        """How many writes the next group commit waits for: as many as were not yet
+        durable when the last commit ended.  0 (do not wait) if that commit had fewer
+        than ``CROWD`` writes."""
         self._urgent = False
-        """Whether the next commit must not wait for more writes."""
+        """Whether the next group commit must start as soon as possible, without waiting
+        for more writes, because a caller of ``durable`` cannot wait."""
         self.prevented: DiskFull | None = None
         """Why commits fail for now: the disk is full, or the database is locked."""
         self.result = self.storage.result
@@ -140,9 +142,10 @@ class Committer:
 
     def answered(self, *, after_s: float) -> None:
         """
-        Record how long after their commit writes were answered.
+        Record the delay between a commit and the answer to its clients, which wait for
+        other replicas to confirm their writes.
 
-        The next commit waits that much longer for the same clients to write again.
+        The next group commit waits that much longer for those clients to write again.
         """
         self._answered_after_s = after_s
 
@@ -202,7 +205,10 @@ class Committer:
         self.waiting_bytes += sum([len(v.value or b"") for v in versions]) - reserved
 
     def expect(self, versions: Sequence[Version]) -> None:
-        """Count the node's internal writes as waiting for the disk, without a limit."""
+        """
+        Count versions that the node writes by itself, as for an eviction, among the
+        writes that wait for the disk.  Unlike ``reserve``, it never refuses them.
+        """
         self._expect(sum(len(v.value or b"") for v in versions), len(versions))
 
     def _expect(self, value_bytes: int, writes: int) -> None:
@@ -254,7 +260,10 @@ class Committer:
         return waiter.addErrback(lambda failure: failure.trap(DiskFull) and None)
 
     def stop(self) -> None:
-        """Cancel timers; call after ``drained``."""
+        """
+        Stop the group commit at shutdown: cancel its timers, and start no more commits.
+        Call it after ``drained``.
+        """
         self._dead = True
         for timer in (self._retry, self._folding, self._starting, self._gathering):
             if timer is not None and timer.active():

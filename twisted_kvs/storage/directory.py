@@ -301,7 +301,10 @@ class StoreDirectory:
         return identity
 
     def _other_secret(self, stored: str) -> str:
-        """Return the error text, with advice, for a store that has another secret."""
+        """
+        Return the error text, with advice for the operator, for a data directory that
+        was last used with a cluster secret that this node does not have.
+        """
         default = Secrets([DEFAULT_SECRET]).fingerprints
         if stored in default:
             return (

@@ -75,7 +75,8 @@ class FileSpace:
 
     def __init__(self, connection: sqlite3.Connection, *, removed: int) -> None:
         """
-        Start counting with an empty write-ahead log, as after a checkpoint.
+        Start counting a database's written pages and removed rows, to schedule
+        checkpoints and vacuums.  The write-ahead log is taken to be empty.
 
         :param connection: the database's writing connection.
         :param removed: rows that may have been removed since the file was rewritten.

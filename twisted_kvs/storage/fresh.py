@@ -52,8 +52,9 @@ TABLES = (
     "CREATE INDEX IF NOT EXISTS fresh_key ON fresh (key)",
     "CREATE TABLE IF NOT EXISTS replaced (dot INTEGER PRIMARY KEY)",
 )
-"""The SQL that creates the tables of the write buffer.  A store of format 3 may have
-them already, empty."""
+"""The SQL that creates the tables of the write buffer, where small commits wait to be
+moved to the main table.  A database of on-disk format 3 may have them already,
+empty."""
 _MOVE = (
     "DELETE FROM version WHERE dot IN replaced",
     "INSERT INTO version SELECT * FROM fresh WHERE dot NOT IN replaced ORDER BY dot",
@@ -111,7 +112,10 @@ def count_waiting(connection: sqlite3.Connection) -> int:
 
 
 def prepare_arrivals(connection: sqlite3.Connection) -> None:
-    """Create the temporary view and trigger through which ``store_small`` writes."""
+    """
+    Create the temporary SQL view and trigger that let a single INSERT store a whole
+    small commit: new rows, removals and metadata.  ``store_small`` uses them.
+    """
     connection.executescript(_ACCEPT)
 
 
@@ -122,11 +126,12 @@ def store_small(
     record: bytes,
 ) -> int:
     """
-    Write a small commit to the write buffer with one SQL statement.
+    Write a small commit with one SQL statement to the write buffer, the tables that
+    collect changes before they are moved to the main table.
 
     :param rows: the versions to add.
-    :param removed: the dots of stored versions to remove.
-    :returns: by how much ``count_waiting`` has grown.
+    :param removed: the dots (primary keys) of stored versions to remove.
+    :returns: by how many rows the buffer has grown; a large value counts as several.
     """
     values: list[object] = [*_NO_ROW, 0, record]
     for row, dot in zip_longest(rows, removed):

@@ -54,9 +54,12 @@ class MemoryStorage(Storage):
 
     def __init__(self, *, manual: bool = False, content: Durable | None = None) -> None:
         """
-        :param manual: whether commits become durable only when ``flush`` is called;
-            otherwise they do at once.
-        :param content: the initial data; none of its deltas may be partly received.
+        Create an in-memory store.
+
+        :param manual: whether commits become durable only when a simulation or test
+            calls ``flush``; otherwise they do at once.
+        :param content: the initial data, copied from another store; it must have no
+            partly received anti-entropy transfer.
         """
         self._manual = manual
         self._state: ReplicaState | None = None
@@ -111,9 +114,10 @@ class MemoryStorage(Storage):
 
     def flush(self) -> bool:
         """
-        Make the waiting commit durable, or let it fail, and fire its Deferred.
+        Simulate the end of a disk write: make the in-memory store's pending commit
+        durable, or fail it if ``fail_next`` was called, and fire its Deferred.
 
-        :returns: whether there was a waiting commit.
+        :returns: whether a commit was pending.
         """
         if self._waiting is None:
             return False
@@ -137,7 +141,8 @@ class MemoryStorage(Storage):
 
     def crash(self) -> None:
         """
-        Lose what a crash loses: the waiting commit and all snapshots.
+        Simulate a crash of the in-memory store: lose the commit that is not durable
+        yet, and all snapshots.
 
         The commit's Deferred never fires.  Call ``open`` next.
         """
@@ -512,7 +517,10 @@ class MemoryStorage(Storage):
 
     @property
     def rows(self) -> Rows:
-        """The stored versions, for snapshots; ``Commit.forget_all`` replaces them."""
+        """
+        The in-memory store's index of versions, from which its snapshots read.  A
+        commit that empties the store makes a new index, and snapshots keep the old one.
+        """
         return self._rows
 
     def give_back(self, snapshot: MemorySnapshot) -> None:

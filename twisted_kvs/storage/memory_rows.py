@@ -40,7 +40,10 @@ class Row:
     the anti-entropy transfer that brought it is incomplete."""
 
     def outline(self, cursor: Cursor) -> Outline:
-        """Return the version without its value, at its position in a scan."""
+        """
+        Return this version's metadata (key, length, timestamp, expiry) for eviction's
+        search for victims; ``cursor`` is its position in the store's scan order.
+        """
         one = self.version
         return Outline(one.key, len(one.value or b""), one.ts, one.expires, cursor)
 
@@ -59,11 +62,12 @@ class ActorRows:
     """The stored versions of one actor (a writing process), by their counter."""
 
     number: int
-    """Position of the actor in the order in which the store first saw them."""
+    """The number of this writer (actor), in the order in which the store first saw the
+    writers.  Scans of the store visit them in that order."""
     rows: dict[int, Row] = field(default_factory=dict)
     counters: list[int] = field(default_factory=list)
-    """The counters of the rows, ascending; those of removed rows stay until there are
-    many of them."""
+    """The sequence numbers (counters) of this writer's stored versions, sorted for
+    range scans.  Those of removed versions stay until there are many of them."""
 
     def add(self, counter: int, row: Row) -> None:
         counters = self.counters
@@ -83,7 +87,10 @@ class ActorRows:
             self.rows = dict(self.rows)
 
     def between(self, above: int, upto: int) -> Iterator[tuple[int, Row]]:
-        """Yield the rows with ``above < counter <= upto``, ascending."""
+        """
+        Yield sequence number (counter) and row of this writer's stored versions with
+        ``above < counter <= upto``, ascending.
+        """
         for place in range(bisect_right(self.counters, above), len(self.counters)):
             counter = self.counters[place]
             if counter > upto:
@@ -119,7 +126,7 @@ class Rows:
         of_actor.add(counter, row)
 
     def drop(self, dot: Dot) -> None:
-        """Remove a row, which must exist."""
+        """Remove the version with this dot (write id), which must be in the index."""
         of_actor = self._actors[dot[0]]
         of_actor.drop(dot[1])
         self._emptied = self._emptied or not of_actor.rows
@@ -139,15 +146,18 @@ class Rows:
 
     def cursor(self, dot: Dot) -> Cursor:
         """
-        Return the scan position of the version with this dot, which must be stored.
+        Return the cursor at which a scan of the in-memory store finds the version with
+        this dot (write id).  The version must be stored.
         """
         return Cursor(self._actors[dot[0]].number << _COUNTER_BITS | dot[1])
 
     def ordered(self, vector: VersionVector) -> list[tuple[Cursor, Actor, ActorRows]]:
         """
-        Return the actors of a version vector that have stored rows, in scan order.
+        Return the writers (actors) of a version vector that have versions in the
+        in-memory store, in the order in which a scan visits them.
 
-        :returns: for each the cursor before its first row, its name and its rows.
+        :returns: for each the scan position before its first version, its name, and its
+            versions.
         """
         found = []
         for actor in vector:
@@ -159,8 +169,8 @@ class Rows:
 
     def after(self, upto: VersionVector, after: Cursor) -> Iterator[tuple[Cursor, Row]]:
         """
-        Yield scan position and row of each stored version after the cursor ``after``
-        that the version vector ``upto`` covers.
+        Continue a scan of the in-memory store after the cursor ``after``: yield cursor
+        and row of each version that the version vector ``upto`` covers.
         """
         for first, actor, of_actor in self.ordered(upto):
             for counter, row in of_actor.between(after - first, upto[actor]):
@@ -191,8 +201,8 @@ class Rows:
 
     def within(self, pasts: Pasts, loses: Callable[[Version], bool]) -> list[Dot]:
         """
-        Return the dots (write ids) of the versions in the range ``pasts`` whose causal
-        history compaction would drop.
+        Return the dots (write ids) of the versions whose causal history compaction
+        drops in bulk, within ``pasts``, a range of one writer's versions.
         """
         of_actor = self._actors.get(pasts.actor, ActorRows(0))
         rows = [row for _, row in of_actor.between(pasts.above, pasts.last)]
@@ -200,5 +210,8 @@ class Rows:
 
 
 def without_value(version: Version) -> Version:
-    """Return a version as a listing without values shows it."""
+    """
+    Return a version with the placeholder ``UNREAD`` for its value, for a scan that
+    lists only keys.  A tombstone stays one.
+    """
     return replace(version, value=None if version.value is None else UNREAD)

@@ -38,7 +38,11 @@ class MemorySnapshot(Snapshot):
         tally: Tally,
         on_close: Callable[[MemorySnapshot], None],
     ) -> None:
-        """:param tally: a frozen copy of the store's checksum and counts."""
+        """
+        Create a snapshot of the in-memory store at its last commit.
+
+        :param tally: a frozen copy of the store's checksum and counts.
+        """
         self._on_close = on_close
         self._state = state
         self._tally = tally
@@ -91,7 +95,10 @@ class MemorySnapshot(Snapshot):
         return found, None
 
     def keep(self, row: Row) -> None:
-        """Keep a row that the store removes, if this snapshot shows it."""
+        """
+        Save a row that the in-memory store is about to remove or replace, if it is part
+        of this snapshot, so that the snapshot's content does not change.
+        """
         if self._sees(row):
             # Keep the first row: a version may lose its past, and be removed later.
             self._gone[row.version.actor].setdefault(row.version.counter, row)

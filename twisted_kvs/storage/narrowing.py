@@ -186,7 +186,10 @@ class _Copy:
         self._execute("INSERT INTO main.gone VALUES (?, ?)", (dot, key))
 
     def add_row(self, dot: int, stage: int, version_hash: int) -> None:
-        """Select a row of the source database for the next ``copy_rows``."""
+        """
+        During a split of a store into groups (shards), assign a row of the original
+        database to this new one; the next ``copy_rows`` copies it.
+        """
         self._dots.append(dot)
         self._count.add(stage, version_hash)
 
@@ -216,7 +219,9 @@ def _fill(
     place_of: Callable[[str], int],
 ) -> Iterator[int]:
     """
-    Copy each visible row to the target for its key; yield the count of each batch.
+    Split a store into groups (shards): copy each version to the new database that owns
+    its key, except those of partly received anti-entropy transfers.  Yield the number
+    of versions copied in each batch.
     """
     # A record has only the version vector (claim) of a full join's fence.  Its list of
     # live dots is in the table "listed", and is not needed here.

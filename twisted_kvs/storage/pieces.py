@@ -115,8 +115,9 @@ def read_values_of(connection: sqlite3.Connection, key: str) -> Prefetched:
 
 def copy_pieces(connection: sqlite3.Connection) -> None:
     """
-    Copy the pieces of the large values that this database's rows refer to from the
-    store that is being split, which is attached as ``whole``.
+    During a split of a store into groups (shards), copy the large values of one new
+    database's rows, which are stored apart in pieces.  The original database is
+    attached as ``whole``.
     """
     if _has_tables(connection, "whole"):
         for statement in _SCHEMA:
@@ -142,7 +143,8 @@ class PieceWriter:
         self, connection: sqlite3.Connection, count: Callable[[int], None]
     ) -> None:
         """
-        Continue with the large values that the database has, and find the unused ones.
+        Prepare to store large values in pieces in this database, and find the stored
+        values that no row refers to any more, to delete them later.
 
         :param count: gets the bytes of each piece that is written or deleted.
         """

@@ -60,7 +60,8 @@ class ActorNumbers:
         on_damage: Callable[[Dot], None] = lambda dot: None,
     ) -> None:
         """
-        Read the table of actors through ``connection``, now and when it grows.
+        Load the table that maps writers (actors) to the small numbers used in SQLite
+        rows.  It is read through ``connection``, now and when it grows.
 
         :param on_damage: called when a version is read that does not match its hash.
         """
@@ -69,10 +70,10 @@ class ActorNumbers:
         self._numbers: dict[Actor, int] = {}
         self._names: dict[int, Actor] = {}
         self._last = self._stored = self._settled = 0
-        """Three positions in the numbering of actors (writing processes), which show
-        the numbers that are still to be stored: the greatest that is assigned, the
-        greatest in the table ``actor``, and the greatest there when ``find_stored``
-        last looked."""
+        """Rows name a writer (actor) by a small number; these show which numbers still
+        have to be saved in the table ``actor``.  ``_last`` is the greatest assigned,
+        ``_stored`` the greatest in the table, and ``_settled`` the greatest there when
+        ``find_stored`` last checked after a transaction."""
         self._last_past: tuple[VersionVector, bytes | None] = {}, None
         """The last past (causal history) that was encoded, and its encoding.  A cache:
         the versions of a batch have the same past."""
@@ -110,14 +111,18 @@ class ActorNumbers:
         return self.name(dot >> COUNTER_BITS), dot & STORED_COUNTER_MAX
 
     def find(self, actor: Actor) -> int | None:
-        """Return the number that stands for an actor in rows; None if it has none."""
+        """
+        Return the small number that stands for a writer (actor) in SQLite rows; None if
+        the store has not given it one.
+        """
         if actor not in self._numbers:
             self.refresh()
         return self._numbers.get(actor)
 
     def assign(self, actor: Actor) -> int:
         """
-        Return an actor's number, a new one if needed; for the writing thread only.
+        Return the small number that stands for a writer (actor) in SQLite rows, and
+        assign one if it has none.  Only the thread that commits may call this.
         """
         number = self._numbers.get(actor)
         if number is None:
@@ -131,11 +136,17 @@ class ActorNumbers:
 
     @property
     def has_new(self) -> bool:
-        """Whether actors have been numbered that are not in the database yet."""
+        """
+        Whether a writer (actor) was given a number, for use in SQLite rows, that the
+        next commit still has to save in the table ``actor``.
+        """
         return self._stored < self._last
 
     def store_new(self) -> None:
-        """Insert newly numbered actors in this transaction, also after a rollback."""
+        """
+        Save the numbers newly assigned to writers (actors) in the table ``actor``, in
+        the current transaction.  This includes those of a rolled back transaction.
+        """
         new = range(self._stored + 1, self._last + 1)
         if new:
             self._connection.executemany(
@@ -143,7 +154,11 @@ class ActorNumbers:
             )
 
     def find_stored(self) -> None:
-        """Re-read which actors are in the database; call after a commit or rollback."""
+        """
+        Check which of the numbers assigned to writers (actors) have reached the table
+        ``actor``, so that the rest are saved later.  Call it after a commit or
+        rollback.
+        """
         if self._settled == self._last:
             return
         query = "SELECT ifnull(max(id), 0) FROM actor"
@@ -151,7 +166,10 @@ class ActorNumbers:
         self._settled = self._stored
 
     def dot(self, dot: Dot) -> int | None:
-        """Return the primary key for a dot (write id); None if no row can have it."""
+        """
+        Return the SQLite primary key for a dot (write id); None if no row can have it,
+        because its writer is unknown to this store or its counter is too great.
+        """
         number = self._numbers.get(dot[0])
         if number is None or dot[1] > STORED_COUNTER_MAX:
             return None
@@ -190,8 +208,11 @@ class ActorNumbers:
 
     def _pack_past(self, version: Version) -> bytes | None:
         """
-        Encode a causal past as pairs of actor and counter.  An eviction appends actor,
-        counter and timestamp of each evicted version, and their negated count.
+        Encode a version's causal history for the SQLite column ``past``, as pairs of
+        writer (actor) number and counter.
+
+        For a tombstone that an eviction wrote, writer, counter and timestamp of each
+        evicted version follow, and then the negated count of those versions.
         """
         flat: list[int] = []
         for actor, counter in version.past.items():
@@ -246,7 +267,11 @@ class ActorNumbers:
         return msgspec.structs.replace(version, value=DAMAGED)
 
     def unpack_past(self, packed: bytes | None) -> tuple[dict[Actor, int], Evicted]:
-        """Return the causal past of a row, and the versions that it has evicted."""
+        """
+        Decode the SQLite column ``past``: return the version's causal history and, for
+        a tombstone that an eviction wrote, the ids and timestamps of the evicted
+        versions.
+        """
         if packed is None:
             return {}, ()
         try:

@@ -136,10 +136,11 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
 
     def tally(self, fences: Mapping[int, Fence]) -> Tally:
         """
-        Return the store's checksum and counts as of the commit that wrote this record.
+        Return the store's checksum and version counts as of the commit that wrote this
+        metadata row.
 
-        :param fences: by stage, the list of live versions of each full join that the
-            record names.
+        :param fences: for each unfinished full resynchronisation, by transfer number:
+            the filter that says which local versions the sender has deleted.
         """
         return Tally(
             serial=self.serial,

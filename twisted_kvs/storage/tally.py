@@ -50,8 +50,8 @@ class ActiveFence:
 
     fence: Fence
     searched: int = -1
-    """Progress of the scan that removes the versions which the sender of a full join no
-    longer has: a position in the store's order of dots."""
+    """How far the scan has come that removes, after a full resynchronisation from a
+    peer, the local versions that the peer no longer has: a cursor, -1 at the start."""
 
 
 @dataclass(slots=True)
@@ -73,9 +73,9 @@ class Tally:
     """For each completely received delta (valid stage), the oldest first: how many of
     its versions are not merged into the ordinary ones yet."""
     active_fences: dict[int, ActiveFence] = field(default_factory=dict)
-    """The unfinished removals of versions that a peer no longer has (after a full
-    join), by stage.  Such a stage stays in ``valid``, even if all its versions are
-    merged."""
+    """For each full resynchronisation from a peer, by transfer number (stage): the
+    unfinished removal of local versions that the peer no longer has.  Until that ends,
+    the transfer also stays in ``valid``, even if all its versions are merged."""
     filling: dict[int, Filling] = field(default_factory=dict)
 
     @property
@@ -146,7 +146,9 @@ class Tally:
 
     def count_removed(self, stage: int, version_hash: int, usage: Usage) -> None:
         """
-        Take a removed version out of checksum and counts, unless its delta was dropped.
+        Take a removed version out of the store's checksum and counts, or out of those
+        of the anti-entropy transfer (``stage``) that is still arriving with it.  If
+        that transfer was abandoned, its counts are gone already.
         """
         if self.shows(stage):
             self.usage += -usage

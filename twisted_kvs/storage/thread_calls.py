@@ -1,4 +1,7 @@
-"""The calls that the SQLite store runs on its other threads."""
+"""
+The blocking work that the SQLite store runs outside the reactor's thread: commits,
+checkpoints and other maintenance, and reads of large values.
+"""
 
 from __future__ import annotations
 

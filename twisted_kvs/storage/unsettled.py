@@ -35,9 +35,10 @@ _NO_EVICTION = (
     "CASE WHEN EXISTS (SELECT 1 FROM meta WHERE name = 'evictions')"  # noqa: S608  # constant
     f" THEN NOT EXISTS ({_TOMBSTONES}) ELSE 1 END"
 )
-"""The SQL condition that a row's key has no tombstone that might list evicted versions;
-only then does compaction drop the row's causal history by range.  The row has the alias
-``own``.  A store that never had such a tombstone skips the search (R45)."""
+"""An SQL condition for compaction's bulk removal of causal history: the row's key has
+no tombstone, which might be one that an eviction wrote.  Other rows are left out.  The
+row has the alias ``own``.  A store that never had an eviction's tombstone skips the
+search (R45)."""
 
 
 def _select(columns: str, where: str) -> str:
@@ -75,9 +76,11 @@ class UnsettledRows:
         self, upto: VersionVector, after: Cursor, stages: Sequence[int], limit: int
     ) -> Iterator[tuple[int, str, int]]:
         """
-        Yield primary key, key and value length of the rows that need compaction.
+        Yield primary key, key and value length of the rows that compaction still has to
+        clean up: tombstones, and versions with causal history.
 
-        :param limit: the most rows for each actor and stage.
+        :param limit: the most rows for each writer (actor) in each of ``stages``, the
+            numbers of anti-entropy transfers; 0 stands for the ordinary versions.
         """
         for span in self._spans(upto, after):
             yield from heapq.merge(
@@ -109,8 +112,9 @@ class UnsettledRows:
 
     def note_evictions(self) -> None:
         """
-        Record in the database that it may have tombstones that list evicted versions;
-        from then on compaction checks for them before it drops causal history by range.
+        Record in the database that it may have tombstones written by eviction.  From
+        then on, compaction's bulk removal of causal history skips keys with a
+        tombstone.
         """
         self._execute("INSERT OR IGNORE INTO meta VALUES ('evictions', x'')")
 

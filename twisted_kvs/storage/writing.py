@@ -88,7 +88,7 @@ class CommitWriter:
 
     def __init__(self, connection: sqlite3.Connection, record: Record | None) -> None:
         """
-        Continue after the last commit of a database.
+        Prepare to write commits to an SQLite database, continuing after its last one.
 
         :param connection: the only one that writes; ``close`` closes it.
         :param record: the metadata of the last commit; None if there was none.
@@ -99,7 +99,8 @@ class CommitWriter:
         self._actors = ActorNumbers(connection)
         self._unsettled = UnsettledRows(connection, self._actors)
         self._state: ReplicaState | None = None
-        """The replica's state in the last commit; None until this process commits."""
+        """The replica state that this process last committed, to see whether the
+        cluster view must be stored again; None before its first commit."""
         self.fences: dict[int, Fence] = {}
         """For each unfinished full resynchronisation, by its transfer number: the
         filter that says which local versions the sender has deleted, and that are still
@@ -263,7 +264,7 @@ class CommitWriter:
         return record
 
     def _apply_small(self, commit: Commit) -> Record:
-        """Store a small commit in the write buffer, mostly with a single statement."""
+        """Put a small commit in the write buffer's tables, mostly in one statement."""
         tally, state = self._tally, commit.state
         rows = self._pack(commit.insert, 0)
         removed = self._count_removed(commit)
@@ -302,7 +303,7 @@ class CommitWriter:
         return dots
 
     def _differs(self, state: ReplicaState) -> bool:
-        """Whether the view or the retired actors differ from the last commit's."""
+        """Whether the cluster view or the table of ended writers needs storing."""
         last = self._state
         return (
             last is None
@@ -311,7 +312,7 @@ class CommitWriter:
         )
 
     def _store_rest(self, state: ReplicaState) -> None:
-        """Store the view and the retired actors, if they have changed."""
+        """Store the cluster view and the table of ended writers, if they changed."""
         if self._differs(state):
             self._store_meta("retired", state.retired)
             self._store_meta("membership", msgspec.msgpack.encode(state.membership))
@@ -329,7 +330,7 @@ class CommitWriter:
         )
 
     def _is_ordinary(self, commit: Commit) -> bool:
-        """Whether a commit can update the checksum without reading stored rows."""
+        """Whether a commit can update the store's checksum without reading any row."""
         tally = self._tally
         return (
             self._state is not None
@@ -551,7 +552,7 @@ class CommitWriter:
         return msgspec.json.decode(rows, type=list[_Sized])
 
     def _count_gone(self, dots: list[int]) -> list[_Sized]:
-        """Deduct the rows of these write ids from checksum and counts; return them."""
+        """Take these rows out of the store's checksum and counts; return them."""
         rows = self._present(dots)
         for _, stage, hash_, key, length, expires in rows:
             usage = measure([(key, length, expires)])

@@ -33,7 +33,11 @@ _SERVER_ERROR = 500
 
 
 class ActivitySample(msgspec.Struct, frozen=True, kw_only=True):
-    """HTTP and Redis requests per second since the last sample, without listings."""
+    """
+    One sample of a node's activity: its HTTP and Redis requests per second since the
+    previous sample, and its replication lag.  Key listings and the change feed are not
+    counted.
+    """
 
     ago_s: float
     reads: float

@@ -73,10 +73,10 @@ def error_answer(
     error: KVSError, *, detailed: bool = False, more: Mapping[str, object] = NO_FIELDS
 ) -> Answer:
     """
-    Return the answer for an error.
+    Return the HTTP answer for an error: its status, headers and JSON body.
 
     :param detailed: whether to add the error's code, as paths under ``/v1/`` do.
-    :param more: fields to add.
+    :param more: further fields for the body.
     """
     fields: dict[str, object] = {"result": "error", "msg": str(error)}
     if detailed:
@@ -112,7 +112,8 @@ class Answers:
         self._lines = FeedLines(node.tokens)
         self._first = self
         self.stale = 0
-        """How many answers were flagged as stale."""
+        """How many HTTP answers this process has marked with ``KVS-Stale``, as they may
+        lack writes that the client should see; for ``/metrics``."""
 
     def completing(self, complete: Callable[[str], str]) -> Answers:
         """
@@ -131,7 +132,10 @@ class Answers:
     def get(
         self, key: str, payload: Payload, options: RequestOptions = NO_OPTIONS
     ) -> Answer | Deferred[Answer]:
-        """Read a key: 200 or 404; 304 if ``options.unless`` names its ETag."""
+        """
+        Answer an HTTP GET of a key: status 200, or 404 if it is absent; 304 if its ETag
+        is in ``If-None-Match`` (``options.unless``).
+        """
         found = self._node.reads.get(key, payload, options)
         if isinstance(found, Deferred):
             return found.addCallback(self._got, key, payload, options)
@@ -162,18 +166,21 @@ class Answers:
     def look(
         self, operation: Operation, key: str, payload: Payload, options: RequestOptions
     ) -> Deferred[Answer]:
-        """List keys, or the versions of a key: 200."""
+        """Answer an HTTP request that lists keys, or the versions of one key."""
         looking = self._node.reads.look(operation, key, payload, options)
         return looking.addCallback(self.write, operation, (), options)
 
     async def list_database(self, payload: Payload, options: RequestOptions) -> Answer:
-        """List one page of keys for a request with ``db``: 200."""
+        """
+        Answer an HTTP request for one page of the keys of a numbered Redis database
+        (the parameter ``db``).
+        """
         look = partial(self._node.reads.look, Operation.KEYS, "")
         found = await list_database(look, payload, options)
         return self.write(found, Operation.KEYS, (), options)
 
     async def list_groups(self, keys: LoadTarget, options: RequestOptions) -> Answer:
-        """List the keys of all groups: 200."""
+        """Answer an HTTP request for a page of keys from all groups (shards)."""
         found: Result
         if is_marked(options.selection.prefix):
             found = await list_database(
@@ -243,11 +250,11 @@ class Answers:
         return Answer(200, to_json(ran), tuple(headers))
 
     def put(self, key: str, value: bytes, payload: Payload) -> Deferred[Answer]:
-        """Write a key: 201 or 200."""
+        """Answer an HTTP PUT of a key: status 201 if it is new, else 200."""
         return self.change(Operation.PUT, (Write(key, value),), payload)
 
     def delete(self, key: str, payload: Payload) -> Deferred[Answer]:
-        """Delete a key: 200, or 404 if it is absent."""
+        """Answer an HTTP DELETE of a key: status 200, or 404 if it is absent."""
         return self.change(Operation.DELETE, (Write(key),), payload)
 
     def write(
@@ -377,10 +384,11 @@ class Answers:
         self, result: Result, token: str, *, alone: bool = False
     ) -> list[tuple[str, str]]:
         """
-        Return the headers for the causal payload and the staleness of a result.
+        Return the HTTP response headers that carry the client's causal payload and say
+        whether, and by how much, the answer is stale.
 
         :param token: the encoded payload; it goes into a header unless it is long.
-        :param alone: whether the body does not contain it; then it may be longer.
+        :param alone: whether the body lacks the payload; then the header may be longer.
         """
         limit = self._header_bytes_accepted if alone else self._header_bytes_max
         headers = [("KVS-Causal-Payload", token)] if 0 < len(token) <= limit else []
@@ -401,7 +409,10 @@ def _staleness(seconds: float) -> str:
 
 
 def _results(change: Changed, writes: tuple[Write, ...]) -> str:
-    """Return the items of the list ``writes`` in the answer to a batch."""
+    """
+    Return the outcome of each write of an HTTP batch (status, ETag, dot) as
+    comma-separated JSON objects, for the list ``writes`` in the answer.
+    """
     done, items = change.executed, []
     actor, counter = done.first if done else (Actor(""), 0)
     statuses = done.statuses if done else ()

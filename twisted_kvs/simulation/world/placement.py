@@ -16,8 +16,9 @@ from twisted_kvs.groups.parts import GroupParts
 from twisted_kvs.slots import SLOTS, SlotRange
 
 SPARE_KEYS = ("spare", "spare1", "spare2")
-"""Additional keys, because writes share a batch only if their keys differ.  Two of them
-leave the simulated group with a split."""
+"""Keys that simulated clients use besides the scenario's own, because writes share a
+batch only if their keys differ.  Two of them move out of the one simulated group
+(shard) when the cluster is split into more groups."""
 
 
 class Placement:
@@ -35,13 +36,15 @@ class Placement:
 
     def slot_range(self, groups: int) -> SlotRange:
         """
-        Return the slots of the simulated group at a machine with ``groups`` groups.
+        Return the hash slots of the one group (shard) that the simulator runs, when the
+        cluster is split into ``groups`` groups.
         """
         return SlotRange(SlotRange(0, groups).owner(self._slot), groups)
 
     def foreign(self, groups: int) -> frozenset[str]:
         """
-        Return the keys outside the simulated group at a machine with ``groups`` groups.
+        Return the simulation's keys that belong to other groups (shards) than the one
+        that the simulator runs, when the cluster is split into ``groups`` groups.
         """
         own = self.slot_range(groups).slots
         return frozenset(key for key, slot in self._slots.items() if slot not in own)
@@ -49,8 +52,8 @@ class Placement:
 
 class GroupPayloads(PayloadCodec):
     """
-    Encodes and decodes causal payloads with a part for each group, as real ports do
-    (G5).
+    The simulator's codec for clients' causal payloads in a sharded cluster: as at real
+    nodes, the token has a separate part for each group (shard) (G5).
     """
 
     def __init__(self, slot_range: SlotRange, secrets: Secrets) -> None:

@@ -75,9 +75,12 @@ class CallGenerator:
         sets: bool = False,
     ) -> None:
         """
-        :param serial: returns a new positive number each time.
-        :param counts: whether the clients increment, too.
-        :param scripts: whether they also use Lua, locks, and commands across keys.
+        Prepare to generate random Redis commands on ``keys`` for a linearizability
+        test.
+
+        :param serial: returns a new positive number each time, for values and TTLs.
+        :param counts: whether to generate increments, too.
+        :param scripts: whether to also generate Lua, locks, and commands across keys.
         :param sets: whether the keys hold sets, and nothing else.
         """
         self._rng, self.keys, self._serial = rng, keys, serial
@@ -92,35 +95,46 @@ class CallGenerator:
 
     def call(self, form: str) -> RaceCall:
         """
-        Return a call with one command, made from a template such as ``SET key value``.
+        Return one Redis command for a linearizability test, made by filling in a
+        template such as ``SET key value`` with a random key and a new value.
         """
         return RaceCall((self._fill(form),))
 
     def opening(self) -> list[list[RaceCall]]:
-        """Return the first calls of a race, which reset the keys to a known state."""
+        """
+        Return the first Redis pipelines of a linearizability test, which reset its keys
+        to a known state.
+        """
         first = "SADD key member" if self._sets else "SET key value"
         return [[self.call("DEL keys")], [self.call(first)]]
 
     def closing(self) -> list[list[RaceCall]]:
         """
-        Return the last calls of a race, which read the value and the TTL of every key.
+        Return the last Redis pipeline of a linearizability test, which reads the value
+        and the TTL of every key.
         """
         lives = [RaceCall((("TTL", key),)) for key in self.keys]
         return [[*self._read_all(), *lives]]
 
     def polling(self, count: int) -> list[list[RaceCall]]:
         """
-        Return ``count`` reads of all keys, so that one may come just after a write
-        elsewhere.
+        Return ``count`` Redis pipelines that each read all keys of a linearizability
+        test, so that one may come just after another client's write and be stale.
         """
         return [self._read_all() for _ in range(count)]
 
     def conditions(self, count: int) -> list[list[RaceCall]]:
-        """Return calls that an HTTP client can make as conditional writes."""
+        """
+        Return ``count`` random Redis commands for a linearizability test, of the kinds
+        that an HTTP client can send as conditional writes, such as ``SET NX``.
+        """
         return [[self.call(form)] for form in self._rng.choices(CONDITIONS, k=count)]
 
     def draw(self, count: int, *, watches: bool = True) -> list[list[RaceCall]]:
-        """Return at least ``count`` random pipelines, most of them with one call."""
+        """
+        Return at least ``count`` random Redis pipelines for one client of a
+        linearizability test; most have a single command or transaction.
+        """
         rng, pipelines = self._rng, []
         for _ in range(count):
             chance = rng.random()
@@ -143,13 +157,19 @@ class CallGenerator:
         return [self.call("MGET keys")]
 
     def _lock(self) -> list[list[RaceCall]]:
-        """Return calls that take a lock, and release it if it is still held."""
+        """
+        Return two Redis pipelines for a linearizability test: one takes a lock with
+        ``SET NX``, the other releases it with a Lua script if it is still held.
+        """
         taking = self._fill("SET key value NX EX life")
         releasing = ("EVAL", "release", "1", *taking[1:3])
         return [[RaceCall((taking,))], [RaceCall((releasing,))]]
 
     def _flag(self) -> list[RaceCall]:
-        """Return a pipeline that sets one key, and then looks at another."""
+        """
+        Return a Redis pipeline that sets one key and then reads another, so that a
+        linearizability test notices if the read overtakes the write.
+        """
         own, other, value = self._fill("both value")
         return [RaceCall((("SET", own, value),)), RaceCall((("GET", other),))]
 
@@ -185,7 +205,7 @@ class CallGenerator:
 
 
 def only_reads(call: RaceCall) -> bool:
-    """Return whether a call writes nothing."""
+    """Return whether a test client's Redis command or transaction only reads."""
     return all(words[0] in QUERIES for words in call.commands)
 
 
@@ -195,7 +215,10 @@ def renews(words: Words) -> bool:
 
 
 def is_plain(call: RaceCall) -> bool:
-    """Return whether a call is one read, or one write that depends on no value."""
+    """
+    Return whether a test client's Redis request is one read, or one write that depends
+    on no stored value (a blind write); a transaction is neither.
+    """
     words = call.commands[0]
     blind = words[0] in {"SET", "MSET", "DEL"} and not {"NX", "XX", "GET"} & set(words)
     return not call.is_transaction and (blind or only_reads(call))
@@ -215,10 +238,12 @@ class RacingClient:
         readonly: bool = False,
     ) -> None:
         """
-        Prepare a client that will send ``pipelines`` in order.
+        Prepare a Redis client of a linearizability test to send ``pipelines`` in order.
 
-        :param tick: returns a greater number each time, to all clients of a race.
-        :param readonly: whether its connection has said READONLY.
+        :param tick: the logical clock that all clients of the test share; returns a
+            greater number each time.
+        :param readonly: whether its connection has said READONLY, so that its reads may
+            be stale.
         """
         self.pipelines = deque(pipelines)
         self.calls = [call for pipeline in self.pipelines for call in pipeline]
@@ -227,14 +252,15 @@ class RacingClient:
         completes; None for the replies to MULTI and to the commands queued before
         EXEC."""
         self.sent: Sequence[RaceCall] = ()
-        """The calls of the pipeline that the client sent last."""
+        """The Redis commands and transactions of the pipeline that this test client
+        sent last."""
         self.readonly = readonly
         self._tick = tick
 
     def send(self) -> bytes:
         """
-        Return the next pipeline as bytes, and record it as sent; the caller must send
-        it now.
+        Return this test client's next Redis pipeline as bytes, and record its send time
+        for the linearizability check; the caller must send it now.
         """
         data, now = [], self._tick()
         self.sent = self.pipelines.popleft()
@@ -246,7 +272,12 @@ class RacingClient:
         return b"".join(data)
 
     def receive(self, reply: object) -> RaceCall | None:
-        """Record the next reply; return the call that it completes, or None."""
+        """
+        Record a Redis reply and its time for the linearizability check.
+
+        :returns: the command or transaction that it completes; None for the replies
+            within a transaction, before that to EXEC.
+        """
         call = self.awaited.popleft()
         if call is not None:
             if call.is_transaction and isinstance(reply, list):
@@ -259,7 +290,11 @@ class RacingClient:
 
 
 def _as_modelled(words: Words, reply: object) -> object:
-    """Return a reply in the form that ``model/linearizability.py`` gives it."""
+    """
+    Normalise a node's Redis reply, so that the linearizability checker can compare it
+    with its model's: sort the members of a set, round a TTL, and turn the error for a
+    missing key into its text.
+    """
     if isinstance(reply, RefusedCommand) and str(reply) == NO_SUCH_KEY:
         return NO_SUCH_KEY
     if words[0] == "SMEMBERS" and isinstance(reply, list):

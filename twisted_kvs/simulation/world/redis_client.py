@@ -35,7 +35,7 @@ class SimulatedRedisClient:
 
     @property
     def closed(self) -> bool:
-        """Whether the node has closed the connection."""
+        """Whether the node has closed this simulated Redis client's connection."""
         return bool(self.transport.disconnecting or self.transport.disconnected)
 
     def write(self, data: bytes) -> None:
@@ -46,7 +46,10 @@ class SimulatedRedisClient:
         self.write(encode_command(*args))
 
     def received(self) -> list[object]:
-        """Return the complete replies that came since the last call."""
+        """
+        Return the complete replies that this simulated Redis client has received since
+        the last call, parsed.
+        """
         data, replies = self.transport.value(), []
         while self._at < len(data):
             try:
@@ -57,12 +60,18 @@ class SimulatedRedisClient:
         return replies
 
     def ask(self, *args: str | bytes | int, limit_s: float = 1.5) -> object:
-        """Send a command and return its reply; errors are returned, too."""
+        """
+        Send a Redis command to the simulated node, and run the simulation until its
+        reply comes.  Return that; an error reply is returned, not raised.
+        """
         self.send(*args)
         return self.answer(limit_s=limit_s)
 
     def answer(self, *, limit_s: float = 1.5) -> object:
-        """Let virtual time pass until one reply has come, and return it."""
+        """
+        Run the simulation until this Redis client has a reply, and return it.  Exactly
+        one must come within ``limit_s`` of virtual time.
+        """
         found: list[object] = []
 
         def look() -> bool:
@@ -75,7 +84,7 @@ class SimulatedRedisClient:
         return found[0]
 
     def hang_up(self) -> None:
-        """Close the connection, unless that was done."""
+        """Close this simulated Redis client's connection; safe to call twice."""
         if not self._has_hung_up:
             self._has_hung_up = True
             self.protocol.connectionLost(Failure(ConnectionDone()))
