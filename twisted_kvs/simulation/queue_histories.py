@@ -112,8 +112,9 @@ def _operations(fault: str) -> Ops:
 
 def _at_sites(plan: Plan, allowed: Collection[str]) -> Plan:
     """
-    Return the plan of a run with job queues, moved to distant sites.  It may end with a
-    partition of one site, and gets no races of Redis clients.
+    Return the plan of a simulation run with job queues, with its nodes placed at
+    distant sites.  Unlike other plans with sites, it gets no races of Redis clients,
+    and a site is cut off only at the end, if at all.
     """
     moved = at_sites(plan, allowed)
     cuts = [op for op in moved.history if op[0] == "cut_site"]

@@ -69,10 +69,11 @@ class QueueSimulation(Simulation):
         afterwards: Sequence[Op] = (),
     ) -> Simulation:
         """
-        Run a history, end all faults, empty the queues, and judge what clients saw.
+        Simulate the operations in ``history``, end all faults, empty the job queues,
+        and check the replies that producers and consumers got.
 
         :param afterwards: what clients do at the end, when no fault excuses anything.
-        :raises Violation: if a promise was broken.
+        :raises Violation: if a guarantee was broken.
         """
         timeline, trip_s = self.testbed.timeline, self.cluster.network.round_trip_s
         for op in history:
@@ -138,9 +139,12 @@ class QueueSimulation(Simulation):
 
     def _left(self, kinds: str, *, seals: bool) -> str | None:
         """
-        Describe an internal key of a list that a replica still stores, and whose first
-        character is in ``kinds``; None if there is none.  Tombstones count only with
-        ``seals``.
+        Check Redis lists for leaks: describe an internal key that a replica still
+        stores; None if there is none.
+
+        :param kinds: the first characters of the keys to look for: ``ROWS`` for chunks
+            of elements, ``RECEIPTS`` for records of pops.
+        :param seals: whether the tombstone of such a key counts as a leak, too.
         """
         for process in self._replicas():
             for row in process.disk.content.rows:

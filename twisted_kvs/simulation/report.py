@@ -14,8 +14,8 @@ from .runner import Broken, Order, Result, Totals
 TRACE_SHOWN = 40
 """The number of last lines of a trace that the report of a violation prints."""
 CASES_MIN = 20
-"""The fewest cases that a checker must have before the report complains that it has
-judged too few of them and excused the rest."""
+"""The fewest cases that a checker of the simulator must have met before
+``kvs simulate`` complains that it has skipped too many of them because of faults."""
 
 
 def fault_lines() -> list[str]:
@@ -25,7 +25,10 @@ def fault_lines() -> list[str]:
 
 
 def summary(result: Result) -> list[str]:
-    """Return the summary: what was run, the faults, and what was judged."""
+    """
+    Return the summary that ``kvs simulate`` prints: statistics of the runs, how often
+    each fault happened, and how many cases each checker has verified.
+    """
     totals = result.totals
     rate = totals.histories / result.seconds if result.seconds else 0.0
     events = totals.events
@@ -57,8 +60,8 @@ def summary(result: Result) -> list[str]:
 
 def too_lenient(totals: Totals, percent: float) -> list[str]:
     """
-    Return a line for each checker that has judged less than ``percent`` of its cases,
-    and excused the rest.
+    Return a complaint for each checker of the simulator that has verified less than
+    ``percent`` of its cases, because faults suspended its guarantee in the others.
     """
     cases = _cases(totals)
     return [
@@ -70,7 +73,10 @@ def too_lenient(totals: Totals, percent: float) -> list[str]:
 
 
 def _shares(totals: Totals) -> dict[str, float]:
-    """Return the percentage of its cases that each checker has judged."""
+    """
+    Return for each checker of the simulator the percentage of cases that it has
+    verified, rather than skipped because a fault suspended its guarantee.
+    """
     cases = _cases(totals)
     return {name: 100 * totals.verdicts[name, None] / n for name, n in cases.items()}
 
@@ -83,7 +89,10 @@ def _cases(totals: Totals) -> Counter[str]:
 
 
 def verdict_lines(totals: Totals) -> list[str]:
-    """Return a table of the cases that each checker has judged, and has excused."""
+    """
+    Return a table for the summary of ``kvs simulate``: for each checker its number of
+    cases, the share that it has verified, and the events that made it skip the others.
+    """
     lines = [f"{'checker':<28}{'cases':>14}{'judged':>9}  excused by"]
     cases = _cases(totals)
     for checker, share in _shares(totals).items():
@@ -95,7 +104,10 @@ def verdict_lines(totals: Totals) -> list[str]:
 
 
 def violation(broken: Broken, trace: Sequence[str], order: Order) -> list[str]:
-    """Return the report of a broken promise, with the commands that show it again."""
+    """
+    Return the report of a simulation run that broke a guarantee: the error, the
+    shortened list of operations, the end of its trace, and how to reproduce it.
+    """
     left_out = len(trace) - TRACE_SHOWN
     is_checker = broken.checker in (*CHECKERS, "lists")
     kind = f"VIOLATION of {broken.checker}" if is_checker else "ERROR"
@@ -119,7 +131,7 @@ def violation(broken: Broken, trace: Sequence[str], order: Order) -> list[str]:
 
 
 def command(order: Order, seed: int) -> str:
-    """Return the command that runs one seed again."""
+    """Return the ``kvs simulate`` command line that repeats the run with this seed."""
     words = [f"kvs simulate --runs 1 --seed {seed}"]
     words += ["--merging"] * order.merging + ["--groups"] * order.groups
     words += ["--sites"] * order.sites + ["--queues"] * order.queues

@@ -64,14 +64,16 @@ class Totals:
     converged: Longest = (0.0, 0)
     """Longest time until a cluster had converged."""
     planned: Counter[str] = field(default_factory=Counter)
-    """For each fault, the number of runs in which it happened; if a run plans faults,
-    only these count."""
+    """For each kind of fault, the number of simulation runs in which it happened.  If a
+    run's plan requires certain faults, those that happen by chance are not counted."""
     events: Counter[str] = field(default_factory=Counter)
     verdicts: Counter[tuple[str, Event | None]] = field(default_factory=Counter)
-    """The number of cases by checker and excusing event; the event None means
-    judged."""
+    """How often each checker of the simulator has verified its guarantee (key: checker,
+    None), or has skipped that because of an event such as a lost write (checker,
+    event)."""
     trace: int = 0
-    """Hash of all messages of all runs."""
+    """A hash of the network messages of all simulation runs; it shows whether the same
+    seeds have led to the same runs."""
 
     def take(self, plan: Plan, simulation: Simulation) -> None:
         traffic = simulation.cluster.network.traffic
@@ -91,7 +93,7 @@ class Totals:
         self.trace ^= zlib.crc32(f"{plan.seed} {traffic.trace}".encode())
 
     def join(self, other: Totals) -> None:
-        """Add the statistics of other runs to these."""
+        """Add the statistics of other simulation runs to these totals."""
         self.histories += other.histories
         self.operations += other.operations
         self.messages += other.messages
@@ -124,23 +126,27 @@ class Order:
 
     seed: int
     runs: int | None
-    """The number of histories to run; None: run until the time is up."""
+    """The number of simulation runs; None: go on until the time is up."""
     seconds: float | None = None
     jobs: int = 1
     faults: tuple[str, ...] = tuple(FAULTS)
     merging: bool = False
-    """Whether the histories are short ones that change CRDTs."""
+    """Whether to simulate short runs in which clients change CRDTs."""
     groups: bool = False
-    """Whether the histories have splits into groups (shards) and moves of replicas."""
+    """Whether the simulation runs include splits of the cluster into groups (shards),
+    and moves of replicas."""
     sites: bool = False
-    """Whether the histories are short ones of clusters at distant sites."""
+    """Whether to simulate short runs of clusters that span distant data centers."""
     evictions: bool = False
-    """Whether the histories are short ones in which nodes evict keys."""
+    """Whether to simulate short runs in which nodes evict keys."""
     queues: bool = False
-    """Whether the histories are short ones of producers and consumers."""
+    """Whether to simulate short runs with producers and consumers of job queues."""
 
     def plan(self, seed: int) -> Plan:
-        """Return the plan of the run with this seed, under these options."""
+        """
+        Generate the plan (cluster, faults and operations) of the simulation run with
+        this seed, under these options.
+        """
         if self.queues:
             return draw_queues(seed, self.faults, groups=self.groups, sites=self.sites)
         is_short = self.sites or self.evictions
@@ -167,9 +173,10 @@ class Result:
 
 def run_all(order: Order, tell: Callable[[str], None]) -> Result:
     """
-    Run histories until all were run, the time is up, or a guarantee is broken.
+    Do the simulation runs of ``kvs simulate`` until all are done, the time is up, or
+    one breaks a guarantee.
 
-    Ctrl-C ends it after the histories under way; a second Ctrl-C ends it at once.
+    Ctrl-C ends it after the runs under way; a second Ctrl-C ends it at once.
 
     :param tell: called with lines of progress.
     """
@@ -271,7 +278,10 @@ def begin() -> None:
 
 
 def _settle() -> None:
-    """Prepare a process that does nothing but run histories."""
+    """
+    Set up a process that only runs simulations: discard log events, and exempt the
+    objects that exist so far from garbage collection.
+    """
     # Twisted keeps log events in memory until an observer begins; here none is needed.
     globalLogBeginner.beginLoggingTo([], redirectStandardIO=False)
     gc.freeze()
@@ -279,8 +289,8 @@ def _settle() -> None:
 
 def run_seeds(seeds: Iterable[int], order: Order) -> tuple[Totals, list[Broken]]:
     """
-    Run the histories of some seeds up to the first that fails; return statistics and
-    that failure.
+    Run one simulation for each seed, and stop at the first that fails; return the
+    statistics, and a list with that failure, if any.
     """
     totals = Totals()
     for seed in seeds:
@@ -330,11 +340,13 @@ def first_caught(
     modes: Collection[str] = (),
 ) -> tuple[int, str] | tuple[int]:
     """
-    Return the number of runs up to the first violation, and the checker that found it.
+    Run one simulation for each seed until a checker finds a violation; return the
+    number of runs and that checker's name.  Mutation tests use this to see how soon the
+    simulator finds a deliberate bug.
 
     Without a violation, the result has only the number of runs.
 
-    :param history: what every run does, instead of a drawn history.
+    :param history: the operations of every run, instead of random ones.
     :param modes: the flags of ``Order`` that are set, such as ``merging``.
     """
     _settle()

@@ -80,7 +80,10 @@ the actors (writer identities) of ended processes."""
 
 
 class FaultMissing(AssertionError):
-    """A planned fault did not happen, so the run proves less than it claims."""
+    """
+    A fault that a simulation run was required to include did not happen, so the run has
+    tested less than it claims.
+    """
 
 
 class Simulation:
@@ -147,7 +150,7 @@ class Simulation:
         )
         self.operations = 0
         self.converged_s = 0.0
-        """Time until the cluster had converged after the end of all faults."""
+        """Virtual seconds that the cluster took to converge after all faults ended."""
         if older:
             self.cluster.speaks = dict.fromkeys(self.names, PROTOCOL_MIN)
         self._more_parts: tuple[object, ...] = ()
@@ -233,7 +236,10 @@ class Simulation:
         self.clients.readers.read()
 
     def _provoke(self, fault: Fault) -> None:
-        """Cause a planned fault that has not happened by itself."""
+        """
+        Force a fault that this simulation run must include, unless its random
+        operations have already caused it.
+        """
         if self._happened(fault):
             return
         for op in fault.provoke:
@@ -265,7 +271,11 @@ class Simulation:
             self.events[event] = max(self.events[event], seen)
 
     def _look(self) -> None:
-        """Check what must hold after every step, and how long clients have waited."""
+        """
+        After each step of virtual time, check the invariants and the clients' replies,
+        and that no client waits too long.  An HTTP client that has waited long for a
+        dead or suspended node tries the next one.
+        """
         self.monitor.look()
         self.monitor.sites.look()
         self.redis_races.look()
@@ -317,7 +327,11 @@ class Simulation:
         self.clients.converged_at = self.cluster.clock.seconds()
 
     def _let_commits_end(self) -> None:
-        """Wait for commits and pushes that compaction may just have begun."""
+        """
+        Let up to three virtual seconds pass until no node is committing and all
+        replicas have all writes: compaction may just have made new ones, which would
+        fail the check of convergence.
+        """
         # Seals are not pushed, so they take a few rounds of gossip.
         for _ in range(300):
             nodes, known = list(self.cluster.nodes.values()), self.testbed.known()
@@ -328,7 +342,11 @@ class Simulation:
             self.cluster.advance(0.01)
 
     def _together(self) -> bool:
-        """Return whether the cluster seems to have converged."""
+        """
+        Return whether the simulated nodes are idle and agree on the view and the
+        replicas, and all replicas have all writes.  This ends the wait for convergence;
+        ``demand_converged`` is the full check.
+        """
         nodes = list(self.cluster.nodes.values())
         view, known = nodes[0].members.view, self.testbed.known()
         if view.members != set(self.names):
@@ -366,7 +384,8 @@ class Simulation:
 
     def demand_converged(self) -> None:
         """
-        Check that all replicas know the same, and show the right winners.
+        Check that the simulated cluster has converged: all replicas have all writes,
+        and show for each key the version that the model of all writes expects.
 
         :raises AssertionError: if they do not, or an acknowledged write is lost.
         """
@@ -443,7 +462,11 @@ class Simulation:
             )
 
     def _demand_tidy(self) -> None:
-        """Check that no request, unfinished delta or queued byte is left over."""
+        """
+        Check that the nodes of a converged cluster have leaked nothing: no open
+        request, no half-received transfer from a peer, and no bytes that wait for a
+        commit.
+        """
         for name, node in self.cluster.nodes.items():
             assert not node.replica_set.hash_mismatches, (
                 "equal VV, different data (R17)"
@@ -458,7 +481,8 @@ class Simulation:
 
     def _ask_all(self, shown: dict[str, Write | None]) -> None:
         """
-        Check that every node, proxies too, gives the same answer without stale mark.
+        Check that after convergence every node, proxies too, answers a read of each key
+        with the write in ``shown``, and does not mark the answer as stale.
         """
         for name in self.names:
             for key, right in shown.items():
@@ -532,7 +556,10 @@ class Simulation:
         self.events["rested"] += 1
 
     def _serve_again(self, operations: Iterable[Op]) -> None:
-        """Check that the faults have left no harm: every guarantee holds again."""
+        """
+        Let the simulated cluster settle after its faults, and then run more client
+        operations, for which every guarantee must hold again.
+        """
         self.quiet_periods.settle()
         for op in operations:
             self.step(op)

@@ -1,8 +1,8 @@
 """
-Short histories of clusters at two or three distant sites (R39).
+Plans for short simulation runs of clusters at two or three distant sites (R39).
 
-Each is a short history of another kind, moved to sites.  Races of Redis clients and
-faults of whole sites are put between its operations.
+Each is the plan of another kind of short run, with its nodes placed at sites.  Races of
+concurrent Redis clients and faults of whole sites are put between its operations.
 """
 
 from __future__ import annotations

@@ -46,7 +46,7 @@ def operation(method: _Method) -> _Method:
 
 
 def spell(op: Op) -> str:
-    """Return an operation as text, with the names of its arguments."""
+    """Format a simulator operation for a trace, as in ``get client=0 node=1 key=0``."""
     name, *arguments = op
     code = OPERATIONS[str(name)].__code__
     names = code.co_varnames[1 : code.co_argcount]
@@ -86,7 +86,9 @@ class Testbed:
         self.locate()
 
     def locate(self) -> None:
-        """Put all machines at their sites, if the run has sites."""
+        """
+        Assign the simulated machines to their sites (data centers), if there are any.
+        """
         if sites := self._sites:
             self.cluster.locate(
                 dict(zip(self.names, cycle(sites.letters))),
@@ -125,7 +127,10 @@ class Testbed:
         return disks if twin is None else [*disks, twin.disk]
 
     def failed(self, failure: Failure) -> None:
-        """Keep an error from a callback, so that it ends the run."""
+        """
+        Record the failure of a Deferred, so that the current or next step of the
+        simulation raises it and the run fails.
+        """
         error = failure.value
         if not isinstance(error, Violation):
             error = Died(failure.getTraceback())

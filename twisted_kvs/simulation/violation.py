@@ -8,9 +8,9 @@ class Violation(AssertionError):
 
     def __init__(self, checker: str, what: str) -> None:
         """
-        Describe a violation.
+        Make the error for a broken guarantee, with ``what`` as its description.
 
-        :param checker: the name of the checker that found it.
+        :param checker: the name of the simulator's checker that found it.
         """
         super().__init__(f"{checker}: {what}")
         self.checker = checker

@@ -72,8 +72,9 @@ class CrdtScenarios:
     @operation
     def fold_in_partition(self, node: int, key: int) -> None:
         """
-        One side of a partition forgets a CRDT's old writers, while the other side
-        restarts and adds to it.
+        Scenario: one side of a partition compacts a CRDT by merging the entries of its
+        old writers (ended processes) into one, while the other side restarts and adds
+        to it.
         """
         self.restart_and_count(key, 2)
         self._cut_off(node)
@@ -131,8 +132,9 @@ class CrdtScenarios:
     @operation
     def empty_with_dead_member(self, node: int, other: int) -> None:
         """
-        Two sides of a partition empty a set between them, while the set keeps its
-        removals for a dead, removed member.
+        Scenario: each side of a partition removes one of a set's two elements, after a
+        dead node was removed from the cluster.  That node may return, so compaction
+        must keep the set's record of the two removals.
         """
         last = len(self._testbed.names) - 1
         self._injector.kill(last)

@@ -33,12 +33,14 @@ class EvictionScenarios:
 
     @operation
     def evict(self, node: int, key: int) -> None:
-        """A node evicts a plain value."""
+        """
+        Make a simulated node evict one key that is not a CRDT, as if it were full.
+        """
         self._evict(node, self._clients.key(key))
 
     @operation
     def evict_crdts(self, node: int) -> None:
-        """A node evicts its counters and collections."""
+        """Make a simulated node evict all CRDT keys, as if it were full."""
         for key in KEYS:
             self._evict(node, key)
 

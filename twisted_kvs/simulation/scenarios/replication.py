@@ -54,7 +54,7 @@ class Scenarios:
     def __init__(
         self, testbed: Testbed, clients: Clients, injector: FaultInjector
     ) -> None:
-        """Prepare scenarios that use these clients and this fault injector."""
+        """Bind the scenarios to a simulated cluster, its clients and its faults."""
         self.testbed = testbed
         self.clients = clients
         self.injector = injector
@@ -77,11 +77,10 @@ class Scenarios:
     @operation
     def remove_each_other(self, alone: int, dead: int) -> None:
         """
-        Both sides of a partition remove each other, and last a dead machine (R16).
-
-        When they meet again, a node that runs must still be a member.  That need not
-        hold if one side lacks an earlier view change: the sides then number their
-        changes differently.
+        Scenario: each side of a partition removes the other's nodes from the view, and
+        then a dead node.  After the partition, some running node must still be a
+        member.  That need not hold if one side lacks an earlier view change: the sides
+        then number their changes differently (R16).
         """
         views = {node.members.view for node in self.cluster.nodes.values()}
         if len(self.names) < 3 or len(views) > 1:
@@ -132,7 +131,7 @@ class Scenarios:
 
     @operation
     def lose_only_copy(self, target: int, key: int, found: bool = False) -> None:
-        """A disk dies with the only copy of a write; it may be found later (R28)."""
+        """Scenario: the only disk with a write is lost; ``found`` restores it (R28)."""
         self.injector.partition(1 << target % len(self.names))
         self.clients.put(0, target, key)
         self.cluster.advance(1.0)
@@ -149,8 +148,8 @@ class Scenarios:
     @operation
     def give_up_on_both_sides(self, alone: int, key: int) -> None:
         """
-        Two sides of a partition give up each other's writes as lost; one has deleted a
-        key (R28).
+        Scenario: the sides of a partition remove each other from the view, and declare
+        writes lost that only the other side has, such as a delete (R28).
         """
         self.clients.put(1, alone + 1, key)
         self.cluster.advance(HEARD_S)
@@ -195,7 +194,9 @@ class Scenarios:
 
     @operation
     def isolate_proxies(self, key: int) -> None:
-        """Proxies are cut off together, without a replica to catch up from (R15)."""
+        """
+        Scenario: clients read at proxies that are cut off from all replicas (R15).
+        """
         proxies = [n for n in self.names if self._is_running_proxy(n)]
         at = self._least_replica()
         if len(proxies) < 2 or at is None:
@@ -264,9 +265,10 @@ class Scenarios:
     @operation
     def remove_all_replicas(self, at: int, key: int) -> None:
         """
-        All replicas are removed, one after the other, while they are alive.
+        Scenario: all replicas are removed from the view in turn, while they run.
 
-        Before their successors serve, they must have what all old replicas had (R15).
+        The nodes that replace them must not serve before they have what all old
+        replicas had (R15).
         """
         self.injector.heal()
         self.injector.end_noise()
@@ -316,7 +318,8 @@ class Scenarios:
     @operation
     def pull_from_twins(self, node: int, other: int) -> None:
         """
-        Two processes under one name write, and a node that was cut off pulls from them.
+        Scenario: two processes with the same node name accept writes, and a node that
+        was cut off from them then fetches these writes by gossip.
         """
         self.injector.twin(node, True)
         self.injector.cut(node, other if self.at(node) != self.at(other) else node + 1)
@@ -359,9 +362,9 @@ class Scenarios:
     @operation
     def hear_of_missing_write(self, node: int, key: int) -> None:
         """
-        A replica about to compact a delete hears of a write that it cannot get (H18).
-
-        A client has made that write at a member that is cut off since then.
+        Scenario: a replica is about to compact a tombstone when a client's causal
+        payload names a write of that key which the replica cannot fetch: the client has
+        made it at a node that is cut off (H18).
         """
         name, at = self.at(node), self._least_replica(but=self.at(node))
         if at is None or name not in self.cluster.nodes:
@@ -410,9 +413,9 @@ class Scenarios:
     @operation
     def write_at_isolated_proxy(self, node: int, key: int) -> None:
         """
-        A client finds no value at a proxy that is cut off, and writes one (R13).
-
-        Another client, which knows the value, has just written another key there.
+        Scenario: at a cut-off proxy, a client finds no value for a key that the
+        replicas have, and writes one.  Just before, a client whose causal payload
+        covers the replicas' value has written another key at that proxy (R13).
         """
         index, at = self._proxy(node), self._least_replica()
         if index is None or at is None:
@@ -431,9 +434,9 @@ class Scenarios:
     @operation
     def drop_writes_at_proxy(self, node: int, key: int) -> None:
         """
-        A proxy drops its own writes when all replicas but one have them (R12).
-
-        That replica is away meanwhile, and returns after the proxy has dropped them.
+        Scenario: a proxy stores writes while it is cut off, and discards its copies
+        once all replicas but one have fetched them.  That replica is unreachable
+        meanwhile, and returns afterwards (R12).
         """
         proxies = [n for n in self.names if self._is_running_proxy(n)]
         at = self._least_replica()
@@ -458,12 +461,11 @@ class Scenarios:
     @operation
     def seal_without_loser(self, node: int, key: int) -> None:
         """
-        A delete is compacted without a write that it had beaten, which is then shown
-        (R9).
+        Scenario: a tombstone is compacted without the older, concurrent write of a node
+        that was removed long before.  That node returns, and its write is shown (R9).
 
-        The member that has made the write was removed long before.  A reader of the
-        change feed had received both from it, and is away until the tombstone is gone
-        (R26).
+        A change feed reader had received the write and the delete from that node, and
+        is disconnected until the tombstone is gone (R26).
         """
         at = self._delete_without(node, key)
         sealer = None if at is None else self.cluster.nodes.get(self.at(at))
@@ -483,9 +485,9 @@ class Scenarios:
     @operation
     def remove_during_write(self, node: int, key: int) -> None:
         """
-        A member is removed while its last write is on its way (R12).
-
-        The others had deleted the key later, and must go on to show that.
+        Scenario: a node is removed from the view before its last write has reached the
+        others, which have deleted that key later.  When the write arrives, the key must
+        stay deleted (R12).
         """
         at = self._delete_without(node, key)
         if at is None:
@@ -513,9 +515,10 @@ class Scenarios:
 
     def _delete_without(self, node: int, key: int) -> int | None:
         """
-        Delete a key at a replica that does not get the write of another member.
+        Set up a conflict for a scenario: ``node`` writes a key while all that it sends
+        is lost; then a replica deletes the key without knowing of that write.
 
-        :returns: the replica; None if there is none.
+        :returns: the index of that replica; None if there is none or ``node`` is down.
         """
         name, at = self.at(node), self._least_replica(but=self.at(node))
         if at is None or name not in self.cluster.nodes:
@@ -564,7 +567,7 @@ class Scenarios:
         return 2 * self.cluster.settings.compact_interval_s
 
     def _proxy(self, node: int) -> int | None:
-        """Choose a proxy that runs."""
+        """Return the index of a running proxy, picked by ``node``, or None."""
         proxies = [n for n in self.names if self._is_running_proxy(n)]
         return self.names.index(proxies[node % len(proxies)]) if proxies else None
 
@@ -590,7 +593,7 @@ class Scenarios:
         self.cluster.advance(heard_s)
 
     def _until_said(self, link: tuple[Name, Name], *kinds: str) -> None:
-        """Wait up to ``AMBUSH_S`` until a link carries a message of these kinds."""
+        """Wait up to ``AMBUSH_S`` for a peer message of a given type on ``link``."""
         last_sent = self.cluster.network.last_sent
         last_sent.pop(link, None)
         self.cluster.advance(AMBUSH_S, until=lambda: last_sent.get(link) in kinds)

@@ -18,7 +18,7 @@ class ReturnScenarios:
     def __init__(
         self, testbed: Testbed, clients: Clients, injector: FaultInjector
     ) -> None:
-        """Prepare the scenario with these clients and this fault injector."""
+        """Bind the scenario to a simulated cluster, its clients and its faults."""
         self.cluster, self.names = testbed.cluster, testbed.names
         self.clients = clients
         self.injector = injector
@@ -26,9 +26,9 @@ class ReturnScenarios:
     @operation
     def return_deleted_write(self, node: int, key: int) -> None:
         """
-        A client deletes a value whose only copy is at a member that is cut off (H27).
-
-        That member is removed, and returns after the others have given the value up.
+        Scenario: a client writes a value at a node that is cut off, and deletes it at
+        another.  The first node is removed from the view, and returns with the value
+        after the others have declared that write lost (H27).
         """
         clients, injector, settings = self.clients, self.injector, self.cluster.settings
         injector.partition(1 << node % len(self.names))

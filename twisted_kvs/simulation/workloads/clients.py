@@ -54,14 +54,18 @@ class Clients:
     """
 
     def __init__(self, testbed: Testbed, *, keys: int, clients: int) -> None:
-        """Create ``keys`` keys, and ``clients`` clients that have read nothing yet."""
+        """
+        Set up ``clients`` simulated HTTP clients with empty sessions, and the names of
+        the ``keys`` keys that they use.
+        """
         self.testbed = testbed
         self.cluster, self.names, self.at = testbed.cluster, testbed.names, testbed.at
         self.events, self.monitor = testbed.events, testbed.monitor
         self.keys = [f"k{i}" for i in range(keys)]
         self.sessions = [Session() for _ in range(clients)]
         self.observe: Callable[[str], None] | None = None
-        """Called with a line of text for everything that happens."""
+        """If set, receives the simulation's trace: a line of text for each operation,
+        and for the requests and answers of clients."""
         self.converged_at = -math.inf
         """When the cluster was last seen to have converged, after all faults."""
         self.readers = Readers(testbed, self._tell)
@@ -103,7 +107,10 @@ class Clients:
 
     @operation
     def list(self, client: int, node: int, key: int) -> None:
-        """A client lists all keys, or those after one."""
+        """
+        A simulated HTTP client lists the keys: all of them if ``key`` is 0, else those
+        that sort after that key.
+        """
         selection = Selection(after=self.key(key) if key else "")
         self._ask(
             client,
@@ -125,7 +132,10 @@ class Clients:
 
     @operation
     def repeat(self, client: int, node: int) -> None:
-        """A client repeats a write that was answered (R22)."""
+        """
+        A simulated HTTP client sends an earlier write again with the same request id,
+        to test that retries are idempotent (R22).
+        """
         at = self._serving(self.at(node))
         able = [s for s in self.sessions if s.repeatable and s.asking is None]
         if able and at is not None:
@@ -160,7 +170,11 @@ class Clients:
 
     @operation
     def import_siblings(self, client: int, node: int, key: int) -> None:
-        """A client imports all keys, and one of them with siblings (R21)."""
+        """
+        A simulated HTTP client writes all keys in one batch, as the import of a backup
+        does; one key comes with concurrent versions (siblings) that reads do not show
+        (R21).
+        """
         name, writes = self.key(key), []
         for one in self.keys:
             self.serial += 1
@@ -268,7 +282,10 @@ class Clients:
             self.get(client, node + offset, key)
 
     def finish(self) -> None:
-        """Wait for the answers to all clients."""
+        """
+        Let virtual time pass until each simulated HTTP client has its answer, for at
+        most ``ROAM_STEPS_MAX`` steps per client.
+        """
         for session in self.sessions:
             self.until_answered(session)
 
@@ -298,8 +315,8 @@ class Clients:
     @operation
     def watch(self, reader: int, node: int, waits: bool) -> None:
         """
-        A reader of the change feed disconnects, and resumes at a node if that node
-        serves.
+        A simulated reader of the change feed disconnects, and resumes from its
+        checkpoint at ``node`` if that node runs.
         """
         self.readers.move(reader, self._serving(self.at(node)), waits=waits)
 
@@ -308,7 +325,8 @@ class Clients:
 
     def narrow(self, foreign: Container[str]) -> None:
         """
-        After a split, stop using the keys of other groups, except in ``use_any_group``.
+        After the cluster was split into groups (shards), make the clients stop using
+        the keys outside the simulated group; only ``use_any_group`` still uses them.
         """
         self.keys[:] = [key for key in self.keys if key not in foreign]
 
@@ -335,7 +353,10 @@ class Clients:
             self._send(session, process.node, operation, writes, options)
 
     def _serving(self, at: Name) -> Node | None:
-        """Choose the process that answers under a name; there may be two."""
+        """
+        Return the node that gets a client's request to the address ``at``: a random one
+        if two processes run under that address, None if none does.
+        """
         nodes = [self.cluster.nodes[at]] if at in self.cluster.nodes else []
         if at in self.cluster.twins:
             nodes.append(self.cluster.twins[at].node)
@@ -516,12 +537,17 @@ class Clients:
                     self.try_again(asking)
 
     def is_asked(self, process: Process) -> bool:
-        """Return whether a client waits for this process."""
+        """
+        Return whether a simulated HTTP client waits for an answer of this process.
+        """
         asked = [s.asking for s in self.sessions if s.asking is not None]
         return any(asking.node is process.node for asking in asked)
 
     def resumed(self, process: Process, paused_s: float) -> None:
-        """Do not count a pause of a process as time that its clients have waited."""
+        """
+        After a node's process was suspended for ``paused_s``, extend the time limits of
+        the HTTP requests that wait for it by that much.
+        """
         for session in self.sessions:
             if session.asking is not None and session.asking.node is process.node:
                 session.asking.since += paused_s

@@ -48,8 +48,10 @@ class ConcurrentClients:
         tick: Callable[[], int] | None = None,
     ) -> None:
         """
-        :param tick: the logical clock of ``RacingClient``; None: these calls are not
-            ordered against those of other clients.
+        Start an empty set of concurrent simulated Redis clients.
+
+        :param tick: a counter that stamps when each call is sent and answered; None: a
+            new one, so these calls are not ordered against those of other clients.
         """
         self._testbed, self._redis_races = testbed, redis_races
         self._tick = tick or count().__next__
@@ -71,7 +73,8 @@ class ConcurrentClients:
         self, process: Process, pipelines: Iterable[Sequence[RaceCall]]
     ) -> RacingClient:
         """
-        Connect a client to a process; it may be given more pipelines during ``run``.
+        Connect a simulated Redis client that will send ``pipelines`` to a node's
+        process.  More pipelines may be appended to the returned client during ``run``.
         """
         racer = RacingClient(pipelines, self._tick)
         self._clients.append(
@@ -81,9 +84,10 @@ class ConcurrentClients:
 
     def run(self, look: Callable[[], None], *, least_s: float = 0.0) -> None:
         """
-        Let time pass until all calls have ended; then disconnect.
+        Let virtual time pass until the Redis clients have sent all their pipelines and
+        got the replies; then disconnect them.
 
-        :param look: called after every step, before the clients send.
+        :param look: called after every step of time, before the clients send.
         :param least_s: the clients stay at least this long.
         """
         cluster = self._testbed.cluster
@@ -114,7 +118,10 @@ class ConcurrentClients:
             self._testbed.monitor.note()
 
     def _receive(self, one: _RacingClient) -> bool:
-        """Check the replies to a client; return whether it is still connected."""
+        """
+        Receive the new replies of a simulated Redis client, and check that any error is
+        allowed; return whether the client is still connected.
+        """
         for reply in one.line.received():
             call = one.racer.receive(reply)
             if call is None and isinstance(reply, RefusedCommand):

@@ -85,8 +85,8 @@ class _Connection:
     run when it does: itself, none within MULTI, or the whole transaction for EXEC."""
     since: float = 0.0
     pauses: int = 0
-    """How often the node had been suspended when the client sent its commands, to tell
-    whether it was suspended since."""
+    """How often the node's process had been suspended when this simulated Redis client
+    sent its commands.  If that number changes, the client stops waiting for replies."""
     reply: object = None
     began: float = 0.0
     needs: Requires = Requires.NOTHING
@@ -197,7 +197,7 @@ class CrdtClients:
         return connection and connection.reply
 
     def finish(self) -> None:
-        """Wait for all replies."""
+        """Let virtual time pass until no Redis client of CRDTs waits for a reply."""
         if self._busy:
             self._cluster.advance(2 * BUSY_S, until=lambda: not self._busy)
 
@@ -270,7 +270,10 @@ class CrdtClients:
             self._busy = [one for one in self._busy if self._receive(one)]
 
     def _receive(self, one: _Connection) -> bool:
-        """Check the replies to a client; return whether it waits for more."""
+        """
+        Receive the new replies of a simulated CRDT client, and check that none is late
+        or a forbidden error; return whether the client waits for more.
+        """
         process, now = one.process, self._cluster.clock.seconds()
         # A pause may have passed without a step.
         has_paused = self._testbed.pauses.get(process.boot_id, 0) != one.pauses
@@ -331,7 +334,11 @@ class CrdtClients:
         return keys
 
     def _check_count(self, words: Words, reply: object) -> None:
-        """Check that an increment counts as often as its reply allows."""
+        """
+        Check how often an increment of a CRDT took effect: once if it was acknowledged,
+        at most once after ``UNKNOWN`` or no reply, never after another error.  Lost
+        writes and requests that the network has duplicated are allowed for.
+        """
         monitor, known = self._monitor, self._testbed.known()
         made = monitor.merges.executions.get(words, [])
         kept = [w.dot for _, w in made if known.get(w.actor, 0) >= w.counter]
@@ -353,7 +360,10 @@ class CrdtClients:
         assert len(kept) <= limit, f"{words} got {reply!r}, and counts in {kept}"
 
     def _check_shown(self, key: str) -> None:
-        """Check that all nodes answer and list what the replicas store."""
+        """
+        Check that a read of a CRDT key at every node returns what one replica stores,
+        and that this replica's list of keys has the key exactly if it has a value.
+        """
         nodes = [self._cluster.nodes[name] for name in self._testbed.names]
         antichains = next(n for n in nodes if n.members.is_replica).replica.antichains
         shown = visible(antichains.durable(key))
@@ -369,7 +379,11 @@ class CrdtClients:
 
 
 def _numbers(key: str, reply: object) -> Numbers:
-    """Return the numbers by field or member in the reply to a read of a CRDT."""
+    """
+    Parse the Redis reply to a read of a CRDT into the form of the simulator's model:
+    the number of each hash field or sorted set member, 0 for each set member, or a
+    counter's value under the name "".
+    """
     if isinstance(reply, bytes):
         return {"": number_of(reply)}
     assert isinstance(reply, list | None), f"{key}: {reply!r}"

@@ -50,12 +50,12 @@ class Reader:
     copy: dict[str, bytes | None] = field(default_factory=dict)
     checkpoint: Checkpoint | None = None
     groups: int = 1
-    """The number of groups (shards) of the machine that has made the reader's
-    checkpoint."""
+    """The number of groups (shards) at the node where this change feed reader last
+    resumed.  Its checkpoint is not valid at a node with fewer groups."""
     node: Node | None = None
     """The node whose feed the reader follows; None while it is disconnected."""
     feed: Feed = field(default_factory=lambda: Feed(""))
-    """The reader's position in the feed of its node."""
+    """The cursor with which this reader pages through its node's change feed."""
     waits: bool = True
     """Whether this change feed reader gets no page until its node has all writes that
     the reader may have received before."""
@@ -68,9 +68,9 @@ class Readers:
 
     def __init__(self, testbed: Testbed, tell: Callable[[str], None]) -> None:
         """
-        Start with readers that have received nothing.
+        Create three simulated change feed readers that have received nothing.
 
-        :param tell: called with a line of text for every page.
+        :param tell: called with a line for the trace whenever a reader gets a page.
         """
         self._cluster, self._oracle = testbed.cluster, testbed.monitor.oracle
         self._events, self._verdicts = testbed.events, testbed.verdicts
@@ -128,7 +128,8 @@ class Readers:
 
     def read_all(self) -> None:
         """
-        Let each reader resume at every replica, and check that it catches up there.
+        Let a copy of each change feed reader resume from its checkpoint at every
+        serving replica, and check that it catches up there.
         """
         nodes = [node for node in self._cluster.nodes.values() if serves(node)]
         for kept in (*self._readers, *self._away):

@@ -84,8 +84,9 @@ class Overload:
 
     def _with_primary_of(self, home: Process, some: list[Process]) -> list[Process]:
         """
-        Return those processes in ``some`` whose Lua scripts run at the same primary as
-        the scripts of ``home``.
+        Return the processes in ``some`` that share a primary with the process ``home``,
+        so that their Lua scripts are ordered with its scripts: those at its site if
+        each site has a primary, else all.
         """
         sites = self._testbed.monitor.sites
         if self._testbed.cluster.settings.redis_local or not sites.have_primaries:
@@ -145,8 +146,8 @@ class Overload:
 
 def _without_errors(calls: Sequence[RaceCall]) -> Sequence[RaceCall]:
     """
-    Prepare calls for the linearizability check: mark a refused call as not run, and one
-    with ``UNKNOWN`` as not answered.
+    Prepare a Redis client's calls for the linearizability check: mark one that got the
+    error ``UNKNOWN`` as not answered, and one with another error as never sent.
     """
     for call in calls:
         if isinstance(call.reply, RefusedCommand):

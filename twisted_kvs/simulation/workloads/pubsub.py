@@ -155,8 +155,8 @@ class PubSubClients:
 
     def _check_round(self, messages: list[Message], began: float) -> None:
         """
-        Check what holds without faults: all messages arrive, after the writes before
-        them.
+        Check the pub/sub guarantees that hold without faults: every subscriber gets
+        every message, and can then read what the publisher wrote before publishing it.
         """
         testbed, since = self._testbed, began - SETTLED_S
         excuse = testbed.timeline.find(STALE, since=since)

@@ -45,8 +45,9 @@ own key (its head), and so always goes to an internal key (R42)."""
 PAUSES_S = (0, 0, 0.002, 0.02, 0.15, 0.6)
 TIMEOUTS_S = (0, 0, 0.01, 0.2, 1.5)
 BURST = 12
-"""The number of jobs that the operation ``work_off`` pushes at once.  They give the
-checker cheap cases that are far from any fault, and so not excused."""
+"""The number of jobs that the simulator operation ``work_off`` pushes at once.  It runs
+before any fault, so the checker of job queues gets, at little cost, jobs for which all
+guarantees must hold."""
 FINISH_S = 70.0
 """Seconds within which a producer or consumer must finish its commands in a healed
 cluster, unless it is blocked in a pop without a timeout."""

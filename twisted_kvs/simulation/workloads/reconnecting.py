@@ -35,7 +35,10 @@ class ReconnectingClients:
     def __init__(
         self, testbed: Testbed, clients: Clients, redis_races: RedisRaces
     ) -> None:
-        """Use the same keys as the HTTP clients in ``clients``."""
+        """
+        Set up the Redis clients that check read-your-writes; they share the keys of the
+        simulated HTTP clients in ``clients``.
+        """
         self._testbed, self._clients, self._redis_races = testbed, clients, redis_races
         self._cluster, self._monitor = testbed.cluster, testbed.monitor
 
@@ -68,7 +71,10 @@ class ReconnectingClients:
     def _ask(
         self, lines: Sequence[tuple[Process, SimulatedRedisClient]], *words: str
     ) -> Iterator[object]:
-        """Send a plain command; check that it is answered in time, and not refused."""
+        """
+        Send one Redis GET or SET over each connection, and yield the replies; check
+        that each comes in time, and is no error unless a fault allows that.
+        """
         now = self._cluster.clock.seconds
         sent, needs = now(), Requires.NOTHING if words[0] == "GET" else Requires.DISK
         self._monitor.repeats.sent_command(words)
@@ -110,7 +116,10 @@ class ReconnectingClients:
         return self._monitor.reads.values.get(stored, [])
 
     def _check(self, key: str, knows: list[Dot], found: object) -> None:
-        """Check that a client which has made a write is not shown an older one."""
+        """
+        Check read-your-writes: ``found``, the reply to a GET, must not be older than
+        the client's own write of the key, whose ids are in ``knows``.
+        """
         with checking("sessions"):
             assert found is None or isinstance(found, bytes), f"{key}: {found}"
             shown = [None] if found is None else self._dots(found)

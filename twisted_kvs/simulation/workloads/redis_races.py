@@ -55,8 +55,9 @@ limit."""
 OWN_KEYS = ("r0", "r1")
 """The keys that only racing Redis clients write, and no HTTP client."""
 SCRIPTED_KEYS = ("x0", "x1")
-"""The keys of races with scripts.  Commands copy their values, so a value that is
-written twice does not prove a repeated request."""
+"""The keys that concurrent simulated Redis clients use with Lua scripts.  Commands copy
+values between them, so they are exempt from the check that takes a value written twice
+for a request that was executed twice."""
 _OUTSIDERS = Cause.REMOVED, Cause.NOT_ADDED, Cause.PAUSE
 _INTERRUPTIONS = (*NO_ANSWER, *NO_REPLICA, Cause.STOP, Cause.REMOVED)
 """The faults that may leave a Redis client without a result; ``checks/refusals.py``
@@ -75,7 +76,8 @@ class _Connected:
     """How often the client's process had been suspended when it connected, to tell
     whether it was suspended since."""
     sent: float = 0.0
-    """When the client sent its last pipeline."""
+    """The virtual time at which this Redis client sent its last pipeline; it decides
+    which faults may explain an error reply."""
     lacked_at: float = -1.0
     """The last time at which this client's node was a proxy or a new replica.  Such a
     node may wait for data, so its replies may get a longer time limit (R15)."""
@@ -89,8 +91,8 @@ class RedisRaces:
 
     def __init__(self, testbed: Testbed, clients: Clients) -> None:
         """
-        Use the keys of the HTTP clients in ``clients``, and some keys for Redis clients
-        only.
+        Set up the races of concurrent Redis clients.  They use the keys of the
+        simulated HTTP clients in ``clients``, and some keys of their own.
         """
         self._testbed, self._clients = testbed, clients
         self._cluster, self._monitor = testbed.cluster, testbed.monitor
@@ -101,17 +103,19 @@ class RedisRaces:
         done."""
         self._connected: list[_Connected] = []
         self._calls: list[list[RaceCall]] = []
-        """The calls of each client of this race; empty if linearizability is not
-        checked."""
+        """The commands and replies of each concurrent Redis client in the current race,
+        for the linearizability check; empty if that check is skipped."""
         self._began = -ANSWER_S
 
     @operation
     def race(self, draw: int, key: int, apart: bool) -> None:
         """
-        Redis clients at all nodes race for a key or two.
+        Simulated Redis clients at all nodes use a key or two concurrently; the replies
+        must be linearizable unless a fault excuses them.
 
-        :param draw: decides the commands; every third one has increments.
-        :param apart: they use keys of their own, and the history goes on meanwhile.
+        :param draw: seeds the commands; every third value adds increments.
+        :param apart: use keys that no HTTP client writes, and return early, so that the
+            simulation's next operations overlap with these clients.
         """
         self.finish()
         clients = self._clients
@@ -130,10 +134,12 @@ class RedisRaces:
     @operation
     def script(self, draw: int, apart: bool) -> None:
         """
-        Redis clients race with Lua scripts, locks, and commands across two keys.
+        Simulated Redis clients concurrently use Lua scripts, locks, and commands across
+        two keys; the replies must be linearizable unless a fault excuses them.
 
-        :param draw: decides the commands; in every third race the keys hold sets.
-        :param apart: the history goes on meanwhile.
+        :param draw: seeds the commands; for every third value the keys hold sets.
+        :param apart: return early, so that the simulation's next operations overlap
+            with these clients.
         """
         self.finish()
         rng, sets = Random(f"{draw} {self._clients.serial}"), draw % 3 == 2
@@ -195,14 +201,19 @@ class RedisRaces:
 
     @operation
     def renew(self, key: int) -> None:
-        """Redis clients at all nodes give a value different times to live."""
+        """
+        A simulated Redis client at each node in turn sends EXPIRE for the same key,
+        each with a different TTL.
+        """
         for node in range(len(self._testbed.names)):
             self.ask(node, "EXPIRE key life", key)
 
     def ask(self, node: int, form: str, key: int) -> object:
         """
-        Send one command, made from a template, over a new connection; return its reply
-        or None.
+        Send one Redis command to a simulated node over a new connection; return its
+        reply, or None without one.
+
+        :param form: the command with placeholders, such as ``EXPIRE key life``.
         """
         self.finish()
         call = CallGenerator(Random(0), [self._clients.key(key)], self._serial).call(
@@ -234,8 +245,8 @@ class RedisRaces:
 
     def look(self) -> None:
         """
-        Advance the race after a simulation step: check replies, and send the next
-        commands.
+        Drive the concurrent Redis clients after a step of virtual time: check their
+        replies, send their next commands, and check linearizability once all are done.
         """
         if not (self._connected or self._stages):
             return
@@ -281,7 +292,10 @@ class RedisRaces:
         self._monitor.note()
 
     def _receive(self, one: _Connected) -> bool:
-        """Check the replies to a client; return whether it goes on."""
+        """
+        Receive the new replies of a racing Redis client, and check that none is late or
+        a forbidden error; return whether it is still connected and has work left.
+        """
         racer, process, now = one.racer, one.process, self._cluster.clock.seconds()
         since, waited = one.since, now - one.since
         if process not in self._cluster.processes:
@@ -340,7 +354,10 @@ class RedisRaces:
         ]
 
     def _excuse(self) -> Cause | None:
-        """Return the fault that excuses this race from being linearizable, or None."""
+        """
+        Return a recent fault that suspends the guarantee of linearizability for the
+        current race of Redis clients; None if there is none.
+        """
         return self._testbed.timeline.find(NO_ORDER, since=self._began - SETTLED_S)
 
     def _check_order(self) -> None:
@@ -378,9 +395,11 @@ def _needs(call: RaceCall) -> Requires:
 
 def _executed(calls: Sequence[RaceCall]) -> list[RaceCall] | None:
     """
-    Return the calls of a client that were executed, or may have been.
+    Return those calls of a Redis client that were executed or may have been, as input
+    for the linearizability check; the latter are marked as not answered.
 
-    :returns: None if a call without a result comes before one with a result.
+    :returns: None if a call without a result comes before one with a result, which that
+        check cannot handle.
     """
     done = [*takewhile(_has_result, calls)]
     for call in calls[len(done) :]:

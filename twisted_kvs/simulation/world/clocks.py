@@ -91,9 +91,12 @@ class ProcessClock(SimulatedClock):
 
     def stood_s(self, since: float) -> float:
         """
-        Return for how many seconds this clock has stood still since a past moment.
+        Return for how many seconds pauses of the virtual machine have stopped this
+        clock since a past moment.
 
-        :param since: the common time, less the seconds that this clock has counted.
+        :param since: that moment as the process would estimate it, unaware of the
+            pauses: the simulation's present time, less what this clock has counted
+            since.
         """
         stood_s = 0.0
         for ended, seconds in reversed(self._stops):

@@ -91,7 +91,7 @@ class Client:
         self.stale = False
 
     def put(self, at: Name, key: str, value: object) -> Answer:
-        """Write a value that JSON can express; keep the payload of the answer."""
+        """PUT a value as JSON at the node ``at``; keep the answer's causal payload."""
         node = self._cluster.nodes[at]
         payload = node.payloads.decode(self.token)
         json = msgspec.json.encode(value)
@@ -205,7 +205,8 @@ class SimulatedCluster:
         self, names: Iterable[Name], *, view: Iterable[Name] | None = None
     ) -> None:
         """
-        Start nodes with ``VIEW`` and ``K`` set, on their disks from the last start.
+        Start simulated nodes as if with the variables ``VIEW`` (the members; by default
+        ``names``) and ``K`` set.  A node that ran before keeps its disk.
         """
         started = list(names)
         first = tuple(started if view is None else view)
@@ -530,7 +531,10 @@ class SimulatedCluster:
         return Client(self)
 
     def versions(self, name: Name) -> dict[str, str | None]:
-        """Return what one node shows for every key that is on its disk."""
+        """
+        Return the value that a local read gives for each key on a node's disk; None for
+        a deleted key.
+        """
         shown: dict[str, str | None] = {}
         snapshot = self.disks[name].snapshot()
         rows, _ = snapshot.missing({}, START, versions_max=10**9, bytes_max=10**12)

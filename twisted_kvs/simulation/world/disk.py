@@ -56,7 +56,8 @@ class SimulatedDisk(MemoryStorage):
         self.refused = 0
         """The number of commits that failed because the disk was full."""
         self.slow = 0
-        """Number of commits that took ``SLOW_S`` or longer."""
+        """The number of commits to this simulated disk that took at least
+        ``SLOW_S``."""
         self.slot_range = WHOLE
         """The slots of the group (shard) whose store is on this disk."""
 
@@ -102,7 +103,10 @@ class SimulatedDisk(MemoryStorage):
         return made
 
     def narrow(self, slot_range: SlotRange, keeps: Callable[[str], bool]) -> None:
-        """Split the store into groups (shards), and keep only the keys of one group."""
+        """
+        Simulate a split of the cluster into groups (shards) on this disk: keep only the
+        keys that ``keeps`` accepts, those of the group with ``slot_range``.
+        """
         super().__init__(manual=True, content=narrow_memory(self, keeps).content)
         self.slot_range = slot_range
 

@@ -15,10 +15,10 @@ from .cluster import SimulatedCluster
 
 def is_idle(node: Node) -> bool:
     """
-    Return whether a node is at rest.
+    Return whether a node has no work under way.
 
-    No request, commit, transfer or exchange is under way, and no peer is skipped after
-    a failure.
+    It has no open request, commit, data transfer or gossip exchange, and it avoids no
+    peer because of a recent failure.
     """
     return (
         not node.in_flight.count

@@ -21,7 +21,10 @@ from .network import Network, SimulatedTransport
 
 
 class SimulatedPorts(Service):
-    """The ports of one process: for peers, and for Redis clients."""
+    """
+    The stand-in for a simulated node's listening ports: the one for peers, on the
+    simulated network, and the one for Redis clients.
+    """
 
     def __init__(self, node: Node, network: Network, *, beside: bool) -> None:
         """
@@ -56,7 +59,9 @@ class SimulatedPorts(Service):
         self._network.close_port(self.node.runtime.boot_id)
 
     def close_connections(self) -> Deferred[None]:
-        """Close the connections of Redis clients, each after its next reply."""
+        """
+        At shutdown, close the node's Redis connections, each after its next reply.
+        """
         if "redis" not in vars(self):
             return succeed(None)
         return self.redis.close(grace_s=ANSWER_S)

@@ -73,7 +73,10 @@ class Faults:
 
 @dataclass(slots=True)
 class MessageCounts:
-    """Counts of messages, and of faults that had an effect."""
+    """
+    Statistics of the simulated network: the messages sent, and how many of them each
+    kind of fault has hit.
+    """
 
     messages: int = 0
     bytes_carried: int = 0
@@ -135,7 +138,7 @@ class Network:
         """The seconds that distance adds to a round trip between two sites."""
         self.traffic = MessageCounts()
         self.observe: Callable[[str], None] | None = None
-        """Called with a line of text for every message that is sent."""
+        """If set, receives a trace line for each message on the simulated network."""
         self.reaches_older: Callable[[Link, bool], None] = lambda link, refused: None
         """Called when gossip arrives at a process of the last release, with the link
         and whether the process refuses it."""
@@ -143,7 +146,8 @@ class Network:
         """The encoded requests that the network has delivered twice; checkers allow for
         their second execution."""
         self.heard: set[int] = set()
-        """Boot ids of processes that have received a message from another one."""
+        """The boot ids of the processes that have received a message from a peer.  A
+        checker demands that the others mark their answers as stale, unless alone."""
         self.last_sent: dict[Link, str] = {}
         """Kind of the last message sent over each link, so that a fault can strike
         while such a message is in flight."""
@@ -185,8 +189,9 @@ class Network:
 
     def silence(self, name: Name, boot_id: int) -> None:
         """
-        Take a process off the network.  Without a process, its name refuses
-        connections.
+        Take a dead process off the simulated network, and fail the requests that it has
+        not answered.  Its address then refuses connections, unless a second process
+        listens there.
         """
         self._closed.pop(boot_id, None)
         left = [p for p in self._ports.get(name, ()) if p.boot_id != boot_id]
@@ -197,7 +202,10 @@ class Network:
                 asking.reset()
 
     def close_port(self, boot_id: int) -> None:
-        """Let a process refuse connections, and still answer the requests it has."""
+        """
+        Close the peer port of a simulated process that is shutting down: it refuses new
+        requests, but still answers those that it has received.
+        """
         self._closed[boot_id] = self.clock.seconds()
 
     def closed_at(self, port: _Port) -> float | None:
@@ -254,7 +262,7 @@ class Network:
         self.faults.causes.clear()
 
     def count(self, link: Link, packed: bytes, kind: str) -> None:
-        """Count a message that is sent over a link."""
+        """Record a sent message in the simulated network's statistics and trace."""
         traffic = self.traffic
         traffic.messages += 1
         self.last_sent[link] = kind
@@ -334,7 +342,8 @@ class Network:
 
     def listens(self, name: Name, port: _Port) -> bool:
         """
-        Return whether this process, and not a successor, still answers under ``name``.
+        Return whether the process behind ``port`` is still on the simulated network
+        under the address ``name``: it has neither died nor been replaced.
         """
         return port in self._ports.get(name, ())
 
@@ -347,7 +356,7 @@ class SimulatedTransport:
     def __init__(
         self, network: Network, source: tuple[Name, int], clock: IReactorTime
     ) -> None:
-        """Send requests on behalf of ``source``, a node's name and its boot id."""
+        """Make the transport of the process ``source``: its node's name and boot id."""
         self.network = network
         self.source = source
         self.clock = clock
@@ -362,7 +371,10 @@ class SimulatedTransport:
         total_s: float,
         version: int = PROTOCOL_VERSION,
     ) -> Deferred[Reply]:
-        """Send one request, as ``PeerTransport.ask``."""
+        """
+        Send a request to a peer over the simulated network; the result fires with its
+        reply, or fails as ``PeerTransport.ask`` specifies.
+        """
         asking = _Asking(self, peer, version)
         if self.closed:
             asking.fail(PeerUnreachable("this node has stopped"))
@@ -437,9 +449,9 @@ class _Asking:
 
     def _late(self, packed: bytes, port: _Port) -> None:
         """
-        Answer a request that came while the process was suspended.
+        Deliver a peer's request that arrived while its receiver was suspended.
 
-        A write whose asker has given up meanwhile is left out.
+        A forwarded write is dropped if its sender has stopped waiting for the answer.
         """
         request = self._network.codec.decode_request(packed)
         write = isinstance(request, Forward) and not request.operation.reads
@@ -471,7 +483,10 @@ class _Asking:
         answering.addCallback(self._back, port)
 
     def reset(self) -> None:
-        """Let the request fail, because its receiver has closed the connection."""
+        """
+        Fail this request to a simulated peer as if the peer had closed the connection
+        without answering.
+        """
         self._refuse(PeerTimedOut(f"{self._peer} closed the connection"))
 
     def _refuse(self, error: Exception) -> None:
