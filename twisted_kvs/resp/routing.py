@@ -40,7 +40,10 @@ def declared_keys(command: Command[Any, Any], words: list[bytes]) -> list[bytes]
 
 
 class SlotRouter:
-    """Answers MOVED or CROSSSLOT unless a command's keys are in one local slot."""
+    """
+    Answers a Redis Cluster client with MOVED or CROSSSLOT unless all keys of its
+    command are in one hash slot that this process serves.
+    """
 
     def __init__(self, slot_range: SlotRange, master: Master, turn: TurnBudget) -> None:
         self._slot_range, self._master, self._turn = slot_range, master, turn
@@ -60,7 +63,8 @@ class SlotRouter:
 
     def check(self, calls: Iterable[RedisCall], reached: Address) -> None:
         """
-        Raise ``CROSSSLOT`` or ``MOVED`` unless these calls may run here together.
+        Raise ``CROSSSLOT`` or ``MOVED`` unless all keys of a Redis command or
+        transaction are in one hash slot that this process serves.
 
         :param reached: the local address of the client's connection.
         """

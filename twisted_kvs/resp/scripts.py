@@ -48,7 +48,9 @@ class KnownScripts:
 
     def resolve(self, call: RedisCall) -> RedisCall:
         """
-        Return a call as any replica can run it: with the script in place of its hash.
+        Turn an EVALSHA into an EVAL if its Lua script is cached here, so that any
+        replica can run it.  Cache the script of an EVAL; return other commands
+        unchanged.
 
         :raises KVSError: if the command is about scripts, and scripts are turned off.
         """

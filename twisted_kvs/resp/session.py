@@ -42,24 +42,32 @@ SHARED_BYTES_MAX = 256 * 1024
 """Limit for the argument bytes of the Redis commands and transactions that are batched
 into one request to a replica."""
 LONG_REPLY_BYTES = 128 * 1024
-"""Replies to Redis commands with more bytes than this are processed only in a reactor
-turn that has time left, so that they do not delay other clients."""
+"""If the replies to a batch of Redis commands have more bytes than this, and the event
+loop turn has used up its time budget, they are decoded in a later turn, so that they do
+not delay other clients."""
 # Attributes of an enum are slow before Python 3.12.
 _PUT, _BATCH, _READS = Operation.PUT, Operation.BATCH, Needs.READS
 
 
 class StepBatch(Struct):
-    """Steps (atomic commands or transactions) that fit into one request."""
+    """
+    Redis commands and transactions that go to a replica in one request.  Each is a
+    *step*, which the replica runs atomically.
+    """
 
     plans: list[StepPlan] = []
     keys: int = 0
     size: int = 0
     needs: Needs = Needs.READS
-    """The most demanding kind of store access among the batch's commands, such as a
-    read or a conditional write; it decides which node runs the batch."""
+    """The most demanding kind of store access, such as a read or a conditional write,
+    among the Redis commands that are sent together; it decides which node runs them."""
 
     def add(self, other: StepBatch) -> bool:
-        """Append another batch if the limits of a request allow; return whether so."""
+        """
+        Append the Redis commands of another batch, unless together they would have too
+        many keys or bytes for one request to a replica; return whether they were
+        appended.  An empty batch takes any other.
+        """
         keys, size = self.keys + other.keys, self.size + other.size
         if self.plans and (keys > WRITES_MAX or size > SHARED_BYTES_MAX):
             return False
@@ -71,7 +79,9 @@ class StepBatch(Struct):
 
     @classmethod
     def of(cls, plan: StepPlan) -> StepBatch:
-        """Return a batch that holds only the given step."""
+        """
+        Return a batch for a replica that holds just one Redis command or transaction.
+        """
         size = 0
         for _, words, _ in plan.step.commands:
             size += sum(map(len, words))
@@ -79,7 +89,10 @@ class StepBatch(Struct):
 
 
 class _ClientSteps(Struct):
-    """One client's commands in a shared request, and the Deferred for their replies."""
+    """
+    One Redis client's part of a request that carries the commands of several clients to
+    a replica: its commands, and the Deferred for their replies.
+    """
 
     batch: StepBatch
     has_left: Callable[[], bool]
@@ -88,7 +101,10 @@ class _ClientSteps(Struct):
 
 @dataclass(slots=True)
 class _Leaving:
-    """A request that collects the commands of several clients before it is sent."""
+    """
+    A request to a replica that is not sent yet: it collects the commands that Redis
+    clients send in one turn of the event loop.
+    """
 
     since: float
     batch: StepBatch = field(default_factory=StepBatch)
@@ -107,14 +123,16 @@ class RedisSession:
         self._node, self._replica = node, node.replica
         self._reads = node.replica.recent_reads
         self.past: Payload = EMPTY_PAYLOAD
-        """The session's causal payload: covers all that the clients have seen."""
+        """The causal payload that all Redis clients of this node share: it covers every
+        write that any of them has seen or made."""
         self.written: VersionVector = EMPTY
         """A version vector that covers the writes of this node's Redis commands, at
         whichever node they ran; WAIT waits until replicas have them."""
         self._last_written = EMPTY_PAYLOAD
         self._covering: Frontier | None = None
-        """The replica's durable state when it was last found to include all that the
-        Redis clients have seen; it saves repeating that check.  None if unknown."""
+        """The local replica's durable state when it was last found to include every
+        write that this node's Redis clients have seen.  While that state is current,
+        reads skip comparing the version vectors.  None if unknown."""
         self._leaving: dict[Routing, _Leaving] = {}
 
     def answers_alone(self) -> bool:
@@ -137,7 +155,12 @@ class RedisSession:
         return True
 
     def show(self, key: str, *, wall_us: int) -> Version | None:
-        """Return a key's visible durable version; call only if ``answers_alone``."""
+        """
+        Return the committed version of a key that a Redis GET shows, from the local
+        store; None if it has no value.
+
+        Call it only if this node may answer without other nodes (``answers_alone``).
+        """
         version = visible(self._replica.antichains.durable(key), wall_us=wall_us)
         if self._reads and version:
             self._reads.note(key, wall_us)
@@ -205,8 +228,8 @@ class RedisSession:
         self, routing: Routing, waiting: list[_ClientSteps], size: int
     ) -> None:
         """
-        Send the pending commands of several clients in requests of ``size`` clients
-        each; fail the writes of clients that have given up.
+        Send the pending commands of Redis clients to a replica in new requests, each
+        for up to ``size`` clients; fail the writes of clients that have given up.
         """
         for at in range(0, len(waiting), size):
             leaving = _Leaving(self._node.runtime.now())
@@ -263,7 +286,8 @@ class RedisSession:
         self, writes: tuple[Write, ...], client_left: Callable[[], bool]
     ) -> Deferred[None]:
         """
-        Write the values of simple SET commands, all or none, without building steps.
+        Write the values of plain Redis SET commands, all or none.  This fast path skips
+        the general machinery for commands and transactions.
 
         Call it only if this node answers without other nodes (``answers_alone``).
 
@@ -283,9 +307,10 @@ class RedisSession:
         read: Callable[[], None],
     ) -> Deferred[None]:
         """
-        Execute fast-path SETs that GETs follow: all or none, never at another node.
+        Execute the SETs of a Redis pipeline of plain GETs and SETs in which a GET comes
+        after a SET.  They are written all or none, and never at another node.
 
-        :param read: answers the GETs; called just before the writes are executed.
+        :param read: answers those GETs; called just before the writes are executed.
         """
         node, now = self._node, self._node.runtime.now()
         node.in_flight.check()
@@ -308,7 +333,10 @@ class RedisSession:
             self._take(result)
 
     async def page(self, selection: Selection, routing: Routing) -> Listed:
-        """Return a page of keys (R24)."""
+        """
+        Fetch one page of a listing of keys for a Redis command such as SCAN, with all
+        that this node's Redis clients have seen (R24).
+        """
         options = RequestOptions(
             selection=selection,
             ordered=routing.ordered and self._node.steps.travel(routing),

@@ -9,13 +9,15 @@ class RedisStage(Enum):
     """The state of a Redis connection: reading, running, delayed or closing."""
 
     READING = auto()
-    """The connection runs commands as they arrive."""
+    """The normal state of a Redis connection: it runs commands as they arrive."""
     RUNNING = auto()
-    """A command has begun and waits, for example for the disk."""
+    """The state of a Redis connection whose command has begun and waits, for example
+    for the disk."""
     DELAYED = auto()
-    """A command waits for an overloaded node, or for its turn after other clients."""
+    """The state of a Redis connection whose command is held back because the node is
+    overloaded, or until other clients have had their turn."""
     CLOSING = auto()
-    """The connection runs no more commands, or is closed."""
+    """The final state of a Redis connection: it runs no more commands, or is closed."""
 
 
 READING, RUNNING, DELAYED, CLOSING = RedisStage

@@ -42,7 +42,7 @@ NOT_BEGUN: Begun = 0.0, b"", None
 
 
 class Traced(Protocol):
-    """What the slow log and monitors show of a client."""
+    """A Redis client as SLOWLOG and MONITOR identify it: address, name and database."""
 
     address: str
     name: bytes
@@ -150,7 +150,10 @@ class Tracer:
 
 
 def _first(commands: bytes) -> list[bytes]:
-    """Return the first command in input of the fast path, as the slow log shows it."""
+    """
+    Parse the first command out of the raw RESP bytes of pipelined GETs and SETs, and
+    return its words, shortened as SLOWLOG GET shows them.
+    """
     reader = CommandReader(len(commands))
     reader.feed(commands)
     words = reader.next()

@@ -74,7 +74,10 @@ def parse_path(text: str, directory: str = "") -> str:
 
 
 def is_unclear_secret(secret: bytes) -> bool:
-    """Whether quotes around a secret, or a comment behind it, may be a mistake."""
+    """
+    Whether a configured cluster secret seems to include quotes or a comment by mistake.
+    They count as a part of the secret, so the node warns about them.
+    """
     return _NOT_REMOVED.fullmatch(secret) is not None
 
 

@@ -53,7 +53,8 @@ ANSWER_BYTES_MAX = 4096
 
 _HEADER = re.compile(rb"\r\nKVS-Groups: ([0-9]{1,2});", re.IGNORECASE)
 AskCount: TypeAlias = Callable[[Name], Coroutine[Any, Any, int | None]]
-"""Returns how many groups a machine has; None if no machine answers."""
+"""A function that asks another machine for its number of groups (shards); its result is
+None if no machine answers."""
 
 
 class GroupCounts:
@@ -205,7 +206,10 @@ class PublicPorts:
 
 
 class _LiveQuestion(Protocol):
-    """Reads the beginning of the answer to ``GET /health/live``."""
+    """
+    A minimal HTTP client that sends ``GET /health/live`` to another machine and reads
+    the beginning of the answer, which tells its number of groups (shards).
+    """
 
     transport: Any
 

@@ -68,7 +68,10 @@ HURRIED = "second signal to stop: the drain ends early"
 
 
 class NodeLife(Protocol):
-    """The methods of a node that the services here call."""
+    """
+    The methods of a node by which Twisted services start it, make it gossip, and shut
+    it down.
+    """
 
     def start(self) -> None:
         """Start the node."""
@@ -117,14 +120,18 @@ class StartCheck(Service):
 
     def __init__(self, check: Callable[[], object]) -> None:
         """
-        Keep a check that is to run when this service starts.
+        Prepare a service that tests a precondition of the node's start when it is
+        started.
 
         :param check: raises ``KVSError`` if the services after it cannot start.
         """
         self._check = check
 
     def startService(self) -> None:
-        """Run the check; raise ``StartFailed`` with one line if it fails."""
+        """
+        Test the precondition of the node's start; if it fails, end the process with a
+        one-line message (``StartFailed``).
+        """
         super().startService()
         try:
             self._check()

@@ -105,7 +105,10 @@ class LogStyle:
         return FileLogObserver(out, line)
 
     def filtered(self, observer: ILogObserver) -> ILogObserver:
-        """Return an observer that drops events below the level, except for stderr."""
+        """
+        Wrap a log observer so that it gets only the events at or above the configured
+        log level, and everything that the process prints to standard error.
+        """
         level = LogLevel.levelWithName(self.level)
         predicate = _FromLevel(level)
         # At level info Twisted's HTTP client logs every unexpected 1xx response.  With
@@ -269,7 +272,10 @@ class LoggedService(MultiService):
         self._observer = observer
 
     def setServiceParent(self, parent: object) -> None:
-        """Set the parent; if it is an application, set its observer first."""
+        """
+        Add this service to a parent.  If that is a Twisted application, first install
+        our log observer in it, if there is one, so that the log has the node's format.
+        """
         if self._observer is not None and isinstance(parent, Componentized):
             parent.setComponent(ILogObserver, self._observer)
         super().setServiceParent(parent)
@@ -375,7 +381,10 @@ class _WithTraceback:
 
 @implementer(ILogObserver)
 class _JsonInside:
-    """Formats each event as JSON and passes that on as the message of a new event."""
+    """
+    A log observer that makes syslog get JSON: it formats each log event as a JSON line,
+    and passes that on as the message of a new event.
+    """
 
     def __init__(self, observer: ILogObserver) -> None:
         self._observer = observer

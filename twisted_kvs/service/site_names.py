@@ -16,7 +16,8 @@ Shorter names, such as us and uk, differ by one letter on purpose."""
 
 def similar_sites(sizes: Mapping[str, int]) -> dict[str, str]:
     """
-    Map each site with one node to a site whose name it resembles, if there is one.
+    Find likely typos in the names of sites (data centers or zones): map each site that
+    has only one node to another site with a similar name, if there is one.
 
     :param sizes: the number of nodes of each site.
     """

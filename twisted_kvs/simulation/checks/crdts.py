@@ -83,40 +83,45 @@ class CrdtChecks:
         self._cluster, self._oracle, self._events = cluster, oracle, events
         self._verdicts = verdicts
         self._excused: dict[Effect, Event] = {}
-        """For each addition or increment of a CRDT, the event that first allowed it to
-        be missing, or to come back after its removal."""
+        """For each addition or increment of a CRDT, the kind of simulated fault, such
+        as a partition, for which the checker first allowed it to be missing, or to come
+        back after its removal."""
         oracle.merging.update(KEYS, RACED_KEYS, RACED_SETS)
         self._entries: dict[Dot, ModelVersion] = {}
         self._stable: dict[Process, VersionVector] = {}
         self._up_to_date: dict[Process, tuple[VersionVector, int, int, int]] = {}
-        """A cache that skips a repeated check: for each process that has no outdated
-        copy of a CRDT, the inputs of that finding.  These are its version vector, and
-        the sizes of the checker's collections that only grow."""
+        """Lets the checker skip its search for outdated CRDT values at a simulated
+        process.  For each process at which it last found none, the inputs of that
+        search: the version vector, and the sizes of the checker's collections that only
+        grow."""
         self._settled: set[ModelVersion] = set()
-        """The modelled versions that any node has taken for stable (confirmed by all
-        members).  A CRDT may have dropped the history that a write needs to merge with
-        them, if it is made without them."""
+        """The CRDT versions that any simulated node has taken for stable (confirmed by
+        all members).  A CRDT may since have dropped their history, so a later write
+        from a node that lacks them may not merge exactly."""
         self._had: dict[Name, set[ModelVersion]] = {}
-        """For each node, the modelled versions that any of its processes has had, and
-        so may have confirmed to its peers."""
+        """For each simulated node, the CRDT versions that it has ever had, also before
+        a restart.  It may have confirmed these to its peers, even if it lacks them
+        now."""
         self.outdated = OutdatedCopies(cluster)
         self._ahead: set[Actor] = set()
-        """The actors (writers) whose timestamps a CRDT may have raised to another
-        node's clock, so that the model allows their writes a later timestamp (R34)."""
+        """The actors (writer identities) that have written to a CRDT with more writers
+        than it keeps history for.  The CRDT may have raised their timestamps to another
+        node's clock, so the checker accepts later timestamps for their writes (R34)."""
         self._judged: set[tuple[object, ...]] = set()
         self.executions: dict[Words, list[tuple[Process, Write]]] = {}
-        """For each Redis command on a CRDT, the versions that its executions have
-        written, each with the executing process."""
+        """For each simulated Redis command on a CRDT, the versions that it has written,
+        each with the executing process.  Tells whether an increment counted as often as
+        its reply allows."""
 
     def made(
         self, process: Process, dot: Dot, siblings: Antichain, run: list[Words]
     ) -> None:
         """
-        Add a version that commands have written to the CRDT model, and check its
-        timestamp and TTL.
+        Add a version that a simulated node has just written to the checker's reference
+        model of CRDTs, and check its timestamp and TTL.
 
         :param siblings: the versions that the key had before.
-        :param run: the commands that were executed.
+        :param run: the Redis commands that have produced the version.
         """
         write = self._oracle.writes[dot]
         now, stamps = self._cluster.wall_us(process.name), [old.ts for old in siblings]
@@ -163,7 +168,8 @@ class CrdtChecks:
 
     def _take_ttl(self, entry: ModelVersion, allowed: set[Ttl]) -> None:
         """
-        Check that a new version has one of the ``allowed`` TTLs, and record which.
+        Check that a new version of a CRDT expires as the specification allows, and
+        record in its model which of the ``allowed`` TTLs match.
         """
         write = entry.write
         if write.value is None or not numbers_of(write.value):
@@ -208,8 +214,8 @@ class CrdtChecks:
 
     def _excuse(self, effects: set[Effect], event: Event) -> set[Effect]:
         """
-        Record the event that excuses these additions and increments of a CRDT for being
-        missing or for coming back; return them unchanged.
+        Record the kind of simulated fault for which the checker allows these additions
+        and increments of a CRDT to be missing or to come back; return them unchanged.
         """
         for effect in effects:
             self._excused.setdefault(effect, event)
@@ -222,8 +228,9 @@ class CrdtChecks:
 
     def _has_many_writers(self, writes: Iterable[Write]) -> bool:
         """
-        Return whether these writes have more writers than a CRDT keeps separate history
-        for.
+        Return whether the writes of a CRDT come from more writers than it keeps
+        separate history for (``writers_kept``), so that it may have dropped some
+        history.
         """
         writers: set[object] = set()
         for write in writes:
@@ -242,8 +249,10 @@ class CrdtChecks:
 
     def _entry(self, dot: Dot) -> ModelVersion:
         """
-        Return the model of a version.  Create it for a version that no command has
-        made: a seal of compaction, or the copy of a lost write (R28).
+        Return what the checker's reference model of CRDTs holds for a version, given
+        its dot (write id).  Create that on first use if no command has made the
+        version: it is a tombstone of compaction, or rewrites a write that was declared
+        lost (R28).
         """
         if dot not in self._entries:
             write = self._oracle.writes[dot]
@@ -263,8 +272,9 @@ class CrdtChecks:
 
     def _expired_under(self, seal: Write) -> set[Effect]:
         """
-        Return the additions and increments of a CRDT that may rightly vanish, because
-        they had expired when compaction wrote its tombstone (``seal``) over the key.
+        Return the additions and increments of a CRDT that had expired when compaction
+        wrote its tombstone (``seal``) over the key.  The checker does not report their
+        disappearance as data loss.
         """
         oracle, found = self._oracle, set[Effect]()
         # The node of the seal may still count writes that others have given up.
@@ -294,12 +304,12 @@ class CrdtChecks:
         siblings: Sequence[Version | Write] = (),
     ) -> Bounds:
         """
-        Return the additions and increments that a CRDT must show, and those it may
-        show.
+        Compute the expected value of a CRDT at a simulated node: the additions and
+        increments that it must show, and those that it may show because of faults.
 
         :param known: the versions of the key that the node's version vector covers.
-        :param cuts: for each actor, the counter above which the node has given up
-            writes.
+        :param cuts: for each actor, the counter above which the node has declared its
+            writes lost.
         """
         kept = [entry for entry in known if not above(entry.write.dot, cuts)]
         live, removed, unsure = set[Effect](), set[Effect](), set[Effect]()
@@ -332,8 +342,8 @@ class CrdtChecks:
 
     def _ended(self, siblings: Sequence[Version | Write]) -> set[Effect]:
         """
-        Return the additions and increments of each sibling of a CRDT that had expired
-        when another sibling was made.
+        Return the additions and increments that a merge of a CRDT's concurrent versions
+        may drop: those of each version that had expired when another of them was made.
         """
         entries = [self._entry(one.dot) for one in siblings]
         return {
@@ -347,9 +357,12 @@ class CrdtChecks:
         self, known: Sequence[ModelVersion], siblings: Sequence[Version | Write]
     ) -> set[Effect]:
         """
-        Return the removed additions and increments of a CRDT that may come back: a
-        sibling still contains them, and the only versions that removed them were
-        replaced by writes whose nodes had not received those versions.
+        Return the additions and increments of a CRDT that the checker allows to come
+        back after their removal.
+
+        That happens if a SET or DEL has replaced the removing version at a node that
+        had not received it: then one sibling still contains them, and none records
+        their removal.
         """
         undone = {effect for entry in known for effect in entry.undone}
         if not undone:
@@ -362,8 +375,9 @@ class CrdtChecks:
         self, known: Sequence[ModelVersion]
     ) -> tuple[set[Effect], set[Effect]]:
         """
-        Return the plain values that last writer wins may hide, and those that it may
-        show again (R5).
+        For a key with both CRDT commands and plain SETs, return the plain values that
+        last writer wins may hide because of their timestamps, and the replaced ones
+        that it may show again.  The checker excuses both as clock errors (R5).
         """
         lost, back = set[Effect](), set[Effect]()
         plain = [entry for entry in known if is_plain(entry.write)]
@@ -386,11 +400,13 @@ class CrdtChecks:
         self, known: Sequence[ModelVersion], named: Sequence[ModelVersion]
     ) -> tuple[set[Effect], set[Effect]]:
         """
-        Return the effects that may be ignored, and those that may come back, because a
-        CRDT has dropped its history (R34).
+        Return the additions and increments that a merge may ignore, and the removed
+        ones that may come back, because a CRDT dropped its history before a stale
+        node's write arrived (R34).
 
-        :param named: the versions in ``known``, those in their pasts, and those that
-            were given up as lost, whose writers live on in their copies (R28).
+        :param named: the versions in ``known``, those in their causal pasts, and those
+            that were declared lost, whose writers live on in their rewritten copies
+            (R28).
         """
         lost, back = set[Effect](), set[Effect]()
         # It takes a seal or another write to drop history.
@@ -411,8 +427,9 @@ class CrdtChecks:
         self, entry: ModelVersion, named: Sequence[ModelVersion]
     ) -> bool:
         """
-        Return whether a merge may ignore a write as older than the history that its
-        CRDT still keeps (R34).
+        Return whether the checker must accept that a CRDT ignores a write as older than
+        the history that it still keeps.  That takes many writers, and a node whose
+        clock was set back or that the others did not wait for (R34).
         """
         name, strayed = actor_name(entry.write.actor), self.outdated.has_strayed
         is_set_back = entry.is_behind and name in self._cluster.set_back
@@ -459,7 +476,11 @@ class CrdtChecks:
                     self._entry(write.dot).missed.update(settled)
 
     def _note_copies(self, process: Process) -> None:
-        """Tell ``OutdatedCopies`` which CRDT writes a possibly stale node lacks."""
+        """
+        Find the CRDT versions that a possibly stale simulated node lacks although they
+        are stable or it once had them, and report them to ``OutdatedCopies``: that node
+        may bring removed elements back.
+        """
         vv = process.node.replica.applied.vv
         # The report of an earlier process may still make a write stable.
         had = self._had.get(process.name, ())

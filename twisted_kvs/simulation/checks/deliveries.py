@@ -22,31 +22,42 @@ class Message:
     text: str
     call: RaceCall
     origin: int
-    """The boot id of the process at which a pub/sub message is published."""
+    """The simulated process, by its boot id, at which a client publishes this pub/sub
+    message; subscribers must agree on the order of one process's messages."""
     client: int
     place: int
-    """The position of the message among all that its client publishes."""
+    """The sequence number of a pub/sub message among those of its simulated publisher;
+    subscribers must get them in this order."""
     note: str | None = None
-    """The key to which the client wrote the message's text before publishing, if
-    any."""
+    """The key that a simulated client set to the text of its pub/sub message before
+    publishing it, if any.  Subscribers read it to check that they see that write."""
     is_awaited: bool = False
     """Whether the reply to PUBLISH promises that all subscribers have the message."""
 
     @property
     def has_failed(self) -> bool:
-        """Whether the publishing call got an error, or its transaction was aborted."""
+        """
+        Whether the Redis command that was to publish this pub/sub message got an error,
+        or its transaction was aborted; then no subscriber may get the message.
+        """
         reply = self.call.reply
         is_nil = reply is None and self.call.answered < float("inf")
         return is_nil or isinstance(reply, RefusedCommand)
 
     @property
     def count(self) -> object:
-        """The reply to the message's PUBLISH, which is the last command of its call."""
+        """
+        The number of receivers that PUBLISH has reported for this pub/sub message, or
+        its error.  In a transaction, PUBLISH is the last command.
+        """
         reply = self.call.reply
         return reply[-1] if isinstance(reply, list) else reply
 
     def is_before(self, other: Message) -> bool:
-        """Return whether every subscriber must get this message before ``other``."""
+        """
+        Return whether the order guarantees of pub/sub require every subscriber to get
+        this message before the message ``other``.
+        """
         if self.client == other.client:
             return self.place < other.place
         is_ordered = self.is_awaited or self.origin == other.origin

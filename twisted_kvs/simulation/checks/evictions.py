@@ -34,8 +34,10 @@ def check_replaced(oracle: Oracle, eviction: Write, vv: VersionVector) -> None:
 
 def check_no_loss(monitor: Monitor, siblings: Antichain) -> None:
     """
-    Check that evictions do not hide a key's only other sibling, if that is a value
-    which has replaced all the evicted writes.
+    Check that a simulated eviction does not hide a newer value of its key.
+
+    This applies if the key has one sibling besides evictions, and that is a value which
+    has replaced all the evicted writes: reads must then show a value.
     """
     oracle = monitor.oracle
     live = [oracle.writes[one.dot] for one in siblings if not one.is_seal]
@@ -59,9 +61,10 @@ def check_no_loss(monitor: Monitor, siblings: Antichain) -> None:
 
 def check_outcome(monitor: Monitor, key: str, known: VersionVector) -> bool:
     """
-    Check that evictions have hidden only the evicted values of a key, and brought no
-    older value back, given the writes ``known``.  Return whether the key was ever
-    evicted.
+    Check that, in a simulation, evictions have hidden only the evicted values of a key,
+    and brought no older value back.  Return whether the key was ever evicted.
+
+    :param known: the version vector of the writes to take into account.
     """
     oracle = monitor.oracle
     evictions = [w for w in oracle.by_key.get(key, ()) if w.dot in oracle.evictions]

@@ -42,7 +42,8 @@ class Executions:
         self, process: Process, batch: OpenBatch, before: Mapping[str, Antichain]
     ) -> None:
         """
-        Check the versions that a node has just written for a batch of requests.
+        Have the CRDT and TTL checkers verify the versions that a simulated node has
+        just written for a batch of requests, against the commands that made them.
 
         :param before: the versions that the keys of the batch had before.
         """
@@ -79,7 +80,8 @@ class Executions:
 
 def _commands(accepted: Accepted, key: str) -> list[Words]:
     """
-    Return the executed commands that name a key; an HTTP write counts as SET or DEL.
+    Return the Redis commands of a write request that name a key and ran without an
+    error, for the simulator's checkers to replay; an HTTP write counts as SET or DEL.
     """
     request = accepted.request
     if accepted.replies is None:

@@ -27,7 +27,8 @@ from twisted_kvs.simulation.world.cluster import Process
 from .facts import Facts
 
 BEAT_S = 1.0
-"""Tolerance in seconds for when a node forgets a request id: two rounds of gossip."""
+"""How many seconds early a node may forget the id of an executed request before the
+idempotency checker objects: two rounds of gossip."""
 
 
 class _Execution(NamedTuple):
@@ -42,31 +43,35 @@ class IdempotencyChecks:
 
     def __init__(self, facts: Facts) -> None:
         self._renewals = facts.oracle.renewals
-        """The writes that only change a TTL: they repeat a value, but not its
-        request."""
+        """The writes that only change a TTL.  They store a value a second time, which
+        the idempotency checker must not take for a request that ran twice."""
         self._cluster, self._timeline = facts.cluster, facts.timeline
         self._events, self._verdicts = facts.events, facts.verdicts
         self._ids: dict[bytes, str] = {}
-        """For each value that clients have sent, the id of the request that writes it;
-        empty if its client gave none."""
+        """For each of the unique values that simulated clients write, the idempotency
+        id of its request; empty if the client gave none."""
         self._blind: set[bytes] = set()
-        """Values of requests without an id that a client has repeated.  No node can
-        recognize such a retry, so they may be written twice."""
+        """The values whose write a simulated client has retried without an idempotency
+        id.  No node can recognize such a retry, so they may be written twice."""
         self._first: dict[str | bytes, _Execution] = {}
-        """The first execution of each write request, by its value and by its request
-        id, so that a second execution is recognized."""
+        """The write id and time of the first execution of each simulated write request,
+        so that a second one is recognized.  The keys are both request ids and written
+        values, which are unique."""
         self._stamps: dict[bytes, set[int]] = {}
-        """For each value that clients have sent, the timestamps with which nodes have
-        written it.  A further timestamp may show that its request ran twice."""
+        """For each of the unique values that simulated clients write, the timestamps
+        with which nodes have stored it.  A new timestamp may show that its request ran
+        twice."""
         self._minted: dict[int, list[Version]] = {}
-        """The versions that each process has written in this simulation step, by boot
-        id, until they are checked for repeated requests."""
+        """For each simulated process (by boot id), the versions that it has written in
+        this simulation step, until they are checked for requests that ran twice."""
         self._known: dict[int, VersionVector] = {}
-        """The version vector of each process at the end of the last step, by boot id:
-        the executions that it knew of, and must not repeat."""
+        """For each simulated process (by boot id), its version vector after the last
+        simulation step.  It tells which executed requests the process had heard of, and
+        so must not execute again."""
         self._grown: dict[int, list[tuple[float, VersionVector]]] = {}
-        """By boot id: each version vector that the process has had, and from when on,
-        to tell when it learned of a request's execution."""
+        """For each simulated process (by boot id), the history of its version vector as
+        pairs of time and vector, to tell when it learned that a request was
+        executed."""
 
     def sent(self, writes: tuple[Write, ...], name: str) -> None:
         """
@@ -89,8 +94,8 @@ class IdempotencyChecks:
 
     def minted(self, process: Process, version: Version) -> None:
         """
-        Record a new write of a process, to be checked at the end of the simulation
-        step.
+        Record a new write of a simulated process, to check at the end of the simulation
+        step that it does not come from a request that was already executed.
         """
         self._minted.setdefault(process.boot_id, []).append(version)
 
@@ -143,7 +148,11 @@ class IdempotencyChecks:
         self._known[process.boot_id] = replica.applied.vv
 
     def _may_repeat(self, name: str, first: _Execution) -> bool:
-        """Return whether a client, a proxy or the network had a reason to retry."""
+        """
+        Return whether it is explained that a simulated write request arrived twice: it
+        has an idempotency id, so its client may retry, or a fault may have made a proxy
+        or the network repeat it.
+        """
         causes = (*STALE, Cause.DUPLICATE)
         return bool(name or self._timeline.find(causes, since=first.at - SETTLED_S))
 
@@ -152,7 +161,11 @@ class IdempotencyChecks:
         return self._verdicts.judges("repeats", excuse)
 
     def _remembers(self, process: Process, name: str, first: _Execution) -> bool:
-        """Return whether a process must know that a request was executed."""
+        """
+        Return whether a simulated process must recognize a retry of a request, and not
+        execute it again: the request id has not expired, and the process has received
+        the first execution's write in a way that carries the id.
+        """
         age_s = self._cluster.clock.seconds() - first.at
         if age_s >= (CLIENTS_S if name else FORWARDED_S) - BEAT_S:
             return False
@@ -169,8 +182,8 @@ class IdempotencyChecks:
 
     def not_executed_again(self, process: Process, name: str) -> None:
         """
-        Count a retried request that was answered with the result of its first
-        execution.
+        Count, in the statistics of the simulator's idempotency checker, a retried
+        request that was rightly answered with the result of its first execution.
         """
         if first := self._first.get(name):
             self._judges(
@@ -187,8 +200,10 @@ class IdempotencyChecks:
 
     def check_nothing_deleted(self, name: str) -> None:
         """
-        Check that the delete request with the id ``name``, answered with 404, has not
-        deleted anything in an earlier attempt.
+        Check that a simulated DELETE that got 404 had not deleted the key in an earlier
+        attempt; a retry must get the first result while the replicas remember it.
+
+        :param name: the request's idempotency id.
         """
         first = self._first.get(name)
         if first is None:

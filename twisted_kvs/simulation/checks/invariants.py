@@ -73,24 +73,27 @@ class Invariants:
         self._last: dict[
             Replica, tuple[VersionVector, VersionVector, VersionVector, Frontier]
         ] = {}
-        """The state in which each replica was last checked, so that an unchanged
-        replica is skipped."""
+        """The vectors and the durable state of each simulated replica when its
+        invariants were last checked, so that an unchanged replica is skipped."""
         self._shown: dict[tuple[object, ...], frozenset[Dot]] = {}
-        """The versions found for each key that has passed the check, by all inputs of
-        the check, so that an unchanged key is not checked again."""
+        """A cache of the invariant check of single keys: it maps all inputs of a passed
+        check to the ids of the key's live versions, so that the same state is not
+        checked again."""
         self._seen: dict[tuple[object, ...], frozenset[Dot]] = {}
-        """The stored versions first seen with each version vector, record of lost
-        writes and set of other groups' keys.  Any replica in the same state must have
-        the same versions."""
+        """For the invariant that replicas which have received the same writes store the
+        same versions: the versions first seen with each combination of version vector,
+        writes declared lost, and keys of other groups (shards)."""
         self._closed: set[tuple[frozenset[Dot], frozenset[str]]] = set()
         self._forgotten_among: dict[Dot, set[Dot]] = {}
-        """For each version whose causal past was compacted: its siblings at that
-        moment."""
+        """For each version whose causal history compaction has dropped, its siblings
+        when that was first seen.  Tells whether siblings were compacted before they
+        met."""
 
     def forgot_apart(self, siblings: Antichain) -> bool:
         """
-        Return whether compaction dropped the causal past of each sibling before any
-        replica had all of them.
+        Return whether the siblings of a key were compacted separately, as on two sides
+        of a divided cluster: each lost its causal history before any replica had all of
+        them.  The simulator may then accept that compaction leaves them behind.
         """
         dots = {version.dot for version in siblings}
         return not any(
@@ -140,7 +143,10 @@ class Invariants:
     def demand_closed(
         self, vector: VersionVector, foreign: frozenset[str] = NO_KEYS
     ) -> None:
-        """Check that a vector covers the causal past of every write that it covers."""
+        """
+        Check the invariant that a version vector is causally closed: if it covers a
+        write, it also covers every write that this one depends on.
+        """
         frozen = frozenset(vector.items()), foreign
         if frozen not in self._closed:
             # No need to check it again later: it cannot cover a write that is minted

@@ -32,8 +32,9 @@ from twisted_kvs.simulation.model.jobs import MOVED, SCORED, Act, QueueCall
 from twisted_kvs.simulation.violation import Violation
 
 QUEUED_S, QUEUED_TRIPS = 0.1, 3
-"""Seconds, plus a number of round trips, after which a command such as BLPOP must have
-its place in the queue of waiting clients."""
+"""Seconds, plus a number of round trips, within which a simulated BLPOP or the like
+must be registered as waiting.  The fairness check lets no client that blocks after that
+time overtake it."""
 SERVED_S, SERVED_TRIPS = 0.3, 5
 """Seconds, plus a number of round trips, within which a command such as BLPOP must get
 its reply once an element is there or its timeout has passed."""
@@ -42,8 +43,9 @@ _UNDOES = (*NO_TURN, *DELAYS, *HANDOVER, *_REPEATS)
 _REFUSES = (*POPPED_TWICE, Cause.KILL, Cause.FULL_DISK, Cause.NEW_REPLICAS)
 _ABSENT = Cause.DOWN, Cause.REMOVED
 _TAKES_COPIES = Cause.DEATH, Cause.LOST_DISK, Cause.OLD_DISK
-"""The faults that may destroy all copies of a pop's write on running nodes, while a
-node that is down or removed has not got it yet."""
+"""The simulated faults that may wipe the record of a pop from all running nodes, before
+a node that is down or removed has got it.  They excuse a queue element that is popped
+twice."""
 _OUTSIDE = Cause.REMOVED, Cause.NOT_ADDED
 
 
@@ -110,14 +112,17 @@ class ListChecks:
 
     def _has_removed(self, call: QueueCall) -> bool:
         """
-        Return whether a client's LREM has certainly removed the element that it had
-        moved to another list with BLMOVE.
+        Return whether a simulated queue consumer has certainly finished a job: its LREM
+        has removed the element from the list to which BLMOVE had moved it.
         """
         unordered = self._faults.find(NO_ORDER, call.sent - SETTLED_S, call.ended)
         return call.answered and not (call.missed and unordered)
 
     def _repeated(self, call: QueueCall) -> Cause | None:
-        """Return the fault by which a call may have run twice, or late."""
+        """
+        Return the simulated fault, if any, that may have made a client's command on a
+        job queue run twice, or late.
+        """
         return self._faults.find(_REPEATS, call.sent - SETTLED_S, call.ended)
 
     def _disturbed(self, start: float, end: float, *calls: QueueCall) -> Cause | None:
@@ -130,8 +135,9 @@ class ListChecks:
 
     def _requeued(self, start: float, end: float, *calls: QueueCall) -> Cause | None:
         """
-        Return the fault, if any, after which the primary may not know that these calls
-        are blocked in BLPOP or the like.
+        Return the simulated fault, if any, that may have cost clients blocked in BLPOP
+        or the like their place in the primary's waiting line, such as a change of the
+        primary.
         """
         find, lately = self._faults.find, start - self._handover_s
         found = [find(NO_TURN, start - SETTLED_S, end), find(HANDOVER, lately, end)]
@@ -156,7 +162,11 @@ class ListChecks:
                 self._demand("none lost", number in self._pops, excuse, *told)
 
     def _ignored(self, push: QueueCall) -> Cause | None:
-        """Return why a sorted set, unlike a list, may ignore an addition (R34)."""
+        """
+        Return the excuse, if any, for a lost job in a simulated queue that is a sorted
+        set: it was pushed at a node that was not yet added to the cluster.  A sorted
+        set, unlike a list, may ignore such an addition when it merges (R34).
+        """
         alone = self._faults.find([Cause.NOT_ADDED], push.sent, push.ended, push.node)
         return Cause.RAN_ALONE if alone and push.key == SCORED else None
 
@@ -170,7 +180,10 @@ class ListChecks:
             self._demand("once", holds, self._doubled(number), *told)
 
     def _doubled(self, number: int) -> Cause | None:
-        """Return the fault, if any, that excuses popping a queue element twice."""
+        """
+        Return the simulated fault, if any, because of which the checker accepts that an
+        element of a job queue was popped twice.
+        """
         return next(filter(None, self._faults_of(number)), None)
 
     def _faults_of(self, number: int) -> Iterator[Cause | None]:
@@ -193,8 +206,9 @@ class ListChecks:
         self, at: float, nodes: set[Name | None], later: list[Name]
     ) -> Iterator[Cause | None]:
         """
-        Yield the faults after which a later primary may lack the pop of a queue
-        element, or its undoing, that was written at the time ``at``.
+        Yield the simulated faults that may keep a later primary from learning that a
+        queue element was popped, or put back, at the time ``at``.  Each excuses a
+        second pop of the element; None stands for no fault.
 
         :param nodes: the client's node, and all that have popped or put back the job.
         :param later: those that have done so after the first pop.  If one of them was
@@ -211,8 +225,10 @@ class ListChecks:
 
     def _stored_by(self, at: float, nodes: set[Name | None]) -> float:
         """
-        Return the time by which the running ``nodes`` must have stored a pop made at
-        the time ``at``, and the confirmation that its reply was delivered.
+        Return the simulated time until which a fault can still make a queue element
+        that was popped at the time ``at`` be popped again.  By then the running
+        ``nodes`` must have stored the pop, and the confirmation that its reply was
+        delivered.
 
         Faults that slow these nodes down extend that time by at most ``CONVERGE_S``; a
         full disk extends it for as long as it lasts.
@@ -269,8 +285,9 @@ class ListChecks:
 
     def _misplaced(self, push: QueueCall) -> Cause | None:
         """
-        Return the fault, if any, that excuses the wrong position of a push's elements
-        in their list: the push has run twice, or a wall clock was wrong.
+        Return the simulated fault, if any, that excuses pushed elements for being out
+        of order in their list: one that may have repeated or delayed the push.  It
+        counts only if the push did run twice, or a wall clock was wrong.
         """
         has_skew = self._faults.find((Cause.WRONG_CLOCK,), 0, push.ended)
         ran_again = self._stored.pushed[push.jobs[0]] > 1

@@ -32,8 +32,9 @@ from twisted_kvs.simulation.world.disk import SimulatedDisk
 from .facts import Facts
 
 KEPT_US = 90 * 86_400 * 1_000_000
-"""Microseconds (90 days) for which a tombstone must hide the lost writes that it has
-replaced, in case they return."""
+"""Microseconds (90 days) for which compaction must keep a tombstone if a write that it
+deletes was declared lost: the node that has this write may still return, and the key
+must then stay deleted."""
 
 
 class LostWriteChecks:
@@ -54,36 +55,43 @@ class LostWriteChecks:
         self._events, self._late = facts.events, facts.late
         self._timeline, self._verdicts = facts.timeline, facts.verdicts
         self._known: dict[int, tuple[VersionVector, VersionVector]] = {}
-        """By boot id: the version vector and the record of lost writes after the last
-        simulation step, to find what a process has newly declared lost or rescued."""
+        """For each simulated process (by boot id), its version vector and the writes
+        that it had declared lost, after the last simulation step.  A comparison shows
+        what it has newly declared lost, or written again to undo such a declaration."""
         self._copied: dict[Dot, list[Dot]] = {}
-        """Tells which disks have the rescued copy of a write that was wrongly declared
-        lost.  For each such write that a node has written again or had replaced: the
-        node's last write at that time.  A disk with that last write has the copies,
-        too."""
+        """Tells which disks have a write that the cluster wrongly declared lost, and
+        that a node which still had it has rescued by writing it again (or had
+        replaced).  Maps the write's id to that node's last write at that time: a disk
+        with that one has the rescue, too."""
         self._cuts: dict[Dot, VersionVector] = {}
-        """For each write, the writes that its node had declared lost when it made the
-        write; it does not count as a replacement of those.  Copies that rescue a write
-        which was wrongly declared lost have no entry."""
+        """For each write, the writes that its node had declared lost at that time (per
+        actor, the counter above which they lie).  The durability check does not count
+        it as overwriting those.  A write that only restores one that was wrongly
+        declared lost has no entry."""
         self._missing: dict[Dot, list[Write]] = {}
-        """For each write, those that it replaces and that its node lacked.  A tombstone
-        must be kept for them, in case they are declared lost and then return."""
+        """For each write, the earlier writes of its key that it supersedes although its
+        node had not received them.  If it is a delete and those are declared lost,
+        compaction must keep its tombstone in case they return."""
         self._cuts_seen: dict[frozenset[Dot], float] = {}
-        """When any process last had each record of lost writes on disk.  An answer is
-        judged by the records that were in use while its request ran."""
+        """For each set of writes declared lost (per actor, the counter above which they
+        lie), the last time that any simulated process had this set on disk.  An answer
+        to a client is checked against the sets in use while its request ran."""
         self._grown_at: dict[tuple[Name, Actor], float] = {}
-        """When a node last received writes of an actor, to tell whether a write came
-        only after the node was asked for it."""
+        """For each simulated node and actor (writer identity), when the node last
+        received writes of that actor.  A peer is not to blame for declaring a write
+        lost that reached this node only after the peer had asked for it."""
         self.last_at = -math.inf
-        """When a node last declared a write lost that no node had before.  The cluster
-        gets time to converge again from then on."""
+        """The simulated time at which a write was last newly declared lost.  Gossip
+        must spread that, so the simulator gives the cluster time to converge from then
+        on."""
 
     def minted(self, node: Node, version: Version) -> None:
         """
-        Record, for a new version, which writes its node takes for lost, and which it
-        replaces without having them.
+        When a simulated node writes a version, record which writes the node has
+        declared lost, and which writes of the key the version supersedes although the
+        node has not received them.
 
-        A tombstone must go on hiding the latter if they return.
+        If the version is a tombstone, it must go on hiding the latter if they return.
         """
         self._cuts[version.dot] = node.replica.cuts.known
         self._missing[version.dot] = [
@@ -95,11 +103,11 @@ class LostWriteChecks:
 
     def cuts_at(self, process: Process) -> list[VersionVector]:
         """
-        Return which writes a process takes for lost and no longer waits for: for each
-        actor, the counter above which they lie.
+        Return the writes that a simulated process has declared lost and no longer waits
+        for, as a vector: for each actor, the counter above which they lie.
 
-        If that has changed in this simulation step, return both records, since a
-        checker must accept a write made under either.
+        If the vector has changed in this simulation step, the list has the old and the
+        new one, since a checker must accept a write made under either.
         """
         cuts = process.node.replica.cuts.known
         knew = self._known.get(process.boot_id, (EMPTY, cuts))[1]
@@ -107,11 +115,11 @@ class LostWriteChecks:
 
     def cuts_since(self, moment: float) -> list[VersionVector]:
         """
-        Return every record of lost writes (for each actor, the counter above which they
-        lie) that any process has had on disk since ``moment``.
+        Return each set of writes declared lost (for each actor, the counter above which
+        they lie) that any simulated process has had on disk since ``moment``.
 
-        Any replica may have answered a request, so a checker must accept an answer that
-        fits one of them.
+        Replicas may disagree on what is lost, and any of them may have answered a
+        request, so a checker must accept an answer that fits one of the sets.
         """
         self._see_cuts()
         return [dict(cuts) for cuts, at in self._cuts_seen.items() if at >= moment]
@@ -125,10 +133,9 @@ class LostWriteChecks:
         self, delete: Write, cuts: VersionVector, *, passed_us: int
     ) -> list[Write]:
         """
-        Return the writes, declared lost, that a tombstone has deleted and must still
-        hide if their node returns.
-
-        Compaction must keep the tombstone while there are any.
+        Return the writes for whose sake compaction must not remove a tombstone yet: it
+        deletes them, but they were declared lost, and would bring the key back if their
+        node returned.
 
         :param passed_us: a time that the wall clocks of all members have passed.
         """
@@ -138,8 +145,8 @@ class LostWriteChecks:
 
     def is_copy(self, version: Version) -> bool:
         """
-        Return whether a version repeats, under a new dot, a write that was given up as
-        lost.
+        Return whether a version is no new client write, but a node's rescue of a write
+        that the cluster wrongly declared lost: the same value under a new write id.
         """
         return bool(self._cuts.get(version.dot, True)) and any(
             (write.value, write.expires) == (version.value, version.expires)
@@ -151,8 +158,9 @@ class LostWriteChecks:
 
     def look(self) -> None:
         """
-        Record and check the writes that nodes have given up as lost in this step, and
-        those that they have written again.
+        After a simulation step, find the writes that nodes have newly declared lost,
+        and check that no member had them.  Also record those that a node still had, and
+        has rescued by writing them again.
         """
         self._see_cuts()
         covered_now = []
@@ -222,9 +230,10 @@ class LostWriteChecks:
 
     def has(self, disk: SimulatedDisk, dot: Dot, *, itself: bool = False) -> bool:
         """
-        Return whether a write, or one that has replaced it, is on a disk.
+        Return whether a simulated disk preserves a write, for the durability checks: it
+        has the write, or a later one that has overwritten it.
 
-        :param itself: count only the write and its copies, not later writes.
+        :param itself: count only the write and its rewritten copies, not later writes.
         """
         state = disk._state
         if state is None or state.vv.get(dot[0], 0) < dot[1]:
@@ -245,15 +254,17 @@ class LostWriteChecks:
 
     def lost(self, dots: Iterable[Dot]) -> None:
         """
-        Record that writes, and all their copies and replacements, are on no disk any
-        more.
+        After the simulator has destroyed a disk, take the writes that no disk preserves
+        any more.  Those that had been rescued after they were wrongly declared lost now
+        count as lost again.
         """
         self._oracle.gone |= self._copied.keys() & set(dots)
 
     def settle(self, nodes: Iterable[Node]) -> None:
         """
-        Before the check of convergence, expect those writes again that were once
-        declared lost, but that a remaining node has and none still takes for lost.
+        Before the final check that all simulated replicas agree, put writes that were
+        once declared lost back into the expected state, if a remaining node has them
+        and no node still regards them as lost.
         """
         states = [node.replica.durable for node in nodes]
         for dot in list(self._oracle.gone):

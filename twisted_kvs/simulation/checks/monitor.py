@@ -123,8 +123,8 @@ SLACK_S = 0.002
 """Tolerance in seconds for deadlines: simulated time moves in steps of a
 millisecond."""
 PUSHES = 100
-"""The smallest limit of the push queue at which second copies of writes are checked. A
-smaller queue may overflow, and drop the push."""
+"""The simulator checks that acknowledged writes are on two disks only if a node's
+replication queue for a peer holds this many writes; a shorter one may overflow."""
 QUEUES_EVERY = 16
 """The number of simulation steps between two checks of all queue limits."""
 
@@ -134,9 +134,9 @@ class Monitor:
 
     def __init__(self, cluster: SimulatedCluster, events: Counter[str]) -> None:
         """
-        Watch ``cluster`` from its beginning.
+        Attach all checkers to a simulated cluster, before its nodes start.
 
-        :param events: counts what has happened.
+        :param events: counts what has happened, for the statistics of the run.
         """
         self.cluster = cluster
         self.events = events
@@ -167,23 +167,24 @@ class Monitor:
         self._stamps: dict[Actor, int] = {}
         self._retired = NOBODY
         self._could_read: dict[Dot, Retired] = {}
-        """For each write, the retired actors that its node knew just before it.  Tells
-        whether the node could expand the abbreviations in the client's causal payload
-        (R20)."""
+        """For each write, the retired actors (ended writers) that its node knew before
+        it.  Causal payloads abbreviate these, so this tells whether the node could
+        decode the client's payload (R20)."""
         self._known_retired: dict[int, Retired] = {}
-        """The retired actors (ended writers) that each process knew after the last
-        step, by boot id; it can read only causal payloads that abbreviate these."""
+        """For each process, by boot id, the retired actors (ended writers) that it knew
+        after the last simulation step; it can decode only payloads that abbreviate
+        these."""
         self.renewals = RenewalChecks(self.oracle, events, self.verdicts)
         self.repeats = IdempotencyChecks(facts)
         self.unseen = UnseenChecks(self.oracle, events)
         self.reads = ReadChecks(facts, on_disk=self.on_disk, given_up=self.given_up)
         self.conditional_writes = ConditionalWriteChecks(facts, self._exists)
         self.conditions: dict[bytes, tuple[str, ...]] = {}
-        """The ETags that each conditional write expects, by the value that it
-        writes."""
+        """For each simulated conditional write, identified by its unique value, the
+        ETags that its condition expects; used to check that the condition held."""
         self.beyond_return: set[Dot] = set()
-        """Writes whose last disk is gone, while a write that replaces them is still on
-        a disk."""
+        """Writes that no simulated disk has any more, though one has a later write that
+        overwrote them.  The durability check accepts that nodes declare them lost."""
         self.seed_joins = SeedJoinChecks(cluster)
         self.separation, self.sites = GroupChecks(), SiteChecks(facts)
         self._looked_at = 0.0
@@ -201,7 +202,7 @@ class Monitor:
 
     @property
     def lost(self) -> set[Dot]:
-        """Writes that were only on disks that are gone."""
+        """The writes that no simulated disk has any more; their loss is excused."""
         return self.reads.lost
 
     def _committing(self, name: Name, commit: Commit) -> None:
@@ -297,7 +298,7 @@ class Monitor:
             self.events["condition held"] += 1
 
     def _exists(self, dot: Dot) -> bool:
-        """Return whether a write is on a disk or in a running process."""
+        """Return whether a write survives on any simulated disk or running process."""
         running = (p.node.replica.applied.vv for p in self.cluster.processes)
         return self.on_disk(dot) or any(vv.get(dot[0], 0) >= dot[1] for vv in running)
 
@@ -379,9 +380,7 @@ class Monitor:
     # Disks.
 
     def on_disk(self, dot: Dot) -> bool:
-        """
-        Return whether a write, or one that has replaced it, is durable on any disk.
-        """
+        """Return whether any simulated disk has a write, or one that overwrote it."""
         return any(self.given_up.has(disk, dot) for disk in self._disks())
 
     def _disks(self) -> list[SimulatedDisk]:
@@ -389,7 +388,9 @@ class Monitor:
         return [*self.cluster.disks.values(), *twins]
 
     def disk_lost(self) -> None:
-        """Record that a disk is gone, and with it all writes that were nowhere else."""
+        """
+        After the simulator has destroyed a disk, record which writes are now lost.
+        """
         # A node that is just dropping its data finishes that, so its disk is no copy.
         dropping = [
             process.disk
@@ -459,10 +460,9 @@ class Monitor:
 
     def _payload(self, payloads: PayloadCodec, token: str) -> Payload:
         """
-        Decode a causal payload, and expand it with all retired actors that any node
-        knows.
-
-        The node that has forwarded the answer may not know all of them.
+        Decode a client's causal payload into a full version vector.  Its abbreviations
+        for retired actors (ended writers) are resolved with what any simulated node
+        knows, since the node that has forwarded the answer may not know them all.
         """
         payload = payloads.decode(token)
         if not has_marker(payload.vector):
@@ -508,8 +508,8 @@ class Monitor:
 
     def _is_unread(self, asking: Asking, write: Write) -> bool:
         """
-        Return whether the node of a write could not expand the client's payload,
-        because it did not know the retired actors in it (R20).
+        Return whether the node that made a write could not decode the client's causal
+        payload, which abbreviates ended writers that the node did not know yet (R20).
         """
         given = asking.node.payloads.decode(asking.token).vector
         return has_marker(self._could_read[write.dot].unpack(given))
@@ -566,10 +566,10 @@ class Monitor:
         self, asking: Asking, dots: Sequence[Dot], payload: Payload, *, stale: bool
     ) -> None:
         """
-        Check the causal payload in the answer to a write that was not a repeated
-        request.
+        Check that the causal payload in the answer to a newly executed write covers
+        exactly that write and its causal past, or also a payload that was undecodable.
 
-        :param dots: the dot of the write, then those of its restored losing siblings.
+        :param dots: the write's id, then those of siblings restored with it.
         """
         dot = dots[0]
         write = self.oracle.writes[dot]
@@ -588,7 +588,5 @@ class Monitor:
 
 
 def _writes_as(node: Node, actor: Actor) -> bool:
-    """
-    Return whether ``actor`` is one of the two identities that a node writes under now.
-    """
+    """Return whether ``actor`` is a writer identity of a node's current process."""
     return actor in both_actors(node.replica.actor)

@@ -33,24 +33,27 @@ from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
 class Requires(Flag):
     """
-    What a request needs besides a running member; this decides which errors it may get.
+    What a simulated client's request needs besides a running member, such as disk
+    space.  It decides which errors the checker accepts after which faults.
     """
 
     NOTHING = 0
     DISK = auto()
     """Flag of a request that writes, and so may be refused if a disk is full."""
     ANSWER = auto()
-    """Flag of a request that must not run twice.  It may get 504 or ``UNKNOWN`` if the
-    replica that has received it does not answer."""
+    """Marks a simulated request that must not run twice.  The checker accepts 504 or
+    ``UNKNOWN`` for it if the replica that has received it does not answer."""
     REPLICA = auto()
-    """Flag of a request that depends on a stored value.  It may be refused if no
-    replica with all data can run it."""
+    """Marks a simulated request whose effect depends on a stored value.  The checker
+    accepts a refusal if no replica with all data can run it."""
     MORE_GROUPS = auto()
-    """Flag of a request whose causal payload is from a machine that has already split
-    into more groups (shards).  A node that has not split yet may refuse it."""
+    """Marks a simulated request whose client has a causal payload from a machine that
+    is already split into more groups (shards).  The checker accepts a refusal from a
+    node that is not split yet."""
     HASTE = auto()
-    """Flag of a request that must be answered within one second, however far away the
-    primary is.  It may fail if a distant primary takes longer."""
+    """Marks a simulated request that must be answered within one second: a conditional
+    write over HTTP.  The checker accepts an error if a distant primary may take
+    longer."""
     CRDT = DISK | ANSWER
     RENEWAL = DISK | REPLICA
     DECISION = DISK | ANSWER | REPLICA
@@ -98,7 +101,8 @@ class RefusalChecks:
         self, node: Name, result: object, *, sent: float, needs: Requires, what: object
     ) -> Cause | None:
         """
-        Check the result of one request, whether or not it is an error.
+        Check that a simulated client's request got an error only if an injected fault
+        excuses it.  Call this for successes, too: they count in the statistics.
 
         :param what: describes the request in a violation.
         :returns: the cause that excuses the error; None if the result is no error.
@@ -126,8 +130,8 @@ class RefusalChecks:
         self, node: Name, sent: float, needs: Requires
     ) -> dict[str, Cause | None]:
         """
-        Return, for each kind of error, the fault that excuses it for this request, or
-        None.
+        Return, for each kind of error, the injected fault that would allow a simulated
+        node to answer a client's request with it; None where there is no such fault.
         """
         find = self._timeline.find
         full = unknown = None
