@@ -45,13 +45,14 @@ class Routing(Struct, frozen=True, gc=False):
 
     needs: Needs
     ordered: bool
-    """Whether the commands go to the primary to be ordered, even if they have no
-    condition."""
+    """Whether the Redis commands of a request are sent to the primary, which puts them
+    into one order, even if they are not conditional writes."""
     recent: bool = False
-    """Whether the replica first pulls all writes that the other members have
-    acknowledged."""
+    """Whether the replica pulls all writes that the other members have acknowledged
+    before it runs the Redis commands, so that these see no stale data."""
     site: str = ""
-    """The site whose primary runs the commands; empty: that of the cluster (R39)."""
+    """The site (data centre) whose own primary runs the Redis commands; empty: the
+    primary of the whole cluster runs them (R39)."""
 
 
 class StepRequests:
@@ -89,8 +90,9 @@ class StepRequests:
 
     def may_mix(self) -> bool:
         """
-        Return whether conditional Redis commands may share a request with others: a
-        primary answers, so the request will probably not be refused.
+        Return whether a Redis pipeline may send different kinds of commands, such as
+        reads and conditional writes, in one request.  It may while the primary answers;
+        without one, a conditional write could get the whole request refused.
         """
         return self._primary_order.of(self._sites.own).answers
 
@@ -205,9 +207,11 @@ class StepRequests:
 
     async def barrier(self, past: Payload) -> Payload | None:
         """
-        Wait until the primary of this site has the writes of a payload (R39).
+        Wait until the primary of this node's site (data centre) has the writes that the
+        causal payload ``past`` names, so that later commands there see them (R39).
 
-        :returns: a payload with all that the primary has; None if writes are missing.
+        :returns: a causal payload with all writes that the primary has; None if some
+            are missing.
         """
         options = RequestOptions(
             ordered=not self._sites.is_solitary, site=self._sites.own

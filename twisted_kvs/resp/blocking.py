@@ -96,7 +96,10 @@ class BlockingCommand:
         self.wake()
 
     async def run(self) -> Reply:
-        """Wait for the command's reply; a timeout gives nil."""
+        """
+        Run a blocking Redis command such as BLPOP until it has a reply, and return
+        that; a timeout gives nil.
+        """
         client = self._client
         client.interrupt = self.interrupt
         try:
@@ -150,7 +153,10 @@ class BlockingCommand:
         requests.used += 1
 
     async def _try(self, *, last: bool = False) -> Reply:
-        """Send the command to the primary; return None if it has no outcome yet."""
+        """
+        Send a blocking command such as BLPOP to the primary once; return its outcome,
+        or None if it has to go on waiting.
+        """
         client, node = self._client, self._node
         waited_s, lease_s = (
             node.runtime.now() - self._began,
@@ -189,8 +195,9 @@ class BlockingCommand:
 
     def _accept(self, outcome: Reply) -> Reply:
         """
-        Return the outcome of a blocking command, and have its pops confirmed once the
-        reply is sent; return None if the client is gone.
+        Return the outcome of a blocking command such as BLPOP, and arrange that its
+        pops become final once the reply is sent.  Return None if the client is gone;
+        the primary then puts the popped elements back.
         """
         self._client.token()  # It may have expired meanwhile.
         # A worker that has died looks like a client that has closed one direction.

@@ -46,7 +46,7 @@ class Channels:
         node.pubsub.attach(self)
 
     def __len__(self) -> int:
-        """Return the number of channels and patterns."""
+        """Return how many pub/sub channels and patterns have subscribers here."""
         return len(self._names) + len(self._patterns)
 
     @property

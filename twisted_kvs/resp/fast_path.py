@@ -37,7 +37,8 @@ _COMMAND = re.compile(
 """Matches, in raw RESP input, a whole GET, or a SET or SETEX up to its value.  It
 accepts only short printable keys, which need no further validation."""
 _OF_GET, _OF_SET = 2, 6
-"""The number of the last regex group that ``_COMMAND`` matches for GET and for SET."""
+"""The values of ``lastindex`` by which a match of the regex ``_COMMAND`` is recognized
+as a GET or as a SET; any other value means SETEX."""
 _OPTION = re.compile(rb"\$2\r\n(?:(EX|ex)|PX|px)\r\n" + _LIFE).match
 _BEGINNINGS = tuple(
     b"*%d\r\n$%d\r\n%b" % (count, len(name), spelled)
@@ -45,37 +46,51 @@ _BEGINNINGS = tuple(
     for spelled in (name, name.lower())
 )
 _MARKS = ["", *[marked_key(number, b"") for number in range(1, DATABASES)]]
-"""For each database, the prefix that turns a fast-path key into a stored key (R35)."""
+"""For each Redis database number, the prefix that turns the key name of a GET or SET
+into the key in the store (R35)."""
 _OK = b"+OK\r\n"
 _FOUND, _MISSING, _WRITTEN = (Kind.GET, 200), (Kind.GET, 404), (Kind.PUT, 200)
 COMMANDS_MAX, BYTES_MAX = 1000, 64 * 1024
-"""Limits for one batch of fast-path GETs and SETs: its commands, after which other
-connections run, and its reply bytes, after which the client must read them."""
+"""Limits for one batch of pipelined GETs and SETs that run directly on the local store:
+its commands, after which other connections run, and its reply bytes, after which the
+client must read them."""
 LATE_BYTES_MAX = 2**20
-"""Limit for the reply bytes of a fast-path batch that has GETs after a SET.  Such a
-batch cannot end halfway, so above the limit it runs on the slow path."""
+"""Limit for the reply bytes of a batch of pipelined GETs and SETs on the local store,
+if a GET follows a SET.  Such a batch cannot end halfway, so above the limit its
+commands run as ordinary ones (the slow path)."""
 FEW_WRITES = 32
-"""A pipeline's run of SETs with fewer writes than this skips the fast path if other
-commands follow: sharing their commit costs less than a separate one."""
+"""Pipelined SETs with fewer writes than this do not take the shortcut for GET and SET
+(the fast path) if other commands follow: sharing the commit of those costs less than a
+separate one."""
 
 
 class Show(Protocol):
-    """A function that looks up the version that a read of a key shows."""
+    """
+    A function that looks up a key in the local store for a Redis GET, and returns the
+    version that reads see.
+    """
 
     def __call__(self, key: str, *, wall_us: int) -> Version | None:
         """Return the key's visible version, or None if the key has no value."""
 
 
 class NeedsSlowPath(Exception):
-    """A fast-path batch must run on the slow path instead; nothing was written."""
+    """
+    The shortcut for pipelined GETs and SETs (the fast path) cannot finish a batch, so
+    its commands must run as ordinary ones; nothing was written.
+    """
 
 
 class Answered(NamedTuple):
-    """The encoded replies to some commands, and their results for the metrics."""
+    """
+    The RESP-encoded replies to one or more consecutive commands of a Redis client, and
+    their results for the request metrics.
+    """
 
     replies: bytes
     results: list[tuple[Kind, int]]
-    """The kind of each command, and the HTTP status that matches its outcome."""
+    """For the request metrics, the kind (such as get or put) of each answered Redis
+    command, and the HTTP status that matches its outcome."""
 
 
 class FastPath:
@@ -95,7 +110,10 @@ class FastPath:
         value_bytes_max: int,
         may_write: bool,
     ) -> None:
-        """Begin an empty batch; it must be filled in this turn of the reactor."""
+        """
+        Begin an empty batch of GETs and SETs for the local store.  It must be filled in
+        this turn of the reactor, while the caller's checks of the node still hold.
+        """
         self._show, self._unusual = show, unusual
         self._writes_max = WRITES_MAX if may_write else 0
         self._mark = _MARKS[database]
@@ -107,16 +125,19 @@ class FastPath:
         self._results: list[tuple[Kind, int]] = []
         self._writes: dict[str, Write] = {}
         self.late_gets: list[tuple[int, str, Write | None]] = []
-        """The GETs that follow a SET in this fast-path batch, which are answered later:
-        each with the index of its reply, its key, and the batch's earlier write of
-        it."""
+        """The pipelined GETs that follow a SET in this batch, and so are answered only
+        when the SETs are executed: each with the index of its reply, its key, and the
+        batch's earlier write of that key, if any."""
 
     def writes(self) -> tuple[Write, ...]:
-        """Return the writes of the batch's SETs: the last one for each key."""
+        """Return the writes of the pipelined SETs in this batch, the last per key."""
         return tuple(self._writes.values())
 
     def take(self, data: bytes, at: int) -> int:
-        """Add the GETs and SETs from offset ``at``; return the offset after them."""
+        """
+        Parse consecutive GETs and SETs from the RESP input ``data`` at offset ``at``,
+        and add them to this batch as far as they fit; return the offset after them.
+        """
         while len(self._replies) < COMMANDS_MAX and self._bytes <= BYTES_MAX:
             found = _COMMAND(data, at)
             if found is None:
@@ -133,7 +154,10 @@ class FastPath:
         return at
 
     def _take_set(self, data: bytes, found: re.Match[bytes]) -> int:
-        """Add a SET and return its end offset; 0 if the fast path cannot run it."""
+        """
+        Parse a SET or SETEX in raw RESP input, and add it to this batch of local GETs
+        and SETs.  Return the offset after it; 0 if it is left to the general parser.
+        """
         if found.lastindex == _OF_SET:
             count, length, key, size = found.group(3, 4, 5, 6)
             seconds, digits, life = b"", b"", b""
@@ -184,10 +208,11 @@ class FastPath:
 
     def answer_late_gets(self, show: Show, wall_us: int) -> None:
         """
-        Compute the replies to the GETs that follow a SET; call it just before the
-        writes are executed.
+        Compute the replies to the pipelined GETs that follow a SET in this batch; call
+        it just before the SETs are executed, so that the commands keep their order.
 
-        :raises NeedsSlowPath: if a value is unusual, or the replies are too long.
+        :raises NeedsSlowPath: if a key or value needs the general code for commands, or
+            the replies are too long.
         """
         for place, key, written in self.late_gets:
             if written is None:
@@ -202,11 +227,17 @@ class FastPath:
             self._bytes += len(reply)
 
     def read(self, _: None = None) -> Answered:
-        """Return the replies of the batch; call it when its writes have succeeded."""
+        """
+        Return the replies to this batch of pipelined GETs and SETs; call it when its
+        writes have succeeded.
+        """
         return Answered(b"".join(self._replies), self._results)
 
     def fail(self, error: KVSError) -> Answered:
-        """Return the replies after a failed write: errors from the first SET on."""
+        """
+        Return the replies to a batch of pipelined GETs and SETs whose write has failed:
+        the GETs before the first SET keep theirs, all other commands get ``error``.
+        """
         first = self._results.index(_WRITTEN)
         failed = [(kind, error.status) for kind, _ in self._results[first:]]
         replies = b"".join(self._replies[:first]) + encode_error(error) * len(failed)
@@ -215,10 +246,11 @@ class FastPath:
 
 def find(show: Show, key: str, wall_us: int, unusual: Container[str]) -> bytes | None:
     """
-    Return the encoded reply to a fast-path GET; empty if the key has no value.
+    Answer a Redis GET directly from the local store: return the encoded reply, which is
+    empty if the key has no value.
 
     :param unusual: the keys that this node never stores.
-    :returns: None if the command must take the slow path.
+    :returns: None if the general code for commands (the slow path) must answer.
     """
     version = show(key, wall_us=wall_us)
     if version is None:
@@ -233,12 +265,18 @@ def find(show: Show, key: str, wall_us: int, unusual: Container[str]) -> bytes |
 
 
 def fits_fast_path(data: bytes, at: int) -> bool:
-    """Return whether the input at offset ``at`` begins like a GET, SET or SETEX."""
+    """
+    Return whether the RESP input at offset ``at`` begins like a GET, SET or SETEX, the
+    commands that may run directly on the local store (the fast path).
+    """
     return data.startswith(_BEGINNINGS, at)
 
 
 def lone_key(data: bytes, database: int) -> str | None:
-    """Return the stored key if the input is exactly one fast-path GET; else None."""
+    """
+    Return the key in the store if the bytes from a Redis client are exactly one GET of
+    a short, printable key; else None.
+    """
     found = _COMMAND(data)
     if found is None or found.lastindex != _OF_GET or found.end() != len(data):
         return None

@@ -47,7 +47,12 @@ class Flush:
     """One client's delete of many keys in one database."""
 
     def __init__(self, client: RedisClient, database: int) -> None:
-        """Note when the flush begins; raise ``ClientLeft`` if the client is gone."""
+        """
+        Begin a mass delete such as FLUSHDB, and note the time, by which values written
+        later are recognized.
+
+        :raises ClientLeft: if the client may have given up.
+        """
         client.check_waits()
         self._client, self._database = client, database
         self._runtime = client.shared.node.runtime
@@ -55,14 +60,17 @@ class Flush:
         self._failed = False
 
     def marks(self, entries: Iterable[Entry]) -> Marks:
-        """Return the names of listed keys, each with the fingerprint of its value."""
+        """
+        Map the keys that were listed for a mass delete such as FLUSHDB to their ETags,
+        by which a later change is detected; empty if written after the delete began.
+        """
         return {
             database_and_name(one.key)[1]: one.etag if one.ts <= self._began_us else ""
             for one in entries
         }
 
     async def delete_page(self, entries: list[Entry]) -> None:
-        """Delete all keys of one page of a listing."""
+        """Delete the keys of one page of a key listing, as a part of FLUSHDB."""
         await self.delete(self.marks(entries))
 
     async def delete(self, marks: Marks) -> None:
@@ -75,8 +83,8 @@ class Flush:
 
     async def _drain(self, left: Iterator[tuple[bytes, str]]) -> Exception | None:
         """
-        Delete the keys of a flush, batch after batch; return the error that has ended
-        the flush, if any.
+        Delete the remaining keys of a mass delete such as FLUSHDB, batch after batch;
+        return the error that has stopped it, if any.
         """
         while not self._failed and (part := dict(islice(left, WRITES_MAX))):
             try:
@@ -117,7 +125,11 @@ class Flush:
         return self._client.input_ended and waited_s >= _TIMEOUT_MIN_S
 
     async def _delete_unchanged(self, marks: list[tuple[bytes, str]]) -> None:
-        """Delete keys under WATCH; one by one if any has changed or is large."""
+        """
+        Go on with a mass delete whose client has left: delete only keys that are
+        unchanged since they were listed, as under WATCH.  Try all at once, then one by
+        one if any has changed or is large.
+        """
         client = dataclasses.replace(self._client, has_left=lambda: False)
         if not any(await run_some(client, [self._watching(marks)])):
             plans = [self._watching([one]) for one in marks]

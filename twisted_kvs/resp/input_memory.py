@@ -14,7 +14,10 @@ bodies."""
 
 
 class InputMemory:
-    """The memory of one connection's incomplete, waiting and queued commands."""
+    """
+    Reserves memory for a Redis connection's incomplete, waiting and queued commands,
+    out of the node's budget for request bodies.
+    """
 
     def __init__(self, state: PortState) -> None:
         self._state = state

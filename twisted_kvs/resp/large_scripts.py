@@ -40,7 +40,10 @@ atomically; it ends endless SCAN loops."""
 
 
 class _NotDivisible(Exception):
-    """A script does more than list keys and delete them, so it must be atomic."""
+    """
+    Raised if a Lua script cannot be run in several non-atomic parts, because it does
+    more than list keys and delete them; it is then run atomically.
+    """
 
 
 async def run_script(client: RedisClient, call: RedisCall) -> Reply:

@@ -113,7 +113,10 @@ class Master:
         return {name: usable[name] for name in order if name not in silent}
 
     def _usable(self, reached: Address) -> dict[Name, Address]:
-        """Return this node, and the live members that its client may be sent to."""
+        """
+        Return the Redis addresses to which a cluster client may be directed: those of
+        this node, and of the live members that the client can be expected to reach.
+        """
         members = self._node.members
         usable = {self._node.me: self.address(reached)}
         for name in members.alive() & members.peers:
@@ -141,13 +144,19 @@ class Master:
         return self._node.me, self.address(reached)
 
     def address(self, reached: Address) -> Address:
-        """Return the address of this node for a client connected to ``reached``."""
+        """
+        Return this node's Redis address as a client is told it: the configured one if
+        there is one, else ``reached``, the address that the client has connected to.
+        """
         if self.own.announced and self.own.name is not None:
             return split_name(self.own.name)
         return _unmapped(reached)
 
     def _may_send(self, other: Destination, reached: Address) -> bool:
-        """Whether a client that has reached this node can also reach the other one."""
+        """
+        Whether a Redis client that has connected to this node at ``reached`` can be
+        expected to reach the node ``other``, so that it may be directed there.
+        """
         own = self.own
         if other.announced:
             return True
@@ -157,13 +166,18 @@ class Master:
         return _unmapped(reached) == split_name(own.name)
 
     def _primary(self) -> Destination | None:
-        """Return the primary and its address; None if this node names itself."""
+        """
+        Return the primary with its Redis address, to name it as master to clients; None
+        if there is none, it is this node, or clients cannot be directed to it.
+        """
         queue = self._node.primary_order.of(self._node.members.sites.own).queue()
         return self._destination(queue[0]) if queue else None
 
     def _destination(self, name: Name) -> Destination | None:
         """
-        Return a member's last known Redis address; None if no client is sent there.
+        Return another member with its last known Redis address.  Return None if clients
+        must not be directed there: it is this node, is at another site, has no usable
+        address, or does not take TLS or plain connections as this node does.
         """
         node, own = self._node, self.own
         if name == node.me or not node.members.sites.is_local(name):

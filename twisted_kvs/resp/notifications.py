@@ -41,7 +41,10 @@ _CLASSES: dict[EventName, frozenset[str]] = {
 
 
 def read_flags(text: bytes) -> frozenset[str]:
-    """Return the letters of a value of ``notify-keyspace-events``."""
+    """
+    Parse a value of Redis' setting ``notify-keyspace-events`` into its flag letters,
+    with the alias ``A`` expanded.
+    """
     flags = frozenset(text.decode("latin-1").replace("A", _ALL))
     if not flags.issubset(_FLAGS):
         raise RedisError(

@@ -16,7 +16,10 @@ class OverloadWait:
     admitted."""
 
     def lasts(self, now: float) -> bool:
-        """Return whether a command that meets overload should try again."""
+        """
+        Return whether a Redis command that finds the node overloaded should wait and
+        try again, instead of being refused.
+        """
         if self.since is None or now - self.since > OVERLOADED_S:
             self.since = now
         return now - self.since < PATIENCE_S

@@ -26,8 +26,8 @@ class PipelineBatch:
     """
 
     first: RedisCall
-    """The first command of this pipeline batch; unset in a batch of PUBLISH
-    commands."""
+    """The first of the pipelined Redis commands in this batch, kept in case it is too
+    large and must run in parts; unset in a batch of PUBLISH commands."""
 
     def __init__(self, client: RedisClient) -> None:
         self._client = client
@@ -38,7 +38,11 @@ class PipelineBatch:
         self._is_mixed = False
 
     def add(self, args: list[bytes]) -> bool:
-        """Add a command if it fits and is valid so far; return whether it was added."""
+        """
+        Add the next command of a Redis pipeline to this batch, which runs as one
+        request.  Return False if it must run separately: for example, it is invalid,
+        blocks, has no keys, is routed differently, or exceeds the batch's limits.
+        """
         client, plans = self._client, self.batch.plans
         shared = client.shared
         name = args[0].upper()
@@ -71,7 +75,11 @@ class PipelineBatch:
         return True
 
     def _mixes(self, step: StepPlan) -> bool:
-        """Return whether a command may join the batch, given how each is routed."""
+        """
+        Return whether a pipelined Redis command may share a request with those before
+        it, as far as their kinds go: reads, writes, and conditional writes are routed
+        differently.
+        """
         if step.needs is self.batch.needs:
             return True
         # Reads of many keys may have long replies, which a write has no time for.

@@ -69,12 +69,13 @@ class CommandReader:
         """The least number of further bytes that the RESP parser needs before it can go
         on; 0 if its buffer may hold a whole command."""
         self._count = 0
-        """How many arguments the present command has."""
+        """How many arguments the Redis command being parsed has, with its name."""
         self._args: list[bytes] = []
         self._missing = 0
-        """How many arguments of the present command have not arrived."""
+        """How many arguments of the Redis command being parsed are yet to be read."""
         self._size = 0
-        """Bytes of the present command's arguments so far, with dropped ones."""
+        """The bytes of the arguments read so far of the Redis command being parsed,
+        including those discarded for exceeding the limits."""
         self._drop = 0
         """How many of the next input bytes to discard, because they belong to an
         argument that exceeds the limits."""
@@ -95,7 +96,10 @@ class CommandReader:
         return held
 
     def _limits(self) -> tuple[int, int]:
-        """Return the limits for the arguments of this command, and their bytes."""
+        """
+        Return the most arguments and bytes that the Redis command being parsed may
+        have; more for multi-key commands that can run in parts, such as DEL.
+        """
         if self._args and len(self._args[0]) < 8 and self._args[0].upper() in DIVISIBLE:
             return DIVISIBLE_MAX[0], max(DIVISIBLE_MAX[1], self._bytes_max)
         return ARGUMENTS_MAX, self._bytes_max
@@ -119,8 +123,9 @@ class CommandReader:
 
     def rest(self) -> tuple[bytes, int]:
         """
-        Return buffered input and the offset of the next command, for the fast path;
-        empty input while a command is partly parsed.
+        Return the unparsed RESP input and the offset of the next command in it, for the
+        shortcut that parses GETs and SETs itself (the fast path); empty input while a
+        command is partly parsed.
         """
         if self._missing:
             return b"", 0
@@ -129,7 +134,7 @@ class CommandReader:
         return self._input, self._at
 
     def skip(self, to: int) -> None:
-        """Consume the input that ``rest`` has returned, up to offset ``to``."""
+        """Mark the parser's buffered RESP input as consumed up to offset ``to``."""
         self._at = to
         if to == len(self._input):
             # An idle connection must not keep its last command.
@@ -154,7 +159,10 @@ class CommandReader:
         return []
 
     def _read_short(self) -> list[bytes] | None:
-        """Read a short command at once, if it is here and has no line break inside."""
+        """
+        Parse a short RESP command in one go, as a shortcut; return None unless it is
+        buffered completely and has no line break inside an argument.
+        """
         data, at = self._input, self._at
         count = _COUNTS.get(data[at : at + 4])
         if count is None:
@@ -211,7 +219,10 @@ class CommandReader:
         return int(text)
 
     def _begin(self) -> bool:
-        """Parse an array header or an inline command; return False if incomplete."""
+        """
+        Begin to parse the next Redis command: its RESP array header, or all of an
+        inline command.  Return False if more input is needed.
+        """
         if self._input[self._at] != 42:
             return self._read_text()
         count = self._line(42, "multibulk")
@@ -223,7 +234,10 @@ class CommandReader:
         return True
 
     def _read_arguments(self) -> bool:
-        """Parse the buffered arguments; return whether the command is complete."""
+        """
+        Parse the buffered arguments (RESP bulk strings) of the current Redis command;
+        return whether the command is complete.
+        """
         args, data = self._args, self._input
         while self._missing:
             if self._drop or self._long:
@@ -261,7 +275,10 @@ class CommandReader:
         return True
 
     def _collect(self, long: io.BytesIO) -> bool:
-        """Copy input of a long argument as it arrives; return whether it has ended."""
+        """
+        Move buffered bytes of a very long RESP argument into ``long``, which collects
+        them; return whether the argument is complete.
+        """
         end = self._at + self._long_bytes - long.tell()
         self._at += long.write(self._input[self._at : end])
         if end + 2 > len(self._input):
@@ -328,7 +345,10 @@ def _unescaped(found: re.Match[bytes]) -> bytes:
 
 
 def split_commands(data: bytes) -> list[list[bytes]]:
-    """Parse input that consists of complete, valid commands, and return them."""
+    """
+    Parse RESP bytes that hold only complete, valid Redis commands; return the arguments
+    of each.
+    """
     reader = CommandReader(len(data))
     reader.feed(data)
     return [command for command in iter(reader.next, None) if command]

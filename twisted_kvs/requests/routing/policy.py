@@ -69,7 +69,7 @@ class Stage(enum.Enum):
     """
 
     START = enum.auto()
-    """No stage is chosen yet: the request is new, or begins again."""
+    """No node is chosen for the request yet: it is new, or its routing begins again."""
     PRIMARY = enum.auto()
     REPLICAS = enum.auto()
     HERE = enum.auto()
@@ -80,7 +80,8 @@ class Route:
     """The routing state of one client request between its tries."""
 
     request: KeyRequest
-    """The request as the next try sends it."""
+    """The client's request, with the deadline and options for its next try at a
+    replica."""
     ordered: bool
     """Whether the client asked for the request to be ordered by the primary.  A try may
     still go elsewhere if the primary is silent."""
@@ -91,10 +92,11 @@ class Route:
     tried_at: float = 0.0
     """When the last try of the request began."""
     target: Name | None = None
-    """The replica that got the request's last try, or would have got it as the
-    primary."""
+    """The replica that was chosen for the request's last try.  If that was the primary,
+    the try may have failed before anything was sent."""
     waits_since: float = 0.0
-    """Since when the request has waited for a primary."""
+    """The time since which the request has waited for a primary to be reachable; the
+    limits on waiting for a failover count from it."""
     replicas: Iterator[Sequence[Name]] = field(default_factory=lambda: iter(()))
     """The remaining tries at replicas other than the primary; a try of a hedged read
     may name several replicas."""
@@ -105,8 +107,9 @@ class Route:
     """Whether all replicas that the request reached were overloaded; None if it reached
     none."""
     was_full: bool = False
-    """Whether this node already knew that its disk is full before it tried the request
-    itself."""
+    """Whether this node knew that its disk is full before it tried the write itself.
+    If it finds out only during the try, the write is routed again, to another
+    replica."""
 
 
 @dataclass(eq=False, repr=False)
@@ -227,8 +230,8 @@ class RoutingPolicy:
 
     def _after_all_seen(self, request: KeyRequest) -> KeyRequest:
         """
-        Add the writes that this node has to a request's causal payload, so that the
-        primary sees them, too.
+        Return a request for the primary with this node's writes added to its causal
+        payload, so that the primary runs it on a state that includes them.
         """
         replica = self.replica_set.replica
         here = replica.durable.closed
@@ -267,7 +270,10 @@ class RoutingPolicy:
         return self._give_up_on_primary(route, error)
 
     def _answer_s(self, name: Name) -> float:
-        """Return the time in which a replica answers unless it is busy or silent."""
+        """
+        Return the seconds within which a replica should answer a forwarded request; one
+        that takes longer counts as busy or unresponsive.
+        """
         delay_s = self.members.sites.delay_s(name)
         return self.runtime.settings.write_try_s[0] + ANSWER_TRIPS * delay_s
 
@@ -373,9 +379,11 @@ class RoutingPolicy:
 
     def _got_no_answer(self, route: Route, silence: Unanswered) -> None:
         """
-        Prepare a request that a replica may have executed for another try (R22, R33).
+        Record that a replica got a request but did not answer, and so may have executed
+        it; prepare the request for another try (R22, R33).
 
-        :raises Unanswered: ``silence``, if the request must not be sent again.
+        :raises Unanswered: the error ``silence``, if the request must not be sent
+            again.
         """
         request, name, settings = route.request, route.target, self.runtime.settings
         # A try lasts longer than that only if the replica confirmed that it was busy.
@@ -419,7 +427,11 @@ class RoutingPolicy:
         raise request.worded(error) from None
 
     def _with_time(self, request: KeyRequest) -> KeyRequest:
-        """Give a Redis request that has waited beyond its deadline a new one."""
+        """
+        Return a request with time for another try, if its deadline has passed while it
+        waited, or if it is conditional.  The deadline is not extended beyond
+        ``waits_until``, the time for which its client waits.
+        """
         now = self.runtime.now()
         if request.deadline > now and not request.conditional:
             return request

@@ -41,8 +41,8 @@ class _Waiting(Struct):
     """A batch of writes that waits for its commit before it is acknowledged."""
 
     until: float
-    """The deadline of the batch's commit; then its clients are told that the disk is
-    slow."""
+    """The time by which this batch of writes must be on disk; after it, its clients get
+    the error that the disk is slow."""
     last: Minted
     copies: Deferred[int]
 

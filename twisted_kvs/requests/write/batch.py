@@ -58,7 +58,8 @@ class Accepted(Struct):
     digest: bytes
     values: list[NewValue]
     replies: list[bytes] | None = None
-    """The replies of the request's Redis commands; None if it has no commands."""
+    """The encoded replies to the Redis commands of an accepted write request; None if
+    the request has no Redis commands."""
 
 
 class OpenBatch:
@@ -68,9 +69,11 @@ class OpenBatch:
     """
 
     renewed: Mapping[str, int] | None = None
-    """The keys of which only the TTL changes, each with its value's timestamp (R31)."""
+    """The keys for which this batch of writes changes only the TTL, each with the
+    timestamp of its value, which the new version keeps (R31)."""
     edited: Collection[str] = ()
-    """The keys whose new CRDT values were derived from this node's state (R33)."""
+    """The keys for which this batch writes a CRDT value that was computed from this
+    node's copy.  Such a value must not replace writes that this node lacks (R33)."""
 
     def __init__(
         self, payload: Payload, unread: VersionVector = EMPTY, *, wall_us: int
@@ -78,7 +81,8 @@ class OpenBatch:
         """
         Start an empty batch of writes.
 
-        :param payload: the causal payload that the writes come after.
+        :param payload: the client's causal payload; the batch's writes are causally
+            later than those that it names.
         :param unread: the part of the client's payload that this node could not use;
             the client gets it back with its new payload (R20).
         """
@@ -92,8 +96,9 @@ class OpenBatch:
 
     def admits(self, request: KeyRequest) -> bool:
         """
-        Return whether a request may be checked and added before this batch is written:
-        it shares no key or id with the batch, and fits.
+        Return whether another write request may join this batch of uncommitted writes:
+        it shares no key or request id with the batch, waits equally long for the disk,
+        and fits the limits for writes and bytes.
         """
         keys = self._keys
         for write in request.writes:
@@ -109,7 +114,8 @@ class OpenBatch:
 
     def add(self, accepted: Accepted, size: int) -> None:
         """
-        Add an accepted write request to the batch.
+        Add a write request that has passed its checks to the writes that are committed
+        together.
 
         :param size: the bytes that were reserved for its values.
         """
@@ -146,8 +152,8 @@ class BatchWriter:
 
     def mint(self, batch: OpenBatch) -> None:
         """
-        Create (mint) the versions of a non-empty batch in memory; its requests are
-        answered after the commit.
+        Apply a non-empty batch of write requests to the replica in memory, as new
+        versions of their keys; the requests are answered after the commit to disk.
         """
         replica, committer = self.replica_set.replica, self.replica_set.committer
         first = batch.accepted[0].request
@@ -225,7 +231,7 @@ def with_rest(payload: Payload, unread: VersionVector) -> Payload:
 
 
 def fail_all(failure: Failure, batch: OpenBatch) -> None:
-    """Let all requests of a batch fail."""
+    """Answer all write requests that were to be committed together with a failure."""
     for accepted in batch.accepted:
         accepted.result.errback(failure)
 

@@ -59,8 +59,8 @@ class WriteCoalescer:
         self._since = 0.0
         """When the queue of write requests was last empty."""
         self._writes = 0
-        """The number of writes in the requests that have arrived since the last
-        flush."""
+        """The number of writes in the requests that have arrived since the queue was
+        last executed; when they fill a batch, it is executed at once."""
         self._executing = self._finishing = False
         self._expiring: IDelayedCall | None = None
         self.is_behind = False

@@ -27,7 +27,7 @@ several groups (shards)."""
 
 
 class ShardNode(NamedTuple):
-    """A node as cluster clients know it."""
+    """A node's address and id, as the replies to Redis' CLUSTER show them."""
 
     host: bytes
     port: int
@@ -39,9 +39,9 @@ class DescribedShard(NamedTuple):
 
     first: int
     last: int
-    """The last slot of the group's range, inclusive."""
+    """The last Redis Cluster hash slot that this shard holds, inclusive."""
     nodes: list[ShardNode]
-    """The nodes of the group, the master first."""
+    """The nodes that Redis Cluster clients may use for this shard, master first."""
 
 
 def _id_of(name: Name, slot_range: SlotRange) -> bytes:

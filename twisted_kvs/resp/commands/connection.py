@@ -40,7 +40,8 @@ _MISSING = {
     ),
     b"REPLY": "every command gets a reply; use a pipeline",
 }
-"""Subcommands of CLIENT, and why they are refused."""
+"""The unsupported subcommands of Redis' CLIENT, each with the reason that its error
+reply gives."""
 
 
 def ping(client: RedisClient, args: Args) -> Reply:

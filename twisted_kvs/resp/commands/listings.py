@@ -29,7 +29,12 @@ LISTED_KEYS_MAX = 1_000_000
 
 
 def _prefixes(client: RedisClient, database: int, begins: bytes) -> list[str]:
-    """Return the stored prefixes for key names that start with ``begins`` (R35)."""
+    """
+    Return the prefixes in the store under which a listing such as SCAN finds the Redis
+    keys of ``database`` whose names start with ``begins`` (R35).
+
+    :raises Forbidden: if the client's token does not allow reading them.
+    """
     token = client.token()
     if token is not None:
         token.check_right("read")
@@ -135,7 +140,10 @@ async def _walk(
     prefixes: list[str],
     take: Callable[[list[Entry]], Awaitable[object]],
 ) -> int:
-    """Pass all keys to ``take``, page by page; return their number."""
+    """
+    List all stored keys with one of ``prefixes``, and call ``take`` with each page of
+    them; return the number of keys.
+    """
     after: str | None = ""
     count = 0
     while after is not None:

@@ -64,7 +64,11 @@ def enqueue(client: RedisClient, call: RedisCall) -> None:
 
 
 def refuse(client: RedisClient, name: bytes, error: KVSError) -> KVSError:
-    """Return the error for a command that cannot begin; its transaction fails, too."""
+    """
+    Record that a Redis command was refused before it could run, and return the error
+    for the client.  Inside MULTI, the later EXEC will fail; a refused EXEC discards the
+    transaction at once.
+    """
     if name != b"EXEC":
         client.spoilt = client.queue is not None
         return error
