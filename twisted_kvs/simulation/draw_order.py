@@ -36,5 +36,8 @@ _PLACES = {name: place for place, name in enumerate(_NAMES.split())}
 
 
 def in_draw_order(operations: Iterable[str]) -> list[str]:
-    """Sort names of operations; those that are not listed come last, by name."""
+    """
+    Sort names of simulator operations into the fixed order in which random draws see
+    them, so that a seed keeps its meaning.  Names not in ``_NAMES`` come last, by name.
+    """
     return sorted(operations, key=lambda name: (_PLACES.get(name, len(_PLACES)), name))

@@ -54,25 +54,31 @@ class Fault:
     name: str
     says: str
     event: str
-    """The name of the event that the simulation counts when the fault has had an
-    effect."""
+    """The name of the simulation's counter that shows whether this kind of fault has
+    really had an effect in a run."""
     ops: Ops
-    """The simulator operations that histories draw for this kind of fault.  The first
-    one causes the fault; the others go with it."""
+    """The simulator operations from which a random run draws if it includes this kind
+    of fault.  The first one causes the fault; the others end it or are scenarios with
+    it."""
     provoke: tuple[Op, ...]
-    """The operations that are certain to cause the fault, if the history has not."""
+    """The simulator operations that are certain to cause this fault; they are added at
+    the end of a run in which it was planned and has not happened."""
     lasts: bool = False
-    """Whether the fault continues after its operation, and needs time to do harm."""
+    """Whether this kind of fault, such as message loss, stays on after it is injected,
+    so that simulated time must pass for it to do harm."""
     at_end: bool = False
-    """Whether the fault is injected only at the end of a run."""
+    """Whether this kind of fault may take effect only at the end of a simulation run,
+    as disk corruption does, so that it is not reported as missing before."""
     along: Mapping[str, Ops] = field(default_factory=dict)
-    """Further operations of this kind of fault that also need a second kind, by the
-    name of that kind.  They are drawn only if the run allows the second kind, too."""
+    """Simulator operations that combine this kind of fault with a second one, such as a
+    restart in a partition, by the name of the second.  They are drawn only if the run
+    allows that kind, too."""
 
 
 def _of_all(*op: object) -> tuple[Op, ...]:
     """
-    Return one copy of an operation for each node, including nodes that are added later.
+    Return a simulator operation, such as a backup, once for each node of the cluster,
+    including nodes that are added later.
     """
     name, *arguments = op
     return tuple((name, node, *arguments) for node in range(len(NODE) + NEW_NODES_MAX))
@@ -364,7 +370,8 @@ _ROWS = (
 )
 FAULTS: Mapping[str, Fault] = MappingProxyType({row.name: row for row in _ROWS})
 GAPS_MS = (0, 0, 5, 60, 400, 1500, 4000)
-"""The possible gaps between the splits of two machines into groups, in milliseconds."""
+"""The delays in milliseconds, one of which is drawn, between the restarts of two
+simulated machines when a cluster is split into more groups (shards)."""
 GROUP_FAULTS = (
     Fault(
         "split",

@@ -55,8 +55,8 @@ LEADS_TO: Mapping[str, tuple[str, ...]] = {
         "readd_on_both_sides",
     ),
 }
-"""For each state in ``group_splits.MOMENTS``, the operations that often bring it
-about."""
+"""For each state in which resharding a machine is risky (``group_splits.MOMENTS``), the
+simulator operations that often bring it about."""
 _SPLITS, _MOVES = (fault.ops for fault in GROUP_FAULTS)
 _STRAY: Ops = {"use_any_group": (CLIENT, NODE, DRAW)}
 
@@ -65,8 +65,8 @@ def draw_groups(
     seed: int, allowed: Collection[str] = tuple(FAULTS), *, merging: bool = False
 ) -> Plan:
     """
-    Return the plan that a seed gives for a run with splits into groups and moves of
-    replicas.
+    Return the plan of a random simulation run in which the cluster is split into more
+    groups (shards), and members are moved in the view so that the replicas change.
 
     :param merging: whether the run uses CRDTs; else three of five runs do.
     """
@@ -105,7 +105,10 @@ def draw_groups(
 
 
 def draw_plain(seed: int, allowed: Collection[str]) -> Plan:
-    """Return the plan of a short run with plain values and up to three faults."""
+    """
+    Return the plan of a short random simulation run with plain values (no CRDTs) and up
+    to three kinds of faults.
+    """
     rng = Random(seed)
     nodes = rng.choice((2, 3, 3, 3, 4, 4))
     k = rng.choice((1, 2, 2, 3))

@@ -106,10 +106,11 @@ SMALL = Settings(
     graves_min=1,
     writers_kept=1,
 )
-"""Node settings with limits so small that runs reach them: deltas in many parts,
-dropped queues."""
+"""Node settings with limits so small that short simulation runs reach them:
+anti-entropy transfers come in many parts, and replication queues overflow."""
 SPREAD = Settings(spread=True, lost_after_s=3.0)
-"""Node settings with ``--spread``: replicas forward requests, too."""
+"""Settings for simulated nodes that balance load: replicas, too, forward requests to
+each other."""
 LOCAL = Settings(redis_local=True, lost_after_s=3.0)
 """Node settings with ``KVS_REDIS_LOCAL``: each replica runs its own Redis clients'
 commands."""
@@ -121,7 +122,8 @@ BRISK = Settings(
     retire_interval_s=0.5,
     writers_kept=1,
 )
-"""Node settings with which compaction drops history as soon as it can."""
+"""Settings for simulated nodes with short waits, so that compaction drops tombstones
+and causal history even in a short run."""
 SETTINGS = {
     "ordinary": ORDINARY,
     "small limits": SMALL,
@@ -132,7 +134,8 @@ SETTINGS = {
     "brisk and local": replace(BRISK, redis_local=True),
 }
 FAILED_RUNS_MAX = 400
-"""The most runs that are spent on shrinking one failing history."""
+"""The most simulation runs that are spent on reducing a failing sequence of operations
+to a shorter one that still fails."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -147,28 +150,36 @@ class Plan:
     keys: int
     settings: str
     older: bool
-    """Whether all nodes start with the last release instead of the current code."""
+    """Whether all simulated nodes start as the previous release instead of the current
+    code, so that the run can test upgrades."""
     faults: tuple[str, ...]
-    """The names of the faults that must happen in the run."""
+    """The names of the kinds of faults that must happen in this simulation run; those
+    that its operations do not cause are forced at the end."""
     history: tuple[Op, ...]
     brief: bool = False
-    """Whether the run leaves out the extra reads and writes of plain values after the
-    faults."""
+    """Whether the simulation run skips the reads and writes of plain values that
+    usually follow once its faults have ended, as short runs with CRDTs do."""
     sites: Sites | None = None
     queues: bool = False
-    """Whether the clients are the producers and consumers of job queues."""
+    """Whether the clients of this simulation run are producers and consumers of job
+    queues, instead of the usual readers and writers of keys."""
 
     @property
     def kind(self) -> type[Simulation]:
-        """The simulation class that runs this plan: with job queues, or without."""
+        """
+        The class that runs this simulation plan: the one whose clients use job queues,
+        or the ordinary one.
+        """
         return QueueSimulation if self.queues else Simulation
 
     @property
     def afterwards(self) -> list[Op]:
         """
-        The client operations to repeat, without waits, after all faults have ended.
+        The client operations that the simulation repeats, without waits, after all
+        faults have ended.
 
-        So a checker gets at least about as many cases without an excuse as with one.
+        A fault can excuse a wrong result; this gives each checker at least about as
+        many cases without such an excuse as with one.
         """
         if self.queues:
             # Only some runs take the time to wait for the end of all excuses.
@@ -185,8 +196,8 @@ class Plan:
 
     def lines(self) -> list[str]:
         """
-        Return the plan as readable lines: the cluster, then one line for each
-        operation.
+        Return the plan of this simulation run as readable lines: the cluster, then one
+        line for each operation.
         """
         head = (
             f"{self.nodes} nodes, K={self.k}, {self.keys} keys, {self.settings}, "
@@ -196,7 +207,9 @@ class Plan:
         return [head, *(f"  {spell(op)}" for op in self.history)]
 
     def code(self) -> str:
-        """Return the plan as code that runs it again."""
+        """
+        Return Python code that repeats this simulation run, to reproduce a failure.
+        """
         return (
             f"{self.kind.__name__}(SETTINGS[{self.settings!r}], seed={self.seed}, "
             f"nodes={self.nodes}, k={self.k}, keys={self.keys}, older={self.older}"
@@ -291,7 +304,10 @@ def draw_merging(seed: int, allowed: Collection[str] = tuple(FAULTS)) -> Plan:
 
 
 def is_of(operation: str, *parts: str) -> bool:
-    """Return whether an operation is a method of one of the named classes."""
+    """
+    Return whether the simulator operation of this name is a method of one of the
+    classes named in ``parts``, such as ``FaultInjector``.
+    """
     return OPERATIONS[operation].__qualname__.partition(".")[0] in parts
 
 
@@ -299,8 +315,8 @@ def operations_of(
     faults: Sequence[str], allowed: Collection[str]
 ) -> dict[str, tuple[Sequence[object], ...]]:
     """
-    Return the operations of ``faults``, except those that need a fault which is not
-    allowed.
+    Return the simulator operations, with their possible arguments, that belong to the
+    kinds of faults ``faults``; without those that also need a kind not in ``allowed``.
     """
     able: dict[str, tuple[Sequence[object], ...]] = {}
     for fault in faults:
@@ -313,7 +329,10 @@ def operations_of(
 def draw_faults(
     rng: random.Random, allowed: Sequence[str], *, k: int, spare: int
 ) -> tuple[str, ...]:
-    """Return some faults that can happen with ``k`` replicas and ``spare`` proxies."""
+    """
+    Choose at random the kinds of faults for a simulation run, among those that can
+    happen with ``k`` replicas and ``spare`` proxies.
+    """
     if not allowed or rng.random() < 0.05:
         return ()
     share = rng.choice((0.1, 0.2, 0.4))
@@ -418,8 +437,8 @@ def _no_failures() -> Iterator[None]:
 
 def checker_of(plan: Plan) -> str | None:
     """
-    Run a plan, and return the name of the checker or exception that fails it; None if
-    it passes.
+    Run the simulation that a plan describes, and return the name of the checker or
+    exception that fails it; None if it passes.
     """
     try:
         run(plan)
@@ -431,7 +450,10 @@ def checker_of(plan: Plan) -> str | None:
 
 
 def shrunk(history: list[Op], fails: Callable[[list[Op]], bool]) -> list[Op]:
-    """Shrink a failing history: remove the operations that it does not need to fail."""
+    """
+    Shrink a sequence of simulator operations that fails a check: remove those that it
+    does not need to fail.
+    """
     size = max(1, len(history) // 2)
     while True:
         start = 0
@@ -448,9 +470,9 @@ def shrunk(history: list[Op], fails: Callable[[list[Op]], bool]) -> list[Op]:
 
 def shrink(plan: Plan, checker: str) -> Plan:
     """
-    Return a shorter run that violates the same checker.
+    Return the plan of a shorter simulation run that fails the same checker as ``plan``.
 
-    Planned faults do not have to happen any more: it is enough that the promise is
+    Planned faults do not have to happen any more: it is enough that the guarantee is
     broken.
     """
     runs = 0

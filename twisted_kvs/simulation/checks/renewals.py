@@ -1,6 +1,6 @@
 """
-Checks renewals: a change of the TTL takes effect, overwrites nothing, and brings no old
-value back.
+Checks renewals, the writes that change only a key's TTL: the change takes effect,
+overwrites nothing, and brings no old value back.
 
 A renewal (R31) has the value and the timestamp of what its node showed, and the node
 then shows the new TTL.  All values and all TTLs that clients send are different, so a
@@ -48,7 +48,8 @@ class RenewalChecks:
         self, oracle: Oracle, events: Counter[str], verdicts: Verdicts
     ) -> None:
         """
-        Check TTL changes against the writes that ``oracle`` has recorded.
+        Set up the checks of TTL changes, which compare each one with ``oracle``, the
+        record of all writes of the simulation.
 
         :param events: counts what has happened.
         """
@@ -62,8 +63,8 @@ class RenewalChecks:
         simulation step earlier: repeated requests, or TTL changes that cancel out, such
         as EXPIRE and PERSIST in one pipeline."""
         self._executed: set[Words] = set()
-        """The TTL commands that have gone into a version, to notice one that reported
-        success and wrote nothing."""
+        """The Redis commands that have gone into a stored version of a key, to notice a
+        TTL change that reported success and wrote nothing."""
         self._asked: set[tuple[str, int]] = set()
         """The key and the TTL of each TTL change that clients have sent."""
 
@@ -78,7 +79,8 @@ class RenewalChecks:
         self, write: Write, run: Sequence[Words], siblings: Antichain, *, wall_us: int
     ) -> None:
         """
-        Check that the node which ran some commands now shows their value and TTL.
+        Check that a node which has run Redis commands on a key now shows the value and
+        the TTL that they have set.
 
         :param write: the version that the commands have made.
         :param siblings: the versions that its key has now.
@@ -163,7 +165,10 @@ class RenewalChecks:
         )
 
     def _demand_no_renewal(self, write: Write, earlier: Sequence[Write]) -> None:
-        """Check that a write with a new timestamp is not a mere change of the TTL."""
+        """
+        Check that a write with a new timestamp is not a mere change of the TTL: such a
+        change must keep the timestamp of its value, or it could undo a later write.
+        """
         life = _life(write)
         lives = {_life(one) for one in earlier if one.value == write.value}
         if write.value is None or not lives or (write.key, life) not in self._asked:
@@ -194,8 +199,8 @@ class RenewalChecks:
 
 def _is_replaced(had: Sequence[Write], here: Sequence[Write]) -> bool:
     """
-    Return whether one of a node's writes ``here`` has replaced all of ``had``, the
-    writes that hold the value whose TTL is changed.
+    Return whether a value was already overwritten or deleted at a node: one of the
+    node's writes ``here`` replaces all of ``had``, the writes that hold the value.
     """
     return any(
         one not in had and all(covered(old, one.past) for old in had) for one in here
@@ -221,14 +226,20 @@ def _is_simple_renewal(words: Words) -> bool:
 
 
 def _expiry(renewal: Words, wall_us: int) -> int:
-    """Return when a value expires after a command that changes its TTL; 0: never."""
+    """
+    Return the wall-clock time in microseconds at which a key expires after a Redis
+    command such as EXPIRE or PERSIST has run at ``wall_us``; 0: never.
+    """
     if "PERSIST" in renewal:
         return 0
     return wall_us + int(renewal[-1]) * (1000 if renewal[0] == "PEXPIRE" else 10**6)
 
 
 def _life(write: Write) -> int:
-    """Return the time to live that the client of a write has asked for."""
+    """
+    Return the TTL in seconds that a simulated client has asked for, derived from the
+    expiry and the timestamp of its write; ``FOREVER`` if there is none.
+    """
     if not write.expires:
         return FOREVER
     return round((write.expires - write.ts) / 1e6 / LIFE_S) * LIFE_S

@@ -19,7 +19,10 @@ class SeedJoinChecks:
         self._added: set[Name] = set()
 
     def look(self) -> None:
-        """Record which nodes with seeds are named in any view by now."""
+        """
+        Record which of the nodes that join through seed addresses (``KVS_JOIN``) are in
+        any node's view (list of members) by now, and so may write.
+        """
         seeds = self._cluster.seeds
         for process in self._cluster.processes if seeds else ():
             self._added.update(filter(process.node.members.view.knows, seeds))

@@ -30,7 +30,8 @@ from .facts import Facts
 from .lost_writes import LostWriteChecks
 
 Fields: TypeAlias = dict[str, msgspec.Raw]
-"""The JSON fields that an answer has for one key; empty if the key has no value."""
+"""The JSON fields, such as value and timestamp, that the answer to an HTTP read has for
+one key; empty if the key has no value."""
 
 
 @dataclass(slots=True)
@@ -41,16 +42,18 @@ class Session:
 
     payload: Payload = EMPTY_PAYLOAD
     token: str = ""
-    """The causal payload as the client has received it: encoded, and with retired
-    actors abbreviated (R20)."""
+    """The session's causal payload as the simulated HTTP client has received it:
+    encoded, and with the entries of former writers (retired actors) abbreviated
+    (R20)."""
     groups: int = 1
     """The number of groups (shards) of the machine that has issued the causal payload
     of this client session."""
     knows: VersionVector = field(default_factory=dict)
-    """A vector of all writes that the client has made or read, with their causal
-    pasts."""
+    """A version vector of all writes that the simulated client has made or read, with
+    their causal pasts.  Its later reads are checked against it."""
     etags: dict[str, str] = field(default_factory=dict)
-    """The ETag of each key, as the client has last read it."""
+    """The ETag of each key as the simulated HTTP client has last read it, for its
+    conditional writes."""
     asking: Asking | None = None
     repeatable: tuple[Operation, tuple[RequestedWrite, ...], RequestOptions] | None = (
         None
@@ -72,20 +75,22 @@ class Asking:
     options: RequestOptions
     sent: float
     since: float
-    """The time from which the client's wait for the answer is measured: when the
-    request was sent, plus the time for which its node was suspended since."""
+    """The time from which a simulated HTTP request counts against its time limit: when
+    it was sent, plus the time for which its node was suspended since."""
     given: Payload
     token: str
-    """The causal payload of the request, encoded as the client sends it."""
+    """The causal payload that a simulated client sends with this HTTP request, in its
+    encoded form."""
     had: VersionVector
-    """The durable version vector of the node when the request arrived."""
+    """The version vector of the writes that the asked node had on disk when this HTTP
+    request arrived."""
     may_be_stale: Cause | Event | None
-    """The fault that allows the answer to be marked as stale; None if it must be
-    fresh."""
+    """The injected fault that allows the answer to this HTTP request to be marked
+    ``KVS-Stale``; None if it must be fresh."""
     forwards: int | None
-    """The number of requests that the node had forwarded when this request arrived;
-    None if it forwards this request, too.  If the number is unchanged at the answer,
-    the node has answered by itself."""
+    """Tells whether a node has answered this HTTP read from its own data: then its
+    count of forwarded requests is still this number, the count at the read's arrival.
+    None for a write, and for a read that the node is expected to forward."""
 
     @property
     def node(self) -> Node:
@@ -94,7 +99,8 @@ class Asking:
     @property
     def key(self) -> str:
         """
-        The key of the request, or the first key of a batch; empty for a list request.
+        The key that this HTTP request reads or writes, or the first key of a batch;
+        empty for a request that lists keys.
         """
         return self.writes[0].key if self.writes else ""
 
@@ -112,7 +118,8 @@ class ReadChecks:
         given_up: LostWriteChecks,
     ) -> None:
         """
-        Check reads against the writes that the oracle has recorded.
+        Set up the checks of HTTP reads, which compare each answer with the record of
+        all writes of the simulation (the oracle).
 
         :param on_disk: returns whether a write is durable.
         """
@@ -126,16 +133,20 @@ class ReadChecks:
         self.forgotten: set[Dot] = set()
         """Acknowledged writes that were once missing at the node that had made them."""
         self.values: dict[bytes, list[Dot]] = {}
-        """The dots of the writes of each value: several if a client has retried."""
+        """For each value written in the simulation, the ids (dots) of the writes that
+        have it, to trace a read back to its write.  Several after a retry or a TTL
+        change."""
         self.tokens: dict[Dot, Payload] = {}
-        """For each acknowledged write, the causal payload that its client got."""
+        """For each acknowledged write, a causal payload of it and its causal past.  The
+        payload of a read that shows the write must not be before this one."""
         self.acknowledged: dict[Dot, float] = {}
-        """When each write was acknowledged."""
+        """The simulated time at which each write was acknowledged to its client, to
+        check how stale later reads are."""
 
     def check(self, asking: Asking, answer: Answer, *, stale: bool) -> None:
         """
-        Check the answer to a read or a list, and add what it shows to the client's
-        session.
+        Check the answer to an HTTP read or key listing against the session guarantees,
+        and add the writes that it shows to those that the client knows.
         """
         session = asking.session
         found = self._found(asking, answer)
@@ -175,22 +186,25 @@ class ReadChecks:
 
     def _is_one_write(self, dots: Sequence[Dot]) -> bool:
         """
-        Return whether a shown value stems from at most one write, TTL changes aside.
+        Return whether the value that a read has returned can be traced to at most one
+        write, TTL changes aside.  A repeated request makes several with one value.
         """
         return len(set(dots) - self._oracle.renewals) < 2
 
     def _common_past(self, dots: Sequence[Dot]) -> VersionVector:
         """
-        Return the vector that a client certainly knows if it was shown one of these
-        writes.
+        Return the version vector of what a client certainly knows after reading a value
+        that may come from any of the writes ``dots``: what they and their causal pasts
+        have in common.
         """
         pasts: list[VersionVector] = [self._oracle.upto([dot]) for dot in dots]
         return reduce(meet, pasts) if pasts else {}
 
     def _demand_one(self, key: str, knows: VersionVector, dots: Sequence[Dot]) -> None:
         """
-        Check that a client which knows ``knows`` may be shown one of ``dots``, or no
-        value if there are none.
+        Check that the session guarantees let a read of ``key`` return one of the writes
+        ``dots``, or no value if there are none, to a client that has seen the writes in
+        the version vector ``knows``.
         """
         for dot in dots[:-1]:
             with suppress(AssertionError):
@@ -200,12 +214,16 @@ class ReadChecks:
 
     def _answers_itself(self, asking: Asking) -> bool:
         """
-        Return whether the asked node has answered a read itself, without forwarding it.
+        Return whether the node that got a client's read has answered it from its own
+        data, without forwarding it to a replica.
         """
         return asking.forwards == self._cluster.network.forwards[asking.node.me]
 
     def _check_nothing_left(self, asking: Asking) -> None:
-        """Check that a delete which has found nothing leaves no value (R9)."""
+        """
+        Check that an HTTP delete which was answered with "no such key" is right: the
+        writes that its causal payload covers leave the key without a value (R9).
+        """
         # Any replica may have answered, and each has its own cuts (R28).
         cuts = self._given_up.cuts_since(asking.sent)
         found = self._oracle.live_under(asking.key, asking.session.payload.vector, cuts)
@@ -216,7 +234,10 @@ class ReadChecks:
             )
 
     def _check_siblings(self, asking: Asking, keys: Mapping[str, object]) -> None:
-        """Check that a read's payload covers all siblings, not only the winner (H3)."""
+        """
+        Check that the causal payload returned by a read covers all concurrent versions
+        (siblings) that the node has of the keys, not only the one shown (H3).
+        """
         known, payload = asking.node.replica.durable.vv, asking.session.payload
         if asking.operation is Operation.KEYS and self._timeline.now > asking.sent:
             # A page may be listed first, and then wait for writes that it depends on.
@@ -262,8 +283,9 @@ class ReadChecks:
 
     def _unasked(self, dot: Dot, until: float) -> Cause | Event | None:
         """
-        Return the excuse for a node lacking a write although it has asked all members
-        since ``until``.
+        Return the fault that excuses a read with a staleness limit for missing the
+        write ``dot``, although its node has asked all members for their writes since
+        the time ``until``; None if there is none.
         """
         if dot in self.forgotten or not self._on_disk(dot):
             return Event.LOST_WRITE
@@ -276,11 +298,12 @@ class ReadChecks:
 
     def _earliest(self, asking: Asking, said: float) -> float:
         """
-        Return the earliest true time that ``said`` can mean, the time up to which an
-        answer claims to be fresh.  It is earlier by the pauses of virtual machines that
-        the nodes' clocks do not show.
+        Correct ``said``, the time up to which the answer to a read claims to be fresh,
+        for pauses of virtual machines that the nodes' clocks do not show: return the
+        earliest true time that it can mean.
 
-        These are the clocks of the asked node, and of one replica if it has forwarded.
+        The clocks that count are those of the asked node, and of one replica if the
+        read was forwarded.
         """
         processes = self._cluster.processes
         for process in processes:
@@ -303,7 +326,10 @@ class ReadChecks:
         return min(stood_s, sum(by_s for at, by_s in steps if at >= since - stood_s))
 
     def _found(self, asking: Asking, answer: Answer) -> dict[str, Fields]:
-        """Return what an answer says of each key that was asked for."""
+        """
+        Parse the answer to an HTTP read or key listing into the JSON fields of each key
+        that it covers; they are empty for a key without a value.
+        """
         fields = msgspec.json.decode(answer.body, type=Fields)
         if asking.operation is not Operation.KEYS:
             assert answer.status in {200, 404}, answer
@@ -326,11 +352,12 @@ class ReadChecks:
         self, asking: Asking, key: str, fields: Fields, *, stale: bool
     ) -> VersionVector:
         """
-        Check what an answer shows of a CRDT, and return the writes its client knows
-        from it.
+        Check the value that an HTTP read returns for a CRDT, and return the version
+        vector of the writes that the client knows from it.
 
-        The answer must show the merge of just the siblings that the payload covers; so
-        it has all that the session knows.  ``crdts.py`` checks that the merge is right.
+        The value must be the merge of just the siblings that the causal payload covers;
+        so it has all that the session knows.  ``crdts.py`` checks that the merge is
+        right.
         """
         named = asking.session.payload.vector
         if fields:
@@ -350,8 +377,9 @@ class ReadChecks:
 
     def _is_join(self, fields: Fields, live: Sequence[Write]) -> bool:
         """
-        Return whether merging these siblings may give an answer's fields, by any node's
-        clock.
+        Return whether merging the concurrent versions ``live`` of a CRDT gives what a
+        read has returned in ``fields``.  "No value" also fits if the CRDT has expired
+        by any node's clock.
         """
         siblings = tuple(
             Version(*w.dot, w.key, w.value, w.ts, dict(w.past), w.expires, w.evicted)
@@ -364,9 +392,10 @@ class ReadChecks:
 
     def _writes(self, fields: Fields, payload: Payload) -> list[Dot]:
         """
-        Return the writes that a plain value may come from.
+        Return the ids (dots) of the writes from which the plain value that a read has
+        returned may come.
 
-        There are several after a retry or a renewal.
+        There are several after a retry or a change of the TTL.
         """
         writes = [self._oracle.writes[d] for d in self.values[bytes(fields["value"])]]
         return self._check_named(writes, fields, payload)
@@ -375,8 +404,9 @@ class ReadChecks:
         self, writes: Iterable[Write], fields: Fields, payload: Payload
     ) -> list[Dot]:
         """
-        Return the dots of the writes that have the shown timestamp and that the payload
-        covers; check that one of them is on a disk, or lost.
+        Trace the value that a read has returned back to its writes: return the dots of
+        those that have its timestamp and that the read's causal payload covers.  Check
+        that one of them is on a disk, or was lost with one.
         """
         stamp = msgspec.json.decode(fields["timestamp"], type=str)
         dots = [write.dot for write in writes if stamp_of(write.ts) == stamp]
@@ -392,5 +422,5 @@ class ReadChecks:
 
 
 def stamp_of(ts: int) -> str:
-    """Return a timestamp in the form that clients see."""
+    """Format a write's timestamp as HTTP answers show it: seconds with six decimals."""
     return f"{ts // 1_000_000}.{ts % 1_000_000:06d}"

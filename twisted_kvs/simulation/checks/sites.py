@@ -46,8 +46,9 @@ class SiteChecks:
 
     def look(self) -> None:
         """
-        Record upgrades, slow disks and slow messages after a simulation step; they
-        suspend the check that no Redis reply waits for another site.
+        After a simulation step, record whether nodes are being upgraded, or disks or
+        messages are slow.  For a while after that, a Redis reply may take as long as if
+        it had waited for another site (data center).
         """
         cluster, now = self._cluster, self._timeline.now
         if cluster.sites and self.is_upgrading:
@@ -61,7 +62,10 @@ class SiteChecks:
 
     @property
     def is_upgrading(self) -> bool:
-        """Whether nodes may still use the protocol of 0.3.0, which has no sites."""
+        """
+        Whether simulated nodes may still use the peer protocol of release 0.3.0, which
+        knows no sites (data centers), so that the guarantees for sites do not hold yet.
+        """
         is_recent = self._timeline.now - self._upgrading_at < SETTLED_S
         return is_recent or bool(self._cluster.speaks)
 
@@ -74,7 +78,10 @@ class SiteChecks:
         )
 
     def are_together(self, one: Name, other: Name) -> bool:
-        """Return whether two nodes have the same ``KVS_SITE``, or none."""
+        """
+        Return whether two nodes are configured for the same site (data center): they
+        have the same ``KVS_SITE``, or neither has one.
+        """
         return self._cluster.sites.get(one) == self._cluster.sites.get(other)
 
     def is_remote(self, one: Name, other: Name) -> bool:
@@ -87,7 +94,10 @@ class SiteChecks:
         return by_distance or not self.are_together(one, other)
 
     def near(self, node: Name, names: Iterable[Name]) -> list[Name]:
-        """Return the other nodes that are at the site of a node, and not far."""
+        """
+        Return the nodes of ``names``, other than ``node``, that are at its site (data
+        center) and within a round trip of ``FAR_S`` seconds of it.
+        """
         distance_s = self._cluster.network.distance_s
         return [
             name
@@ -107,9 +117,11 @@ class SiteChecks:
 
     def let_writes_arrive(self, keys: Iterable[str]) -> None:
         """
-        Wait until all replicas have the writes of ``keys`` that a running node has.
+        Run the simulation until all replicas have the writes of ``keys`` that any
+        running node has.
 
-        A write from another site is outside the order of a site.
+        Redis commands are linearizable only within a site (data center), so a write
+        that arrives late from another site would fail that check.
         """
         cluster = self._cluster
         writes = [write for key in keys for write in self._oracle.by_key.get(key, ())]
@@ -150,8 +162,9 @@ class SiteChecks:
 
     def _lost_write(self) -> Cause | None:
         """
-        Return the fault that has lost a write which no running node has; None if there
-        is none.  Nodes search all sites for such a write, which excuses a slow reply.
+        If some write is on no running node, return the disk fault that may have lost
+        it; else None.  Nodes search all sites for such a write, which excuses a slow
+        Redis reply.
         """
         loss = self._timeline.find(_LOSSES, since=0.0)
         if loss is None:

@@ -77,8 +77,8 @@ class StabilityChecks:
         self._given_up = given_up
         self._merges = merges
         self._stable_at: dict[int, VersionVector] = {}
-        """By boot id: the writes that the process took for confirmed by all members
-        (stable) at the last check, so that only new ones are checked."""
+        """For each simulated process, by boot id: the writes that it took for confirmed
+        by all members (stable) at the last check, so that only new ones are checked."""
         self._seen: dict[int, tuple[VersionVector | None, ...]] = {}
         """By boot id: the process's version vector and those that its peers had
         reported at the last check, so that an unchanged process is skipped.  Nodes
@@ -88,21 +88,26 @@ class StabilityChecks:
         """The vector of the writes that all serving replicas have had at the same
         moment; a new replica must get them before it serves."""
         self._owed: dict[int, VersionVector] = {}
-        """By boot id: the writes that a new replica must have before it serves."""
+        """For each process that has become a replica, by its boot id: the version
+        vector of the writes that it must catch up with before it serves."""
         self._first_owed: dict[Name, tuple[int, VersionVector]] = {}
-        """For each node, the boot id of the process that became a replica, and the
-        writes that it had to catch up with."""
+        """For each node, the boot id of its first process as a new replica, and the
+        writes that this had to catch up with.  They still count if the node
+        restarts."""
         self._served: dict[SimulatedDisk, VersionVector] = {}
-        """For the disk of each replica, its version vector when it last served."""
+        """For the simulated disk of each replica, its version vector when it last
+        served clients: what the replica must still have after a mere restart."""
         self._promoted_at: dict[int, float] = {}
         self._serving: set[int] = set()
         self._last_served_at = 0.0
-        """The last time at which any member served as a replica."""
+        """The last simulated time at which the cluster had a serving replica.  A disk
+        lost since then may excuse a new replica for lacking writes."""
         self._views: dict[int, View] = {}
         """The view of each process at the last check, by boot id, to notice a change of
         membership."""
         self._owed_by: dict[View, VersionVector] = {}
-        """For each view, the writes that all replicas had when it was made."""
+        """For each view (list of members), the writes that all replicas had when it was
+        made.  A node that becomes a replica by that view must catch up with them."""
 
     def sealed(self, name: Name, seal: Version) -> None:
         """
@@ -285,7 +290,10 @@ class StabilityChecks:
         return excuse
 
     def _common(self) -> VersionVector:
-        """Return the writes that every replica has, or must have before it serves."""
+        """
+        Return the version vector of the writes that every current replica has or is
+        catching up with; a node that becomes a replica now must get them, too.
+        """
         # A new replica may catch up with one that has only just caught up itself.
         least = [
             joined(self._owed[one.boot_id], one.node.replica.durable.vv)
@@ -296,8 +304,9 @@ class StabilityChecks:
 
     def _note_views(self) -> dict[int, VersionVector]:
         """
-        Return, by boot id, the writes that each process with a new view must catch up
-        with.
+        Find the processes whose view (list of members) has changed since the last
+        check.  Return, by boot id, the writes that each must catch up with if that view
+        makes it a replica.
         """
         owed = {}
         for process in self._cluster.processes:

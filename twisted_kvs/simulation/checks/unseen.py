@@ -25,21 +25,23 @@ class UnseenChecks:
 
     def __init__(self, oracle: Oracle, events: Counter[str]) -> None:
         """
-        Check writes against those that ``oracle`` has recorded.
+        Set up the check of which versions each write replaces; ``oracle`` is the record
+        of all writes of the simulation.
 
         :param events: counts what has happened.
         """
         self._oracle = oracle
         self._events = events
         self._had: dict[Dot, VersionVector] = {}
-        """For each write, a vector of the writes that it may rightly replace because
-        its node had them at the end of that simulation step.  For a write of the node's
-        second actor (writer identity), this includes that actor's previous write and
-        its causal past."""
+        """For each write, the version vector of its node in the simulation step that
+        made it; the write may rightly replace what that covers.  If the node used its
+        second writer identity (actor), kept for writes that depend on ones it lacks,
+        the vector also covers that actor's previous write and its causal past."""
 
     def minted(self, node: Node, version: Version) -> None:
         """
-        Record which writes the node of a new version has, for the later ``check``.
+        When a node makes a write, record which other writes it has, so that ``check``
+        can later tell whether the write replaces a version that the node never saw.
         """
         had = node.replica.applied.vv
         before = version.actor, version.counter - 1
@@ -49,8 +51,9 @@ class UnseenChecks:
 
     def check(self, asking: Asking, dots: Sequence[Dot]) -> None:
         """
-        Check that the writes of a request replace all seen versions, and no unseen
-        ones.
+        Check that the writes of an HTTP request replace all versions of their keys that
+        the asked node had, and none that neither the client nor a node that took part
+        could know.
         """
         # A process takes another incarnation if one of its commits fails.
         if dots[0] not in self._had:

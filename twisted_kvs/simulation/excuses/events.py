@@ -115,8 +115,9 @@ class Verdicts:
 
     def __init__(self) -> None:
         self.counts: Counter[tuple[str, Event | None]] = Counter()
-        """The number of cases by checker and excusing event; the event None means
-        judged."""
+        """How many cases each checker of the simulator has met, by checker and by the
+        kind of fault that excused the case; None counts those that were really
+        checked."""
 
     def judges(self, checker: str, excuse: Cause | Event | None = None) -> bool:
         """
@@ -136,19 +137,23 @@ class Timeline:
     """
 
     def __init__(self, cluster: SimulatedCluster) -> None:
-        """Watch ``cluster`` from its beginning; call ``stepped`` after every step."""
+        """
+        Record the faults of a simulated cluster from its start; call ``stepped`` after
+        every simulation step.
+        """
         self._cluster = cluster
         self._last: dict[Cause, dict[Name | None, float]] = {c: {} for c in Cause}
-        """When each cause last affected each node; the node None stands for all
-        nodes."""
+        """When each kind of fault or operator action last affected each node; the node
+        None stands for all nodes."""
         self._delayed_at: dict[float, float] = {}
         """For each longest round trip, in seconds, that a slow network has caused: the
         last time at which the network was that slow."""
         self._disks: set[SimulatedDisk] = set()
         self._speaks: dict[Name, int] = {}
-        """The protocol version of each node's last process, to notice a rollback."""
+        """The peer protocol version of each node's last process, to notice when the
+        node is downgraded to an older release."""
         self._paused_at: dict[Name, float] = {}
-        """When the last pause of each node began."""
+        """For each node, the simulated time at which its process was last suspended."""
         self._down: set[Name] = set()
         self._killed: set[Name] = set()
         """The nodes that were killed in the current simulation step."""
@@ -163,8 +168,9 @@ class Timeline:
         self._removed: set[Name] = set()
         """Nodes whose removal an operator has ever asked for."""
         self._replica_since: dict[Process, float] = {}
-        """The running processes that all views name among the first K members, each
-        with the time at which it had caught up."""
+        """The running replicas that have all data, each with the time at which it had
+        caught up.  Only processes that every view lists among its first K members (the
+        replication factor) count."""
         self._primary_since: dict[Process, float] = {}
         """The processes that act as the cluster's primary, each with the time at which
         it took over."""
@@ -173,12 +179,15 @@ class Timeline:
 
     @property
     def now(self) -> float:
-        """The simulated time, in seconds."""
+        """The current time of the simulation's virtual clock, in seconds."""
         return self._cluster.clock.seconds()
 
     @property
     def has_sites(self) -> bool:
-        """Whether the nodes have ``KVS_SITE``."""
+        """
+        Whether the simulated nodes are assigned to sites (data centers) by
+        ``KVS_SITE``.
+        """
         return bool(self._cluster.sites)
 
     @property
@@ -193,7 +202,8 @@ class Timeline:
     def round_trip_s(self, *, since: float) -> float:
         """
         Return the round trip between sites in seconds, plus the most that a slow
-        network has added since the time ``since``; 0 if the sum does not count as far.
+        network has added since the time ``since``.  Time limits of replies grow with
+        it; it is 0 if the sum is at most ``FAR_S``.
         """
         added = [trip_s for trip_s, at in self._delayed_at.items() if at >= since]
         round_trip_s = self._cluster.network.round_trip_s + max(added, default=0.0)
@@ -216,7 +226,10 @@ class Timeline:
         return None
 
     def has_all_data(self, process: Process) -> bool:
-        """Return whether a process has caught up as one of the first K members."""
+        """
+        Return whether a process is a replica that has caught up, and that every view
+        lists among its first K members (the replication factor).
+        """
         return process in self._replica_since
 
     def steady_primary(self, *, since: float) -> Name | None:
@@ -234,7 +247,10 @@ class Timeline:
         return None if unsteady or began > since else process.name
 
     def is_near_steady_primary(self, node: Name, *, since: float) -> bool:
-        """Return whether the primary is near a node, and unchanged since a time."""
+        """
+        Return whether the primary has been the same since the time ``since``, and is
+        within a round trip of ``FAR_S`` seconds of ``node``.
+        """
         primary = self.steady_primary(since=since)
         distance_s = self._cluster.network.distance_s
         return primary is not None and distance_s(node, primary) <= FAR_S
@@ -252,20 +268,24 @@ class Timeline:
         """
         Return the nodes that a kind of fault has affected since the time ``since``.
 
-        Unlike ``find``, this uses only what has been recorded, and does not call
-        ``look``.
+        Unlike ``find``, this uses only what has been recorded, and does not first
+        inspect the cluster for active faults.
         """
         return [name for name, at in self._last[cause].items() if name and at >= since]
 
     def all_since(self, since: float) -> list[tuple[Cause, Name | None]]:
-        """Return each fault that was recorded since a time, with the affected node."""
+        """
+        Return each kind of injected fault that was recorded since the time ``since``,
+        paired with the affected node, or with None if it affected all nodes.
+        """
         last = self._last.items()
         return [(c, n) for c, ats in last if ats for n in ats if ats[n] >= since]
 
     def awake_since(self, node: Name, since: float) -> float:
         """
-        Return the time ``since``, moved back by the length of the node's last pause if
-        that pause ended at or after ``since``.
+        Extend the period in which a fault excuses a node, because a suspended process
+        notices late that the fault is over: return the period's start ``since``, moved
+        back by the length of the node's last pause if that ended at or after ``since``.
         """
         ended = self.last_at(Cause.PAUSE, node)
         return since if ended < since else since - (ended - self._paused_at[node])
@@ -287,7 +307,10 @@ class Timeline:
         return at.update_view(kind, name)
 
     def view_changes(self, name: Name) -> None:
-        """Record a change of the members or of K that concerns a node."""
+        """
+        Record that an operator adds, removes or moves the member ``name``, or restarts
+        it with another replication factor.
+        """
         self.note(Cause.VIEW_CHANGE, name)
         if self._cluster.speaks:
             self.note(Cause.OLD_VIEW_CHANGE, name)

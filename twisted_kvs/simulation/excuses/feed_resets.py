@@ -18,15 +18,22 @@ class LostGraves:
     """Records when each node has last lost records of deletes (graves)."""
 
     def __init__(self, oracle: Oracle, graves_min: int) -> None:
-        """:param graves_min: how many graves every node must be able to keep."""
+        """
+        Start to track when nodes lose their records of compacted deletes (graves),
+        which the change feed needs.
+
+        :param graves_min: how many such records every node must be able to keep.
+        """
         self._oracle, self._graves_min = oracle, graves_min
         self._writes_before: dict[Name, int] = {}
-        """For each node, how many writes had been made when it last dropped records of
-        deletes.  The node may reset a feed reader that lacks one of these writes."""
+        """For each node, how many writes the simulation had made when the node last
+        dropped records of deletes.  A reader of its change feed that lacks one of these
+        writes may be told to start over (a reset)."""
 
     def committing(self, name: Name, commit: Commit, *, seals: int) -> None:
         """
-        Record whether a node may lose graves with this commit.
+        Record whether a disk commit may make a node lose records of compacted deletes
+        (graves), which excuses later resets of its change feed.
 
         :param seals: how many deletes all nodes have compacted so far.
         """
@@ -37,8 +44,9 @@ class LostGraves:
 
     def excuse_reset(self, name: Name, done: VersionVector) -> bool:
         """
-        Return whether a node may reset a reader that has received the writes ``done``:
-        the reader lacks a write from before the node lost graves.
+        Return whether a node may tell a reader of the change feed to start over (a
+        reset): the writes ``done`` that the reader has received lack one from before
+        the node last lost records of deletes.
         """
         earlier = islice(self._oracle.writes.values(), self._writes_before.get(name, 0))
         return not all(covered(write, done) for write in earlier)

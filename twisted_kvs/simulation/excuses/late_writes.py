@@ -48,7 +48,8 @@ class LateWrites:
 
     def excuse_of_key(self, key: str, known: VersionVector) -> Event | None:
         """
-        Return the event that excuses it if compaction has changed the winner of a key.
+        Return the kind of fault that excuses compaction for changing which version of a
+        key reads show; None if there is none.
 
         :param known: the version vector of the replica that shows the key.
         """
@@ -57,15 +58,19 @@ class LateWrites:
         return next(filter(None, (self.excuse(write.dot) for write in writes)), None)
 
     def lost(self, dots: Iterable[Dot]) -> None:
-        """Record writes whose last disk is gone; a backup may bring them back."""
+        """
+        Record writes whose only copies were on lost disks.  Compaction need not wait
+        for them, although a restored backup may bring them back.
+        """
         for dot in dots:
             self._late.setdefault(dot, Event.LOST_WRITE)
             self.outside.setdefault(dot, Event.LOST_WRITE)
 
     def minted(self, write: Write, *, is_copy: bool) -> None:
         """
-        Record a new write, and whether it ranks before an earlier delete: by a wrong
-        clock, or as a renewal at a node whose old disk lacks the delete.
+        Record a new write.  Excuse compaction for not waiting for it if its timestamp
+        is below that of an earlier delete of its key: by a wrong clock, or because it
+        changes the TTL at a node whose restored disk lacks the delete.
 
         :param is_copy: whether the write repeats, under a new dot, one that the cluster
             had given up as lost (R28).
@@ -83,8 +88,9 @@ class LateWrites:
 
     def _renews_from_old_disk(self, write: Write, delete: Write) -> bool:
         """
-        Whether a write is a renewal at a partitioned node, which lacks a delete because
-        it got an old disk afterwards.
+        Return whether ``write`` changes the TTL of a deleted value at a node that
+        cannot know ``delete``: the node was restored from an old disk after the delete,
+        and a partition may have kept it from catching up.
         """
         timeline = self._timeline
         restored_at = timeline.last_at(Cause.OLD_DISK, actor_name(write.actor))
@@ -138,7 +144,8 @@ class LateWrites:
 
     def _reported_beside(self, name: Name) -> VersionVector:
         """
-        Return the writes that some running node other than ``name`` is sure to report.
+        Return the version vector of the writes that some running node other than
+        ``name`` has on disk, and so is sure to report to its peers in gossip.
 
         If a node runs twice, either process may report, so both must have the write.
         """
@@ -162,9 +169,9 @@ class LateWrites:
         self, vv: VersionVector, had: VersionVector, event: Event, *, late: bool
     ) -> None:
         """
-        Record ``event`` as the reason why no member has the writes that ``vv`` covers
-        and the members' version vector ``had`` does not.  With ``late``, also excuse
-        compaction for not waiting for them.
+        Record the writes that a node has (version vector ``vv``) and the cluster's
+        members lack (``had``), with the kind of fault ``event`` as the reason.  With
+        ``late``, also excuse compaction for not waiting for them.
         """
         for actor, counter in vv.items():
             for number in range(had.get(actor, 0) + 1, counter + 1):

@@ -33,21 +33,24 @@ class OutdatedCopies:
         self._removed_at: dict[Name, float] = {}
         """For each removed node, since when any process has seen it as removed."""
         self.last_removed: dict[Name, float] = {}
-        """For each node, the last time at which any process saw it as removed."""
+        """For each node, the last time at which any process's view had it as removed
+        from the cluster."""
         self._told: set[Name] = set()
         """The removed nodes that have learned of their own removal."""
         self._astray_at: dict[Name, float] = {}
         """For each node, the last time at which the other nodes could drop CRDT history
         without waiting for it."""
         self._left_at: dict[Name, float] = {}
-        """For each node, the last time at which it had been removed for 30 s or
-        more."""
+        """For each node, the last time at which it had been out of the cluster for so
+        long that compaction no longer waits for its writes (``leaving_s``, by default
+        30 s)."""
         self._kept_until: dict[Name, float] = {}
         """For each node that the other nodes have not waited for, the earliest time at
         which they could drop CRDT history that it still needs."""
         self.revivable: dict[Effect, float] = {}
-        """The removed additions and increments that an outdated copy still contains,
-        each with the time from which the history of its removal may be dropped."""
+        """The removed additions and increments of CRDTs that may come back, because a
+        node's outdated copy still contains them.  Each has the time from which the
+        other nodes may forget its removal."""
 
     def started(self, process: Process) -> None:
         """

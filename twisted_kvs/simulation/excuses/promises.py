@@ -19,9 +19,9 @@ SILENT_S = 3.0
 """Seconds after a replica has fallen silent in which nodes still send requests to
 it."""
 WAITS_S = 7.0
-"""Seconds of waiting for a replica with all data after which a Redis write may get
-``UNKNOWN`` instead of ``TRYAGAIN``, if one of the node's attempts to forward it may
-have run."""
+"""Seconds after which a Redis write that finds no replica with all data may fail with
+``UNKNOWN`` (it may have run) instead of ``TRYAGAIN`` (it has not): by then, one of the
+node's attempts to forward it may have run."""
 DISK_RETRY_S = 1.5
 """Seconds after a disk was full or slow in which writes may still be refused: a node
 retries a full disk once a second."""

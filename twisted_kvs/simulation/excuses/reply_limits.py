@@ -55,6 +55,9 @@ def reply_limit_s(timeline: Timeline, node: Name, sent: float, *, plain: bool) -
 
 
 def count_reply(timeline: Timeline, verdicts: Verdicts, sent: float) -> None:
-    """Count the time of a Redis reply as excused if a slow network raised its limit."""
+    """
+    Count one check of a Redis reply's time limit in the simulator's statistics: as
+    excused if a slow network has raised the limit, else as judged.
+    """
     is_slow = timeline.round_trip_s(since=sent - _RECENT_S) > timeline.far_s
     verdicts.judges("answers: round trips", Cause.SLOW_NETWORK if is_slow else None)

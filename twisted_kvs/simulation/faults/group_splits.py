@@ -34,13 +34,13 @@ MOMENTS: Mapping[str, Callable[[Process], object]] = {
     "demoted": lambda p: p.node.replica.holds_all and not p.node.members.is_replica,
     "removed": lambda p: p.node.members.removed,
 }
-"""Named tests for the states of a machine in which a split into groups is risky, such
-as during a commit."""
+"""The states of a simulated process in which a restart with more groups (shards) is
+risky, such as during a commit: each name with the predicate that detects it."""
 UNDISTURBED = frozenset(
     {"reconnect_and_read", "race", "script", "stop", "restart_at_work"}
 )
-"""The operations whose clients do not expect a node to restart; splits wait for their
-end."""
+"""The simulator operations whose clients do not expect a node to restart; restarts with
+more groups (shards) are postponed until these end."""
 UNDIVIDED = frozenset(
     {
         "remove_during_write",
@@ -49,8 +49,9 @@ UNDIVIDED = frozenset(
         "remove_all_replicas",
     }
 )
-"""The scenarios that check the state after a healed partition, and so need all machines
-to have the same number of groups."""
+"""The simulator scenarios that check the state after a healed partition.  All machines
+must have the same number of groups (shards) for them, or they cannot reach each
+other."""
 
 
 class _Due(NamedTuple):
@@ -73,15 +74,16 @@ class GroupSplits:
         """The number of groups (shards) that all machines have after the last split."""
         self._due: list[_Due] = []
         self._awaited: list[tuple[str, int, int]] = []
-        """The arguments of each ``split_at_state`` operation that still waits for a
-        machine to reach the state in which it is to be split into more groups."""
+        """The pending restarts with more groups (shards) that wait for a machine to
+        reach a risky state, such as a commit: the arguments of each
+        ``split_at_state``."""
         self._held = False
 
     @operation
     def split_one(self, node: int, groups: int) -> None:
         """
-        Restart one machine with more groups; if it is down, it splits at its next
-        start.
+        Reshard one simulated machine: restart it with more groups (shards).  If it is
+        down, it gets them at its next start.
         """
         cluster, name = self._cluster, self._testbed.at(node)
         self._wanted = max(self._wanted, groups)
@@ -99,8 +101,8 @@ class GroupSplits:
     @operation
     def split_all(self, node: int, groups: int, gap_ms: int) -> None:
         """
-        Restart all machines with more groups, ``gap_ms`` apart, while other operations
-        go on.
+        Reshard the simulated cluster: restart all machines with more groups (shards),
+        ``gap_ms`` apart, while other operations go on.
         """
         self._wanted, now = max(self._wanted, groups), self._cluster.clock.seconds()
         for offset in range(len(self._testbed.names)):
@@ -112,8 +114,8 @@ class GroupSplits:
     @operation
     def split_at_state(self, moment: str, groups: int, gap_ms: int) -> None:
         """
-        Split all machines, beginning with the first one that reaches the state
-        ``moment`` of ``MOMENTS``.
+        Restart all simulated machines with more groups (shards) as soon as one of them
+        is in the risky state named ``moment``, such as a commit; that one goes first.
         """
         self._wanted = max(self._wanted, groups)
         self._awaited.append((moment, groups, gap_ms))

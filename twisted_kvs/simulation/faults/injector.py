@@ -133,7 +133,7 @@ class FaultInjector:
 
     @operation
     def delay(self, milliseconds: int) -> None:
-        """Delay each message by up to ``milliseconds``."""
+        """Make the simulated network delay each message by up to ``milliseconds``."""
         self.cluster.network.faults.delay_s = (DELAY_S[0], milliseconds / 1000)
 
     @operation
@@ -204,7 +204,10 @@ class FaultInjector:
             self.restart(node)
 
     def _until_sent(self, node: int, other: int, kind: str) -> bool:
-        """Wait until two nodes send a message of this kind, which is under way then."""
+        """
+        Run the simulation until a ``kind`` message is in flight between two nodes, so
+        that a fault can strike then; return False if none is sent in time.
+        """
         one = self.at(node)
         two = self.at(other if self.at(other) != one else node + 1)
         last_sent = self.cluster.network.last_sent
@@ -237,7 +240,7 @@ class FaultInjector:
 
     @operation
     def update(self, node: int) -> None:
-        """Upgrade a node: restart a node of the last release with the current one."""
+        """Upgrade a node that runs the previous release: restart it on this code."""
         if self.cluster.speaks.pop(self.at(node), None) is not None:
             self.restart(node)
             self.events["updated"] += 1
@@ -245,7 +248,8 @@ class FaultInjector:
     @operation
     def reinstall(self, node: int) -> None:
         """
-        Upgrade all nodes except ``node``, and give the node after it an empty disk.
+        Simulate a disk loss during a rolling upgrade: upgrade all nodes except
+        ``node``, then restart the next node with an empty disk.
         """
         for offset in range(1, len(self.names)):
             self.update(node + offset)
@@ -310,7 +314,7 @@ class FaultInjector:
             )
 
     def _resume(self, process: Process, pause: int) -> None:
-        """Resume a process, unless it has died or this pause was ended before."""
+        """Resume a suspended process, unless it has died or this pause is over."""
         began = process.paused_at
         if began is None or self.testbed.pauses.get(process.boot_id) != pause:
             return
@@ -355,8 +359,8 @@ class FaultInjector:
     @operation
     def twin(self, node: int, clone: bool) -> None:
         """
-        Start a second process under a node's name, on an empty disk or a copy of the
-        node's.
+        Simulate a node that runs twice by mistake: start a second process under its
+        name, on an empty disk or a copy of the node's.
         """
         name = self.at(node)
         if name in self.cluster.twins or name in self.testbed.new_nodes:
@@ -476,8 +480,8 @@ class FaultInjector:
 
     def new_name(self) -> Name | None:
         """
-        Register the name of an additional node, and return it; None if there are
-        enough.
+        Register and return the name of a node that is to join the simulated cluster;
+        None if ``NEW_NODES_MAX`` have been added.
         """
         if len(self.testbed.new_nodes) >= NEW_NODES_MAX:
             return None
@@ -534,8 +538,8 @@ class FaultInjector:
     @operation
     def repair_nodes(self) -> None:
         """
-        End all faults of nodes: repair disks, stop twins, and upgrade, start and resume
-        all nodes.
+        End all faults of nodes: repair disks, kill second processes under a node's
+        name, and upgrade, start and resume all nodes.
         """
         for index in range(len(self.names)):
             self.stop_twin(index)

@@ -20,7 +20,7 @@ class Joins:
     def __init__(
         self, testbed: Testbed, clients: Clients, injector: FaultInjector
     ) -> None:
-        """Prepare the operations on these clients and faults."""
+        """Set up the simulator operations in which new nodes join through seeds."""
         self.testbed, self.cluster, self.names = testbed, testbed.cluster, testbed.names
         self.clients = clients
         self.injector = injector

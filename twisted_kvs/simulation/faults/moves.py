@@ -30,7 +30,8 @@ class Moves:
         self._testbed, self._clients, self._injector = testbed, clients, injector
         self._cluster = testbed.cluster
         self._asked = 0
-        """The number of requested moves that have no answer yet."""
+        """The number of unanswered operator requests to move a member to the end of the
+        view."""
 
     @operation
     def move(self, at: int, place: int) -> None:
@@ -62,8 +63,8 @@ class Moves:
     @operation
     def rotate(self, at: int, key: int, times: int) -> None:
         """
-        Move the first replica to the end of the view ``times`` times, while clients go
-        on.
+        Move the first replica to the end of the view (the list of members) ``times``
+        times, so that other nodes become replicas, while clients send requests.
         """
         for number in range(times):
             self._clients.write_at_same_time(number, at + number, key)
@@ -97,9 +98,10 @@ class Moves:
 
     def _move_twice(self, at: int, theirs: View) -> None:
         """
-        Move members to the end of the view twice at one node, so that its own entry in
-        the view outranks a single change.  Check that this does not undo its removal in
-        the view ``theirs``.
+        Check that reordering the view cannot undo a concurrent removal.  The node
+        ``at`` moves the first member and then itself to the end, so that its entry in
+        the view outranks a single change; merged with the view ``theirs``, which has
+        removed the node, it must stay removed.
         """
         name, nodes = self._testbed.at(at), self._cluster.nodes
         for last in (False, True):

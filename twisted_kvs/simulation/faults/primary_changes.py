@@ -1,4 +1,7 @@
-"""Operations that restart, remove or move the primary while clients race (R38)."""
+"""
+Simulator operations that restart, remove or move the primary while clients send
+concurrent requests for the same keys (R38).
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,8 @@ from .quiet_periods import QuietPeriods
 
 class PrimaryChanges:
     """
-    The operations that hand the primary over in a settled cluster, while clients race.
+    The simulator operations that make another replica the primary in an otherwise
+    healthy cluster, while clients send concurrent requests for the same keys.
     """
 
     def __init__(
@@ -66,8 +70,10 @@ class PrimaryChanges:
 
     def _begin_race(self, draw: int) -> int:
         """
-        Pause the faults, and start concurrent requests of Redis and HTTP clients.
-        Return the number of the primary, or of any node if there is no primary.
+        Prepare a simulated change of the primary: pause the faults, and start
+        concurrent requests of Redis and HTTP clients.
+
+        Return the node index of the primary, or of any node if there is no primary.
         """
         self._redis_races.finish()
         self._quiet_periods.suspend_faults()

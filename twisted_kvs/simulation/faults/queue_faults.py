@@ -13,7 +13,10 @@ from .injector import FaultInjector
 
 
 class QueueFaults:
-    """The faults that only histories of job queues have."""
+    """
+    The faults that the simulator injects only in runs whose clients use Redis lists and
+    sorted sets as job queues.
+    """
 
     def __init__(
         self, testbed: Testbed, injector: FaultInjector, clients: QueueClients
@@ -49,7 +52,10 @@ class QueueFaults:
 
     @operation
     def restore_at_work(self, node: int, draw: int) -> None:
-        """A node restarts from a backup that was made before some pushes and pops."""
+        """
+        Back up a node's disk, let clients push and pop jobs, and restart the node from
+        that backup.
+        """
         self._injector.backup(node)
         self._clients.work_queue(draw)
         self._cluster.advance(draw % 5)

@@ -42,8 +42,9 @@ class SiteFaults:
     @operation
     def restart_site(self, node: int, draw: int) -> None:
         """
-        The first two nodes of a site are stopped in order and started again, one after
-        the other.  The site's Redis clients race during each stop and each start.
+        Simulate a rolling restart at a site (data center): its first two nodes are
+        stopped gracefully and started again, one after the other.  The site's Redis
+        clients send concurrent commands during each stop and each start.
         """
         self._redis_races.finish()
         self._quiet_periods.suspend_faults()
@@ -63,7 +64,7 @@ class SiteFaults:
         self._testbed.events["site restarted"] += 1
 
     def _site_of(self, node: int) -> list[int]:
-        """Return the numbers of all nodes at the site of a node."""
+        """Return the indexes of all simulated nodes at the same site as ``node``."""
         locations = self._testbed.cluster.network.locations
         sites = [locations.get(name) for name in self._testbed.names]
         return [i for i, site in enumerate(sites) if site == sites[node % len(sites)]]

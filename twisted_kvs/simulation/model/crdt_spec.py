@@ -30,7 +30,8 @@ INCREMENTS_MAX = 40
 another power of two, and their sum must fit into a score."""
 WRITTEN = 2**INCREMENTS_MAX
 TIE_US = 1000
-"""Microseconds within which the model accepts either of two writes as the later one."""
+"""If the timestamps of two concurrent writes to a CRDT differ by at most this many
+microseconds, the reference model accepts either as the last writer."""
 _WHOLE = frozenset({"SET", "DEL"})
 """The commands that replace a whole value, rather than one field or member."""
 _COUNTS = frozenset({"INCRBY", "HINCRBY", "ZINCRBY"})
@@ -51,7 +52,8 @@ class Effect:
     cell: str
     number: int
     counts: bool
-    """Whether the command is an increment, rather than a write of a number."""
+    """Whether this change of a CRDT is an increment, such as HINCRBY, rather than a
+    write of a number, such as HSET."""
     origin: Write
     latest_us: int
     """The latest timestamp, in microseconds, that this addition or increment may have
@@ -65,15 +67,17 @@ class Ttl:
     """
 
     expires: int
-    """The wall-clock time of the expiry in microseconds; 0: never."""
+    """The wall-clock time in microseconds at which the key expires by this TTL change;
+    0: never."""
     name: Dot | int | None = None
-    """What identifies the TTL change: the dot of its version, or a plain value's
-    timestamp."""
+    """What tells this change of a key's TTL from others in the reference model: the id
+    (dot) of the write that made it, or a plain value's timestamp."""
     origin: Write | None = field(default=None, compare=False, repr=False)
 
 
 NO_TTL = Ttl(0)
-"""The model's TTL of a value that has never been given one."""
+"""The TTL, in the reference model of CRDTs, of a value that has never been given
+one."""
 
 
 @dataclass(slots=True, eq=False)
@@ -88,27 +92,28 @@ class ModelVersion:
     """The latest timestamp, in microseconds, that the additions and increments of this
     CRDT version may have when last writer wins decides."""
     made_at: float = 0.0
-    """When the version was made, in virtual time."""
+    """The simulated time at which this version of a CRDT was written."""
     started_at: float = 0.0
-    """When the writing process was started, in virtual time; 0 if no command made the
-    version."""
+    """The simulated time at which the process that wrote this version of a CRDT was
+    started; 0 if no Redis command made the version."""
     passed_us: int = 0
-    """The latest time that any wall clock had shown when the version was made."""
+    """The latest time that the wall clock of any simulated node had shown when this
+    version of a CRDT was written."""
     is_behind: bool = True
-    """Whether the wall clock of the node that wrote this version may have been behind
-    the latest time that any wall clock had shown (``passed_us``)."""
+    """Whether the node that wrote this version of a CRDT may have had a lagging wall
+    clock: behind the latest time that any node's clock had shown (``passed_us``)."""
     added: set[Effect] = field(default_factory=set)
     removed: set[Effect] = field(default_factory=set)
     unsure: set[Effect] = field(default_factory=set)
     """The additions and increments that may be missing from this version of a CRDT
     although no command has removed them, because a fault or an expiry excuses it."""
     undone: set[Effect] = field(default_factory=set)
-    """The additions and increments of a CRDT whose removal may be lost: it was made in
-    versions that this version replaced without having received them."""
+    """Removed additions and increments of a CRDT that may come back: a SET or DEL
+    replaced the versions that removed them, at a node that had not received those."""
     missed: set[ModelVersion] = field(default_factory=set)
-    """The versions of the key that became stable (confirmed by all members) at a node
-    that lacked this version.  The CRDT may have dropped the history that is needed to
-    merge this version with them."""
+    """The versions of this CRDT that became stable (confirmed by all members) at a node
+    that lacked the version modeled here.  That node may have dropped the history that
+    is needed to merge them with it."""
     ttls: set[Ttl] = field(default_factory=lambda: {NO_TTL})
     """The TTLs that the model allows for this version of a CRDT; the real version must
     have one of them."""
@@ -119,14 +124,20 @@ class ModelVersion:
         return self.added - self.removed
 
     def take(self, other: ModelVersion) -> None:
-        """Merge in all additions and removals that another version has seen."""
+        """
+        Merge into this model of a CRDT version all additions and removals that another
+        version has seen.
+        """
         self.added |= other.added
         self.removed |= other.removed
         self.unsure |= other.unsure
         self.undone |= other.undone
 
     def remove(self, cell: str | None = None) -> None:
-        """Remove the observed effects of one field or member, or of the whole value."""
+        """
+        In this model of a CRDT version, remove the additions and increments that it has
+        certainly seen: those of one field or member, or with None, of the whole value.
+        """
         self.removed |= {e for e in self.added - self.unsure if cell in (None, e.cell)}
 
     def run(self, words: Words) -> None:
@@ -153,9 +164,10 @@ class Bounds(NamedTuple):
 
     def demand(self, shown: Numbers) -> None:
         """
-        Check that the numbers which a CRDT shows lie within these bounds.
+        Check that each number which a real CRDT shows results from all the additions
+        and increments that it must contain, and some of those that it may contain.
 
-        :raises AssertionError: if no effects within the bounds add up to it.
+        :raises AssertionError: if no such choice adds up to the number.
         """
         for cell in sorted({effect.cell for effect in self.may}.union(shown)):
             must, may = ([e for e in some if e.cell == cell] for some in self)
@@ -179,7 +191,11 @@ class Bounds(NamedTuple):
 
 
 def _is_sum(number: int, powers: Sequence[int]) -> bool:
-    """Return whether some of these powers of two add up to a number."""
+    """
+    Return whether ``number`` is the sum of some of ``powers``.  Each simulated
+    increment is another power of two, so this tells whether increments explain a
+    counter's value.
+    """
     for power in sorted(powers, reverse=True):
         number -= power * (power <= number)
     return number == 0
@@ -195,7 +211,10 @@ def _spell(effects: Iterable[Effect]) -> str:
 
 
 def cell_of(words: Words) -> str:
-    """Return the field or member that a command names; a string has no name."""
+    """
+    Return the hash field or set member that a Redis command names; empty for a command
+    on a string or on the whole key.
+    """
     if words[0] in {*_WHOLE, "INCRBY", "PEXPIRE"}:
         return ""
     return words[-1 if words[0] in {"ZADD", "ZINCRBY"} else 2]
@@ -210,7 +229,8 @@ def only_removes(words: Words) -> bool:
 
 def ends_whole(run: Sequence[Words]) -> bool:
     """
-    Return whether commands replace a whole value by SET or DEL, and then add nothing.
+    Return whether a sequence of Redis commands on one CRDT key replaces the whole value
+    by SET or DEL, with no addition or increment after that.
     """
     idle = {"PEXPIRE", *_REMOVES} - _WHOLE
     names = [words[0] for words in run if words[0] not in idle]
@@ -219,7 +239,8 @@ def ends_whole(run: Sequence[Words]) -> bool:
 
 def is_plain(write: Write) -> bool:
     """
-    Return whether a write is a plain value or a delete, rather than a CRDT or a seal.
+    Return whether a write is a plain value or a delete, rather than a version of a CRDT
+    or the tombstone that compaction writes (a seal).
     """
     return write.ts >= 0 and not merges(write.value)
 
@@ -233,5 +254,8 @@ def numbers_of(value: bytes | None) -> Numbers:
 
 
 def number_of(text: bytes) -> int:
-    """Parse the number in a string, field or score; empty text counts as 0."""
+    """
+    Parse the number that a simulated client has stored in a string, hash field or
+    score; empty text, as of a set member, counts as 0.
+    """
     return int(text.strip(b'"') or 0)

@@ -29,7 +29,8 @@ from .oracle import Write, covered, shown_of
 
 def plain_ttl(write: Write) -> Ttl:
     """
-    Return the TTL of a plain value; TTL changes to the same expiry compare equal (R31).
+    Return the TTL of a plain value's write as the reference model of CRDTs records it.
+    Changes of one value's TTL to the same expiry compare equal (R31).
     """
     return Ttl(write.expires, write.ts, write)
 
@@ -89,7 +90,10 @@ def _cells(sibling: ModelVersion) -> set[str]:
 
 
 def _is_left(sibling: ModelVersion, bounds: Bounds) -> bool:
-    """Return whether the merged value certainly shows a part of a sibling."""
+    """
+    Return whether something of one concurrent version of a CRDT is certain to be left
+    in the merged value; only then must that version's TTL count.
+    """
     # Of concurrent writes of a string, only the later one is shown.
     strings = [e for e in bounds.may if not (e.cell or e.counts)]
     return any(
@@ -100,8 +104,8 @@ def _is_left(sibling: ModelVersion, bounds: Bounds) -> bool:
 
 def _has_changed(other: ModelVersion, ttl: Ttl, holder: ModelVersion) -> bool:
     """
-    Return whether the sibling ``other`` has certainly seen ``ttl``, the TTL of the
-    sibling ``holder``, and changed it.
+    Of two concurrent versions of a CRDT, return whether ``other`` has certainly seen
+    ``ttl``, the TTL of ``holder``, and changed it, so that ``ttl`` no longer counts.
     """
     # Joins may have led each of two siblings to drop the TTL of the other one.
     is_mutual = any(_may_have_changed(holder, own) for own in other.ttls - {NO_TTL})
@@ -110,8 +114,8 @@ def _has_changed(other: ModelVersion, ttl: Ttl, holder: ModelVersion) -> bool:
 
 def _has_seen(other: ModelVersion, ttl: Ttl) -> bool:
     """
-    Return whether a sibling of a CRDT has seen a TTL, or a later change of the TTL of
-    the same plain value.
+    Return whether the version ``other`` of a CRDT was written with knowledge of the TTL
+    change ``ttl``, or of a later change of the TTL of the same plain value.
     """
     # A renewal is concurrent with its value if that comes after a lost write.
     renewed = ttl.origin
@@ -139,12 +143,18 @@ def _length(ttl: Ttl) -> float:
 
 
 def has_expired(ttls: Iterable[Ttl], wall_us: int) -> bool:
-    """Return whether any of these TTLs has ended."""
+    """
+    Return whether a CRDT may have expired by the wall-clock time ``wall_us``, given the
+    TTLs that the reference model allows for it.
+    """
     return any(0 < ttl.expires <= wall_us for ttl in ttls)
 
 
 class Before(NamedTuple):
-    """The possible TTLs and contents of a CRDT before commands run on it."""
+    """
+    What the reference model allows as the TTL and the content of a CRDT before a node
+    runs Redis commands on it; the TTL after them is derived from this.
+    """
 
     ttls: set[Ttl]
     bounds: Bounds
@@ -153,7 +163,10 @@ class Before(NamedTuple):
 def ttls_after(
     run: Sequence[Words], before: Before, write: Write, wall_us: int
 ) -> set[Ttl]:
-    """Return the TTLs that a version may have, given the commands that made it."""
+    """
+    Return the TTLs that the reference model allows for a CRDT after the Redis commands
+    ``run``, which made the version ``write`` from the state ``before``.
+    """
     ttls = before.ttls
     must, may = ({effect.cell for effect in some} for some in before.bounds)
     for words in run:

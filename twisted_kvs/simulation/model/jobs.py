@@ -34,7 +34,7 @@ def jobs_in(found: object) -> list[int]:
 
 
 class Act(Enum):
-    """What a command or transaction does to a queue."""
+    """What a simulated client's Redis command or transaction does to a job queue."""
 
     PUSH = auto()
     POP = auto()
@@ -51,13 +51,17 @@ class Act(Enum):
 
 @dataclass(eq=False, slots=True)
 class QueueCall:
-    """One command or transaction of a producer or consumer, with its reply."""
+    """
+    One Redis command or transaction of a simulated producer or consumer of a job queue,
+    with its reply.
+    """
 
     act: Act
     key: str
     commands: list[list[bytes]] = field(repr=False)
     left: bool = True
-    """Whether the call uses the left end of its list, rather than the right one."""
+    """Whether this Redis command uses the left end of a job queue's list, as LPUSH and
+    LPOP do, rather than the right one."""
     timeout_s: float | None = None
     """The timeout in seconds of a blocking call such as BLPOP, infinity if it waits
     forever; None if the call does not block."""
@@ -65,15 +69,17 @@ class QueueCall:
     node: Name | None = None
     sent: float = 0.0
     ended: float = math.inf
-    """The time at which the call got its reply, or its connection was closed."""
+    """The simulated time at which this command on a job queue got its reply, or its
+    connection was closed; infinity until then."""
     answered: bool = False
-    """Whether the call has got a reply that is no error."""
+    """Whether this command on a job queue has got a reply that is no error."""
     error: str = ""
     missed: bool = False
-    """Whether the reply is 0: the call has found nothing to remove."""
+    """Whether this command on a job queue, such as LREM, has got the reply 0: it has
+    found nothing to remove."""
     jobs: list[int] = field(default_factory=list)
-    """The numbers of the queue elements that the call sends as arguments, or else of
-    those in its reply."""
+    """The numbers of the jobs that this Redis command sends as arguments, as a push
+    does, or else of those in its reply, as for a pop."""
 
     def __str__(self) -> str:
         names = " ".join([words[0].decode() for words in self.commands])

@@ -24,8 +24,9 @@ double their number."""
 NO_SUCH_KEY = "ERR no such key"
 """The only error reply that the model of Redis gives."""
 SUMS_FROM = 1_000_000
-"""The number from which Lua scripts count, so that values which scripts make or copy
-lie above those that are written only once."""
+"""The start value of the counter that a simulated client's Lua script increments.
+Values that scripts compute or copy may be written more than once, and are kept above
+this number, apart from the unique values of other writes."""
 LUA = {
     "release": (
         "if redis.call('GET', KEYS[1]) == ARGV[1] then "
@@ -62,19 +63,27 @@ class RaceCall:
     is_transaction: bool = False
     reply: object = None
     sent: float = math.inf
-    """When the call was sent; minus infinity for a read that may be stale, infinity if
-    the call has not run."""
+    """When a simulated client sent this Redis command: the earliest time at which it
+    may take effect in a linearizable order.  Minus infinity for a read that may be
+    stale, infinity if the command has not run."""
     answered: float = math.inf
-    """When the reply came; infinity without a reply, so that the call may or may not
-    have run."""
+    """When a simulated client got the reply to this Redis command; infinity without a
+    reply, in which case the command may or may not have run."""
 
     def __str__(self) -> str:
-        """Return a line for the report of a violation."""
+        """
+        Return the times, Redis commands and reply of this call as one line, for the
+        report of a failed linearizability check.
+        """
         text = "; ".join(" ".join(words) for words in self._framed())
         return f"{self.sent} to {self.answered}: {text} -> {self.reply!r}"
 
     def wire(self) -> tuple[Words, ...]:
-        """Return the commands that the client sends; the last one gets the reply."""
+        """
+        Return this call as the Redis commands that a simulated client sends: with MULTI
+        and EXEC for a transaction, and the source of scripts.  The reply to the last
+        one is that of the call.
+        """
         return tuple(
             (name, LUA[rest[0]], *rest[1:]) if name == "EVAL" else (name, *rest)
             for name, *rest in self._framed()
@@ -90,7 +99,7 @@ class RedisState(NamedTuple):
     """The state of the model of a single Redis: its keys, and what clients WATCH."""
 
     held: frozenset[tuple[str, tuple[Value, int]]] = frozenset()
-    """Each key with its value and its time to live."""
+    """The data in the model of a single Redis: each key with its value and its TTL."""
     watches: frozenset[tuple[int, str]] = frozenset()
     """The keys that clients WATCH in the model of Redis, as pairs of client and key."""
     spoilt: frozenset[int] = frozenset()
@@ -151,7 +160,10 @@ class _Keys:
         return self._change(words, value, life)
 
     def _script(self, name: str, arguments: Sequence[str]) -> object:
-        """Do what a script of ``LUA`` does with its keys and arguments."""
+        """
+        Apply a simulated client's Lua script, given by its name in ``LUA``, to the
+        model of Redis, and return its reply.  The scripts are imitated in Python.
+        """
         key = arguments[0]
         old = self.run(("GET", key))
         assert old is None or isinstance(old, bytes)
@@ -168,7 +180,10 @@ class _Keys:
         return old
 
     def _across(self, words: Words) -> object:
-        """Run a command in which one key depends on another."""
+        """
+        Run EXISTS, MSETNX, RENAME, RENAMENX or COPY, whose results depend on several
+        keys, on the model of Redis; return the reply.
+        """
         name, *rest = words
         if name == "EXISTS":
             return sum(key in self.held for key in rest)
@@ -216,7 +231,10 @@ class _Keys:
         return members
 
     def _change(self, words: Words, value: Value | None, life: int) -> object:
-        """Run GETDEL, GETEX, EXPIRE or PERSIST, which do nothing to a missing key."""
+        """
+        Run GETDEL, GETEX, EXPIRE or PERSIST on the model of Redis, and return the
+        reply.  They do nothing to a missing key.
+        """
         name, key, *_ = words
         assert name in {"GETDEL", "GETEX", "EXPIRE", "PERSIST"}, f"no model of {words}"
         wanted = FOREVER if "PERSIST" in words else words[-1]

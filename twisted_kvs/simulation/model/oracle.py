@@ -22,16 +22,17 @@ class Write:
     counter: int
     key: str
     value: bytes | None
-    """The value that was written; None for a tombstone."""
+    """The value that this write gives its key; None for a tombstone."""
     ts: int
-    """The timestamp in microseconds; below 0 for a seal, a tombstone that never wins
-    against a value."""
+    """The timestamp of this write in microseconds, for last writer wins; below 0 for
+    compaction's tombstone (a seal), which never wins against a value."""
     past: VersionVector = field(hash=False)
     expires: int = 0
-    """When the value expires, by the wall clock of the node that is asked; 0: never."""
+    """The time in microseconds at which this write's value expires, by the wall clock
+    of the node that a client reads from; 0: never."""
     evicted: tuple[tuple[Actor, int, int], ...] = ()
-    """If this write is the tombstone of an eviction: the actor, counter and timestamp
-    of each evicted write that it records."""
+    """If this write is the tombstone that a node leaves when it evicts a key: the
+    writer (actor), counter and timestamp of each evicted write that it records."""
 
     @property
     def dot(self) -> Dot:
@@ -40,7 +41,8 @@ class Write:
     @property
     def rank(self) -> tuple[int, tuple[int, ...], str, int]:
         """
-        The sort key for last writer wins: the greatest wins.  Only for IPv4 names.
+        The sort key of this write for last writer wins: the greatest wins.  The writing
+        node's address breaks ties of timestamps, and must be IPv4.
         """
         host, port = self.actor.partition("#")[0].split(":")
         address = (*(int(part) for part in host.split(".")), int(port))
@@ -63,7 +65,7 @@ def reaped(write: Write, seals: Iterable[Write], floor: VersionVector) -> bool:
 
 
 def after(later: Write, earlier: Write) -> bool:
-    """Return whether ``later`` was made with knowledge of ``earlier``."""
+    """Return whether the write ``earlier`` is in the causal past of ``later``."""
     # Writes of one batch come after each other, but not after themselves.
     return later is not earlier and covered(earlier, later.past)
 
@@ -77,7 +79,7 @@ def twins(one: Write, other: Write) -> bool:
 
 
 def covered(write: Write, vector: VersionVector) -> bool:
-    """Return whether a vector covers a write."""
+    """Return whether a write is among those that a version vector stands for."""
     return vector.get(write.actor, 0) >= write.counter
 
 
@@ -141,8 +143,8 @@ class Oracle:
         self.writes: dict[Dot, Write] = {}
         self.by_key: dict[str, list[Write]] = {}
         self.unfinished: dict[Dot, Dot] = {}
-        """For each write of an atomic batch but the last, the dot of the batch's last
-        write."""
+        """For each write of an atomic batch of several keys but the last, the id (dot)
+        of the batch's last write, with which the batch is complete."""
         self.given_up: set[Dot] = set()
         """The writes that any node has ever declared lost because no member had them,
         even if they have returned since (R28)."""
@@ -190,11 +192,12 @@ class Oracle:
         self, vector: VersionVector, foreign: Container[str] = ()
     ) -> None:
         """
-        Check that a vector covers, with every write, the past of that write (R3, H7).
+        Check that a version vector is causally closed: with every write, it covers the
+        causal past of that write (R3, H7).
 
-        :param foreign: keys of other groups.  Their versions have left with a split, so
-            a node may cover one and never hear of its past.
-        :raises AssertionError: if it does not.
+        :param foreign: keys of other groups (shards).  Their versions have left with a
+            split, so a node may cover one and never hear of its past.
+        :raises AssertionError: if it is not closed.
         """
         for write in self.writes.values():
             if covered(write, vector) and write.key not in foreign:
@@ -207,10 +210,11 @@ class Oracle:
         self, key: str, vector: VersionVector, *, seals: bool = True
     ) -> list[Write]:
         """
-        Return the siblings of a key if exactly the writes in ``vector`` are known.
+        Return the siblings (concurrent versions) that a key has if exactly the writes
+        in the version vector ``vector`` are known.
 
-        :param seals: False: as if compaction had replaced no tombstone with a seal,
-            and no key had been evicted.
+        :param seals: False: as if compaction had written none of its own tombstones
+            (seals), and no key had been evicted.
         """
         known = [
             w
@@ -227,9 +231,10 @@ class Oracle:
         Yield each set of siblings that a node may have of a key, given its version
         vector and the writes that it has given up as lost (R28).
 
-        Given-up writes do not count at the node; those that return have copies.  Only a
-        dropped seal (compaction's tombstone) has none.  Its effect comes with a full
-        join, which the node may have taken or not.
+        Given-up writes do not count at the node; if one turns up again, it is written
+        anew under another dot.  A given-up seal (compaction's tombstone) that was
+        already dropped is not: it takes effect only by a full state transfer from a
+        peer, which the node may or may not have had.  So both cases are yielded.
 
         :param cuts: the node has given up the writes above one of these vectors.
         """
@@ -247,14 +252,19 @@ class Oracle:
         self, key: str, vector: VersionVector, *, seals: bool = True
     ) -> Write | None:
         """
-        Return what a read shows if exactly the writes in ``vector`` are known.
+        Return the write that a read of ``key`` shows if exactly the writes in the
+        version vector ``vector`` are known; None if the key has no value.
 
-        :param seals: False: as if compaction had replaced no tombstone with a seal.
+        :param seals: False: as if compaction had written none of its own tombstones
+            (seals).
         """
         return shown_of(self.live(key, vector, seals=seals))
 
     def beats(self, one: Write, other: Write) -> bool:
-        """Return whether a read may show ``one`` while ``other`` is its sibling."""
+        """
+        Return whether the write ``one`` may win against the concurrent write ``other``
+        of the same key, so that a read shows it.
+        """
         if twins(one, other):
             return _lasting(one) > _lasting(other)
         same = [write for write in self.by_key[one.key] if twins(write, one)]
@@ -264,12 +274,16 @@ class Oracle:
         return any(write.rank > other.rank for write in (one, *same))
 
     def may_hide(self, write: Write) -> bool:
-        """Return whether a write may show nothing: a delete, or an expired value."""
+        """
+        Return whether a read that finds this write may answer "no such key": it is a
+        delete, or a value that has expired by some node's clock.
+        """
         return write.value is None or 0 < write.expires <= self.latest_us()
 
     def upto(self, dots: Iterable[Dot]) -> dict[Actor, int]:
         """
-        Return the smallest vector that covers these writes and their causal pasts.
+        Return the smallest version vector that covers the writes ``dots`` and their
+        causal pasts: what a client knows once it has seen them.
         """
         writes = [self.writes[dot] for dot in dots]
         return joined({}, *(w.past for w in writes), *(dict([w.dot]) for w in writes))
