@@ -136,7 +136,7 @@ class RowBuffer:
     def following(self, first: str, prefix: str) -> str | None:
         """
         Return the key of the first existing row (stored chunk of list elements) that
-        has a prefix and is not below ``first``; None if there is none.
+        begins with ``prefix`` and is not below ``first``; None if there is none.
         """
         buffered = chain(self._earlier, self._changed)
         found = [key for key in buffered if key >= first and key.startswith(prefix)]

@@ -85,9 +85,9 @@ class Invariants:
         writes declared lost, and keys of other groups (shards)."""
         self._closed: set[tuple[frozenset[Dot], frozenset[str]]] = set()
         self._forgotten_among: dict[Dot, set[Dot]] = {}
-        """For each version whose causal history compaction has dropped, its siblings
-        when that was first seen.  Tells whether siblings were compacted before they
-        met."""
+        """For each version whose causal history compaction has dropped, the siblings
+        that it had when this checker first noticed.  The checker uses it to recognize
+        siblings that were compacted at different replicas, before any had both."""
 
     def forgot_apart(self, siblings: Antichain) -> bool:
         """

@@ -32,7 +32,7 @@ AMBUSH_S = 2.5
 """The longest wait, in seconds, of a fault or scenario for the message or state at
 which it is to strike: some rounds of gossip."""
 RELIEVED_S = 3.6
-"""Seconds to wait until a dead replica is noticed and replaced by a proxy."""
+"""Seconds that a scenario waits for a proxy to be promoted after a replica's death."""
 DEMOTED_S = 5.0
 """Seconds to wait after a replica's return, so that the proxy which stood in for it may
 drop its data again (with the settings ``histories.SMALL``)."""
