@@ -65,6 +65,11 @@ class ErrorTests(SynchronousTestCase):
         codes = [KVSError.code, *(kind.code for kind in _below(KVSError))]
         self.assertEqual(len(set(codes)), len(codes))
 
+    def test_every_error_can_name_an_item(self) -> None:
+        """Batches and bulk loads raise any error again, with the item to blame."""
+        for kind in _below(KVSError):
+            self.assertEqual(kind("line 7: no", at=7).at, 7)
+
     def test_a_failed_transfer_can_be_caught_as_one_kind(self) -> None:
         """Gossip goes on, in whatever way a peer failed."""
         for kind in (

@@ -14,15 +14,17 @@ from tests.simulation.cluster_case import ClusterCase
 from tests.web.fakes import FakeOperations, RawClient, Received, gate_of, match_of
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import Overloaded, StorageFull
+from twisted_kvs.core.messages.requests import WRITES_MAX
 from twisted_kvs.core.messages.results import Changed
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.limits.admission import PortState
+from twisted_kvs.requests.request import ClientLeft
 from twisted_kvs.web import load_window, loads
 from twisted_kvs.web.bulk_lines import LINE_BYTES_MAX, LineSplitter, parse_line
 from twisted_kvs.web.load_window import PAUSE_S
-from twisted_kvs.web.loads import LONG_BYTES, RETRY_S
+from twisted_kvs.web.loads import IN_FLIGHT, LONG_BYTES, RETRY_S
 from twisted_kvs.web.port.client_gate import ClientGate
 from twisted_kvs.web.port.site import Site
 
@@ -338,6 +340,39 @@ class RetryTests(SynchronousTestCase):
         self.node.failure = StorageFull("full")
         received = self.load()
         self.assertEqual((received.status, received.json["at"]), (507, 1))
+
+    def test_stalled_node(self) -> None:
+        """A write that the node drops after a stall ends the load with its line."""
+        self.node.failure = ClientLeft()
+        self.load()
+        self.clock.pump([1] * int(RETRY_S + 5))
+        received = self.client.received()
+        assert received is not None
+        self.assertEqual((received.status, received.json["at"]), (503, 1))
+
+
+class StopTests(SynchronousTestCase):
+    """A node that stops during a load."""
+
+    def test_buffered_lines(self) -> None:
+        """The answer waits only for the batches in flight, and says where to resume."""
+        node, clock = FakeOperations(), Clock()
+        node.holds = True
+        state = PortState(Settings(), clock)
+        site = Site(
+            match_of(node, clock=clock), state=state, gate=gate_of(), reactor=clock
+        )
+        client = RawClient.of(site)
+        lines = text(*(put(f"k{n}") for n in range(10 * WRITES_MAX)))
+        client.send(b"POST", PATH, lines, content_type=TYPE)
+        site.close(grace_s=1)
+        for held in node.held[:IN_FLIGHT]:
+            held.callback(Changed(executed=None, payload=EMPTY_PAYLOAD, fresh=True))
+        clock.advance(0)
+        received = client.received()
+        assert received is not None, "the load goes on"
+        first_unwritten = IN_FLIGHT * WRITES_MAX + 1
+        self.assertEqual((received.status, received.json["at"]), (503, first_unwritten))
 
 
 class LongLineTests(SynchronousTestCase):

@@ -89,13 +89,13 @@ class MethodNotAllowed(KVSError):
     code = "method_not_allowed"
     status = 405
 
-    def __init__(self, message: str, *, allow: str = "") -> None:
+    def __init__(self, message: str, *, allow: str = "", at: int | None = None) -> None:
         """
         Create the error with a message and the value of the ``Allow`` header.
 
         :param allow: the methods that the path has, separated by commas.
         """
-        super().__init__(message)
+        super().__init__(message, at=at)
         self.allow = allow
 
 
@@ -187,7 +187,9 @@ class NotPrimary(NotServing):
 
     code = "not_primary"
 
-    def __init__(self, message: str, queued_s: float = 0.0) -> None:
+    def __init__(
+        self, message: str, queued_s: float = 0.0, *, at: int | None = None
+    ) -> None:
         """
         Create the error for a write that was waiting when this node stopped being the
         primary.
@@ -195,7 +197,7 @@ class NotPrimary(NotServing):
         :param queued_s: how long the write had waited because this node was busy; a
             Redis request gets that much more time for its retry.
         """
-        super().__init__(message)
+        super().__init__(message, at=at)
         self.queued_s = queued_s
 
 

@@ -40,8 +40,10 @@ class ClientLeft(Overloaded):
         self,
         message: str = "this node was busy or suspended, and the client may have given "
         "up; the write was not executed",
+        *,
+        at: int | None = None,
     ) -> None:
-        super().__init__(message)
+        super().__init__(message, at=at)
 
 
 class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):

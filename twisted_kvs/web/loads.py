@@ -34,6 +34,7 @@ from twisted_kvs.core.errors import (
     ConditionFailed,
     InternalError,
     KVSError,
+    NotServing,
     Overloaded,
     TooLarge,
 )
@@ -261,7 +262,7 @@ class Load:
         """
         Start writing the lines that were read, ``IN_FLIGHT`` batches at a time.
 
-        :raises KVSError: if an earlier batch has failed.
+        :raises KVSError: if an earlier batch has failed, or the node is stopping.
         """
         window, self._window = self._window, LoadWindow(self._number)
         for batch in window.batches():
@@ -269,6 +270,9 @@ class Load:
             keys = batch.writes.keys()
             if any(not keys.isdisjoint(b.writes) for b, _ in self._in_flight):
                 await self._wait(0)
+            if isinstance(stopping := self._body.error, NotServing):
+                # The node would close the connection before a whole window is written.
+                self._fail(batch, stopping)
             if self._failed is not None:
                 break
             pieces = self._target.divide(tuple(batch.writes.values()))
@@ -289,8 +293,11 @@ class Load:
         try:
             await self._try(batch, writes)
         except KVSError as error:
-            if self._failed is None or batch.first < (self._failed.at or 0):
-                self._failed = _at(batch.first, error, batch.appended)
+            self._fail(batch, error)
+
+    def _fail(self, batch: LoadBatch, error: KVSError) -> None:
+        if self._failed is None or batch.first < (self._failed.at or 0):
+            self._failed = _at(batch.first, error, batch.appended)
 
     async def _try(self, batch: LoadBatch, writes: tuple[Write, ...]) -> None:
         """Execute writes of a bulk load's batch; retry while the node is overloaded."""
