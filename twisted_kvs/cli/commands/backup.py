@@ -284,7 +284,7 @@ def _restore(
             raise BadRequest(f"standard input {fault}") from None
         path, number = place_of(backups, error.at)
         raise type(error)(
-            f"{path}, line {number} is not imported, nor what follows it: "
+            f"{path}, line {number}: the import is incomplete from this line on: "
             f"{_reason(error)}"
         ) from None
 
