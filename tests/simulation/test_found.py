@@ -318,3 +318,8 @@ class FoundTests(SynchronousTestCase):
     def test_renewals_that_cancel_out(self) -> None:
         """They keep the timestamp of a value that is a millisecond old (R31)."""
         run(draw(337083927, tuple(FAULTS)))
+
+    def test_damage_between_replicas_that_rarely_meet(self) -> None:
+        """Two replicas among six members notice damage once they agree (R17)."""
+        simulation = run(draw(658630110, tuple(FAULTS)))
+        self.assertEqual(simulation.events["disk damaged"], 1)

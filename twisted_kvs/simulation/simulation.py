@@ -579,8 +579,11 @@ class Simulation:
         tally.live_hash ^= 1
         self.events["disk damaged"] += 1
         self.clients.write_at_all_nodes(0)
-        self.cluster.advance(4)
-        told = sum(n.replica_set.hash_mismatches for n in replicas)
+        # Replicas compare checksums in the first exchange after they have converged.
+        told = self.cluster.advance(
+            2 * CONVERGE_S,
+            until=lambda: any(n.replica_set.hash_mismatches for n in replicas),
+        )
         with checking("convergence"):
             assert told, f"no replica noticed the damage at {rotten[0].me} (R17)"
         tally.live_hash ^= 1
