@@ -10,6 +10,7 @@ An excuse belongs to one write.  It ends for a key when that write is replaced.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 
 from twisted_kvs.core.causality import Dot, Name, VersionVector, actor_name, meet
@@ -147,11 +148,14 @@ class LateWrites:
         Return the version vector of the writes that some running node other than
         ``name`` has on disk, and so is sure to report to its peers in gossip.
 
-        If a node runs twice, either process may report, so both must have the write.
+        If a node runs twice, either process may report, so both must have the write.  A
+        node that was removed too long ago for compaction to wait does not count.
         """
+        awaited_since = self._timeline.now - self._cluster.settings.leaving_s
         sure: dict[Name, VersionVector] = {}
         for process in self._cluster.processes:
-            if (other := process.name) != name:
+            other = process.name
+            if other != name and self._removed_at.get(other, math.inf) > awaited_since:
                 vv = process.node.replica.durable.vv
                 sure[other] = meet(sure[other], vv) if other in sure else vv
         return joined(*sure.values())
