@@ -40,6 +40,7 @@ _DROPS_SEALS = """\
             if version.is_seal:
                 continue
 """
+_IS_LEAVING = "if members.leaving(reported_at):"
 _IS_REPORT = "if self.keeps(vectors.vv) and self.keeps(vectors.dropped):"
 _FENCES = """\
         if not covers(self.claim, dot):
@@ -281,7 +282,14 @@ RULES = (
     Mutation(
         "R12",
         "the last writes of removed members are ignored",
-        (("for n in members.leaving(reported_at)", "for n in ()"),),
+        ((_IS_LEAVING, "if False:"),),
+    ),
+    Mutation(
+        "R12",
+        "compaction goes on when a removed node knows of its removal",
+        ((_IS_LEAVING, "if {*members.leaving(reported_at)} & {*members.unaware()}:"),),
+        test="tests.simulation.test_found.FoundTests"
+        ".test_removed_node_forgets_its_removal",
     ),
     Mutation(
         "R12",

@@ -138,6 +138,8 @@ class CompactionTests(DeleteCase):
         self.simulation.injector.heal()
         self.cluster.advance(5)
         self.assertIsNone(client.get(one, "k0"))
+        self.cluster.advance(self.cluster.settings.leaving_s)
+        self.assertIsNone(client.get(one, "k0"))
         self.assertEqual(len(self.cluster.disks[one].versions("k0")), 0)
 
     def test_a_lost_write_holds_up_compaction_and_is_named(self) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.cluster.members import Members
+from twisted_kvs.core.causality import Name
 from twisted_kvs.simulation.fault_kinds import FAULTS
 from twisted_kvs.simulation.group_histories import draw_groups
 from twisted_kvs.simulation.histories import Plan, draw, draw_merging, run
@@ -323,3 +324,19 @@ class FoundTests(SynchronousTestCase):
         """Two replicas among six members notice damage once they agree (R17)."""
         simulation = run(draw(658630110, tuple(FAULTS)))
         self.assertEqual(simulation.events["disk damaged"], 1)
+
+    def test_removed_node_forgets_its_removal(self) -> None:
+        """Compaction waits for a removed node even if that has confirmed it (R12)."""
+        history = "remove_and_move 1 1; change_in_old_backup 0 0; list_crdts 1 943"
+        self.assert_passes(history, seed=326938078, nodes=2, k=3, brief=True)
+
+    def test_write_at_a_twin_and_at_a_removed_node(self) -> None:
+        """A node that was removed long ago reports no write that a twin lacks."""
+        # In this history the twin hears of the removal too late to compact in time.
+        leaving = Members.leaving
+
+        def unaware(members: Members, at: float | None = None) -> list[Name]:
+            return [n for n in leaving(members, at) if n in members.unaware()]
+
+        self.patch(Members, "leaving", unaware)
+        run(draw(658630359, tuple(FAULTS)))

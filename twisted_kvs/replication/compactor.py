@@ -119,13 +119,12 @@ class Compactor:
 
     def _stable_without(self, absent: frozenset[Name]) -> VersionVector:
         members, of = self._members, self._replica_set.of
-        vv, unaware = self._replica_set.replica.durable.vv, members.unaware()
+        vv = self._replica_set.replica.durable.vv
         peers = [of(peer) for peer in sorted(members.peers - absent)]
         # A member may have fetched a removed node's writes after its last report.
         reported_at = min((peer.reported_at for peer in peers), default=None)
-        if any(
-            n in unaware or not leq(of(n).vv, vv) for n in members.leaving(reported_at)
-        ):
+        # Even if that node knows of its removal: with an old disk it would write again.
+        if members.leaving(reported_at):
             return EMPTY
         return stable(vv, [peer.report for peer in peers])
 

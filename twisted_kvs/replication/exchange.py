@@ -523,7 +523,7 @@ class Exchanges:
         if not self.lost_writes.learn(peer, vectors.cuts):
             if self.members.view.removed(peer):
                 # The peer has not confirmed its removal until its last version vector
-                # is known (R12).
+                # is known (R34).
                 self.members.peer(peer).view = known_view
             return False
         replica_set.of(peer).named = join(vectors.clock, vectors.dropped)
