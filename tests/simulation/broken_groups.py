@@ -99,7 +99,7 @@ GROUPS = (
     Mutation(
         "R15",
         "equal hashes confirm a view that has changed since",
-        (("hello.header, vv, view)", "hello.header, vv, self.members.view)"),),
+        (("hello.header, vv, view,", "hello.header, vv, self.members.view,"),),
         test=f"{_MOVES}.test_equal_hashes_from_before_a_move_confirm_nothing",
     ),
     Mutation(

@@ -21,6 +21,13 @@ def _broken(rule: str, says: str, old: str, new: str, *, found: str = "") -> Mut
 
 SITES = (
     _broken(
+        "R15",
+        "a delta that was asked for before a promotion ends the catching up",
+        "if asked_s < self._lagging_since:",
+        "if False:",
+        found="delta_asked_for_before_a_promotion",
+    ),
+    _broken(
         "R39",
         "a site gets no replica of its own",
         "if site and at >= k and",

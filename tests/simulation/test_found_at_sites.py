@@ -133,3 +133,27 @@ class FoundTests(SynchronousTestCase):
     def test_command_in_the_instant_of_a_restart(self) -> None:
         """A primary that has just restarted has the time limit of a failover (R40)."""
         run(Order(seed=0, runs=1, sites=True).plan(930000523))
+
+    def test_delta_asked_for_before_a_promotion(self) -> None:
+        """A new replica does not catch up by a transfer that it began as a proxy."""
+        Simulation(
+            SETTINGS[LOCAL],
+            seed=11684206,
+            nodes=4,
+            k=1,
+            keys=3,
+            older=True,
+            sites=Sites("aabb", 250),
+        ).run(
+            [
+                ("restart_site", 0, 684),
+                ("change_crdts_at_all", 235),
+                ("update", 3),
+                ("change_crdts_at_all", 692),
+                ("duplicate", 10),
+                ("cut_site", 0, 200),
+                ("renew", 0),
+                ("advance", 2500),
+                ("race_compare_and_set", 0, 0),
+            ]
+        )

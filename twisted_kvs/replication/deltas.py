@@ -11,6 +11,7 @@ than one part in memory.
 
 from __future__ import annotations
 
+import math
 from dataclasses import KW_ONLY, dataclass
 
 from twisted.internet.defer import Deferred, ensureDeferred
@@ -310,11 +311,12 @@ class DeltaReceiver:
         """
         return self.lost_writes.learn(peer, delta.cuts)
 
-    async def take(self, peer: Name, delta: Delta) -> bool:
+    async def take(self, peer: Name, delta: Delta, asked_s: float = math.inf) -> bool:
         """
         Apply a delta (missing writes from a peer), after fetching its other parts if it
         has any.
 
+        :param asked_s: when this node asked for the delta, by the monotonic clock.
         :returns: whether it was applied and is durable; False if this node lacks writes
             that the delta builds on, disagrees with the peer about lost writes, must
             evict outdated values first, or is receiving another multi-part delta.
@@ -324,30 +326,28 @@ class DeltaReceiver:
         replica_set = self.replica_set
         if not (self.may_take(peer, delta) and replica_set.replica.holds_all):
             return False
-        # Check before applying: this node's next write must not reuse a dot of the
-        # delta.
+        # Check before applying: this node's next write must reuse no dot of the delta.
         replica_set.notice_clash(peer, delta.claim)
         if replica_set.bypassed_by():
             return False
         if delta.session:
-            return self.receiving is None and await self._take_parts(peer, delta)
+            is_free = self.receiving is None
+            return is_free and await self._take_parts(peer, delta, asked_s)
         commit = replica_set.replica.apply_delta(delta)
         if commit is None:
             return False
         self.applied += len(delta.versions)
         await replica_set.committer.durable(commit)
-        self.standing.completed(peer, delta.standing)
+        self.standing.completed(peer, delta.standing, asked_s)
         return True
 
-    async def _take_parts(self, peer: Name, delta: Delta) -> bool:
+    async def _take_parts(self, peer: Name, delta: Delta, asked_s: float) -> bool:
         replica, committer = self.replica_set.replica, self.replica_set.committer
-        # Begin first: it raises for a bad delta, which must not count as being
-        # received.
+        # Begin first: it raises for a bad delta, which must not count as under way.
         stage = replica.staging.begin(delta)
         self.receiving, self.received = peer, 0
         if not committer.full:
-            # Not logged with a full disk: the transfer then restarts many times a
-            # second.
+            # Not logged with a full disk, where it restarts many times a second.
             what = "missing writes and deletions" if delta.full else "missing writes"
             self._log.info(
                 "receiving {what} from {peer}, in parts", what=what, peer=peer
@@ -375,7 +375,7 @@ class DeltaReceiver:
             versions=stage.versions,
             peer=peer,
         )
-        self.standing.completed(peer, delta.standing)
+        self.standing.completed(peer, delta.standing, asked_s)
         return True
 
     async def _fetch(self, peer: Name, delta: Delta, stage: Stage) -> bool:
@@ -590,7 +590,7 @@ class Pulls:
                 if answer.header.whole or answer.dropped:
                     whole = join(answer.delta.claim, answer.dropped)
                 self.replica_set.told(peer, asked_at, answer.delta.claim, whole)
-                return await self.receiver.take(peer, answer.delta)
+                return await self.receiver.take(peer, answer.delta, asked_at.steady_s)
         except PeerError as error:
             self._log.debug("pull from {peer} failed: {error}", peer=peer, error=error)
             self.members.skip(peer)

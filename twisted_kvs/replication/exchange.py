@@ -211,7 +211,7 @@ class Exchanges:
         if not isinstance(hello, HelloAnswer):
             return Outcome.REFUSED
         if hello.vectors is None:
-            self._equal(peer, mine, hello.header, vv, view)
+            self._equal(peer, mine, hello.header, vv, view, asked_s=asked_at.steady_s)
             whole = vv if hello.header.whole else None
             self.replica_set.told(peer, asked_at, vv, whole)
             self._idle.exchanged(peer, self._dialled[peer], hello.header.digest)
@@ -238,6 +238,7 @@ class Exchanges:
         messenger, replica = self.messenger, self.replica_set.replica
         crosses = crosses_sites(self.members, peer)
         delta, more = self._give(peer, header, vectors)
+        asked_s = self.runtime.now()
         answer = await self._ask(
             peer,
             Exchange(
@@ -253,7 +254,7 @@ class Exchanges:
             return Outcome.REFUSED
         self._learn(peer, answer.vectors)
         if answer.delta is not None:
-            await self._take(peer, answer.delta, answer.vectors)
+            await self._take(peer, answer.delta, answer.vectors, asked_s)
         elif crosses:
             self._pull_large(peer, answer.vectors)
         return Outcome.EXCHANGED
@@ -395,7 +396,7 @@ class Exchanges:
                 # The delta may be older than this node's start or promotion (R15).
                 delta = replace(delta, standing=Standing.PROVISIONAL)
             try:
-                await self._take(peer, delta, request.vectors)
+                await self._take(peer, delta, request.vectors, self.runtime.now())
             except KVSError as error:
                 self.warn(peer, error)
         if request.pull_me and crosses_sites(self.members, peer):
@@ -409,13 +410,15 @@ class Exchanges:
             header=messenger.header(), vectors=messenger.vectors(peer), delta=delta
         )
 
-    async def _take(self, peer: Name, delta: Delta, vectors: Vectors) -> None:
+    async def _take(
+        self, peer: Name, delta: Delta, vectors: Vectors, asked_s: float
+    ) -> None:
         """
         Apply a peer's delta, then record the vectors sent with it as the writes that
         the peer has confirmed, for compaction (R12).
         """
         boot_id = self.members.peer(peer).boot_id
-        await self.receiver.take(peer, delta)
+        await self.receiver.take(peer, delta, asked_s)
         # After a restart of the peer the report is void: it may have lost its data.
         if self.members.peer(peer).boot_id == boot_id:
             self.replica_set.learn_report(peer, vectors)
@@ -538,7 +541,14 @@ class Exchanges:
         return True
 
     def _equal(
-        self, peer: Name, mine: Header, theirs: Header, vv: VersionVector, view: View
+        self,
+        peer: Name,
+        mine: Header,
+        theirs: Header,
+        vv: VersionVector,
+        view: View,
+        *,
+        asked_s: float = math.inf,
     ) -> None:
         """
         Record that gossip has found a peer in sync, by equal state hashes: the peer has
@@ -546,6 +556,7 @@ class Exchanges:
 
         :param view: the membership view that went into the hash; the peer may not know
             a later one (R15).
+        :param asked_s: when this node asked for the peer's hash, if it did.
         """
         replica_set = self.replica_set
         self.members.peer(peer).view = view
@@ -566,7 +577,7 @@ class Exchanges:
                 )
         # With K=1 no other member stores the data, but all know which one is first.
         if replica_set.replica.holds_all and (theirs.holds_all or self.members.k == 1):
-            self.standing.completed(peer, theirs.standing)
+            self.standing.completed(peer, theirs.standing, asked_s)
 
     def warn(self, peer: Name, error: KVSError) -> None:
         """Log a problem with a peer, at most every ten seconds."""

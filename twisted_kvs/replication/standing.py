@@ -15,6 +15,7 @@ module decides when.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -80,6 +81,9 @@ class OwnStanding:
         self._may_drop = False
         """Whether this proxy deletes all its data as soon as every replica is known to
         have it."""
+        self._lagging_since = -math.inf
+        """When this node last began to catch up.  A delta that it asked for earlier may
+        lack writes that all replicas had by then."""
         self._served_since_promotion = False
         self._may_serve_first = False
         """Whether this replica, while catching up, has got a complete delta from a
@@ -195,6 +199,7 @@ class OwnStanding:
             replica.set_holds_all(True)
             self._replica_set.committer.kick()
             self.pulling = True
+            self._lagging_since = self._runtime.now()
             if self._search_waiters is None:
                 self.lag()
         if is_replica != self.was_replica and not members.joining:
@@ -314,18 +319,24 @@ class OwnStanding:
             self.lag()
         self.settle()
 
-    def completed(self, peer: Name, standing: Standing) -> None:
+    def completed(
+        self, peer: Name, standing: Standing, asked_s: float = math.inf
+    ) -> None:
         """
         Record that a complete delta from a peer is durable here, which may end this
         replica's catch-up.
 
         :param standing: the peer's catch-up state when it made the delta.
+        :param asked_s: when this node asked for the delta, by the monotonic clock.
         """
         members = self._members
         if not self.catches_up:
             return
         if peer in members.peers:
-            if standing is Standing.SERVING and not self._may_predate_move(peer):
+            if asked_s < self._lagging_since:
+                # The search for a serving replica has only joined that old exchange.
+                self._announce_soon()
+            elif standing is Standing.SERVING and not self._may_predate_move(peer):
                 self._serve(f"caught up with {peer}")
                 return
             # With K=1 no other member is among the first K, but all know which one is.
@@ -355,6 +366,7 @@ class OwnStanding:
         that may have the only copy of a write.
         """
         members = self._members
+        self._lagging_since = self._runtime.now()
         self.level = Standing.LAGGING
         self._served_since_promotion = self._may_serve_first = False
         asked = members.peers.union(members.leavers())
@@ -441,8 +453,12 @@ class OwnStanding:
             self._replica_set.replica.membership.set_after_move(False)
             self._replica_set.committer.kick()
         self._log.info("{me} is now serving: {why}", me=self._members.me, why=why)
-        # Announce in the next turn: the exchange that brought the data may still run.
-        self._announcing = self._runtime.clock.callLater(0, self.announce)
+        self._announce_soon()
+
+    def _announce_soon(self) -> None:
+        """Gossip with all members in the next turn, when this exchange has ended."""
+        if self._announcing is None or not self._announcing.active():
+            self._announcing = self._runtime.clock.callLater(0, self.announce)
 
     def announce(self) -> None:
         """
