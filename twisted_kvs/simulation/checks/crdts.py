@@ -36,6 +36,7 @@ from twisted_kvs.simulation.model.crdt_spec import (
     ModelVersion,
     Ttl,
     ends_whole,
+    evicted_for_good,
     is_plain,
     numbers_of,
 )
@@ -165,6 +166,17 @@ class CrdtChecks:
         self._take_ttl(entry, ttls_after(run, Before(ttls, bounds), write, now))
         self._add(entry)
         self._events["merged"] += len(siblings) > 1
+
+    def evicted(self, seal: Dot, siblings: Antichain) -> None:
+        """
+        Record in the reference model of CRDTs that a node has evicted a plain value by
+        a seal (R45), and check that this value was the key's only version.
+
+        :param siblings: the versions that the key had before.
+        """
+        value, *others = [self._entry(one.dot) for one in siblings]
+        assert is_plain(value.write) and not others, f"{seal} evicts {siblings}"
+        self._entry(seal).evicted = value.live
 
     def _take_ttl(self, entry: ModelVersion, allowed: set[Ttl]) -> None:
         """
@@ -329,6 +341,7 @@ class CrdtChecks:
         past = joined(*[entry.write.past for entry in kept])
         named = self._known(kept[0].write.key, past) if kept else []
         missing = [other for other in named if other not in known]
+        live -= evicted_for_good([*kept, *[seal for seal in missing if seal.evicted]])
         for other in missing:
             unsure |= self._excuse(other.removed | other.unsure, Event.PARTITION)
         for event, (lost, back) in (

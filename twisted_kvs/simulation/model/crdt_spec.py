@@ -23,7 +23,7 @@ from twisted_kvs.core.causality import Dot
 from twisted_kvs.core.values import merges
 
 from .linearizability import Words
-from .oracle import Write
+from .oracle import Write, after
 
 INCREMENTS_MAX = 40
 """The most increments that clients send for one counter, field or member.  Each is
@@ -110,6 +110,9 @@ class ModelVersion:
     undone: set[Effect] = field(default_factory=set)
     """Removed additions and increments of a CRDT that may come back: a SET or DEL
     replaced the versions that removed them, at a node that had not received those."""
+    evicted: set[Effect] = field(default_factory=set)
+    """If this version is a seal (a tombstone that loses against every write) by which a
+    node has evicted a plain value: that value."""
     missed: set[ModelVersion] = field(default_factory=set)
     """The versions of this CRDT that became stable (confirmed by all members) at a node
     that lacked the version modeled here.  That node may have dropped the history that
@@ -151,6 +154,22 @@ class ModelVersion:
             number = 0 if name == "SADD" else int(words[2 if name[0] == "Z" else -1])
             counts = name in _COUNTS
             self.added.add(Effect(cell, number, counts, self.write, self.latest_us))
+
+
+def evicted_for_good(known: Sequence[ModelVersion]) -> set[Effect]:
+    """
+    Return the plain values that a key with the versions ``known`` must no longer show,
+    because a node has evicted them by a seal (R45).
+
+    A seal loses against every concurrent write, so the value stays if such a write
+    contains it, as an increment or a renewal does.
+    """
+    seals = [one for one in known if one.evicted]
+    gone = {effect for seal in seals for effect in seal.evicted}
+    for one in known:
+        if not any(after(seal.write, one.write) for seal in seals):
+            gone -= one.added
+    return gone
 
 
 class Bounds(NamedTuple):

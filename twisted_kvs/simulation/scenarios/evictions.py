@@ -97,7 +97,11 @@ class EvictionScenarios:
             testbed.events["evicted"] += 1
             testbed.events["deleted"] += 1
             check_replaced(monitor.oracle, monitor.oracle.writes[version.dot], vv)
-            if key in KEYS and not version.is_seal:
-                with checking("merging"):
+            if key not in KEYS:
+                continue
+            with checking("merging"):
+                if version.is_seal:
+                    monitor.merges.evicted(version.dot, before)
+                else:
                     monitor.merges.made(process, version.dot, before, [("DEL", key)])
         process.node.committer.kick()

@@ -1,0 +1,80 @@
+"""Short simulator histories with evictions (R45), which all checkers must pass."""
+
+from __future__ import annotations
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_kvs.core.versions import visible
+from twisted_kvs.simulation.checks.crdts import COUNTER
+from twisted_kvs.simulation.histories import SETTINGS
+from twisted_kvs.simulation.model.crdt_spec import WRITTEN, Numbers, numbers_of
+from twisted_kvs.simulation.simulation import Simulation
+
+_STABLE_START_VALUE = [("overwrite_crdt", 0, 0), ("advance", 2500)]
+_ONE_INCREMENT = ("change_crdt", 0, 6)
+
+
+class StartValueTests(SynchronousTestCase):
+    """The key of a counter has only a plain value, which a node evicts by a seal."""
+
+    def shown_after(
+        self,
+        *history: tuple[object, ...],
+        seed: int = 457490424,
+        k: int = 2,
+        keys: int = 1,
+    ) -> Numbers:
+        """Run a history on two nodes; return what the counter shows after a heal."""
+        simulation = Simulation(
+            SETTINGS["ordinary"], seed=seed, nodes=2, k=k, keys=keys, older=False
+        )
+        for operation in (*history, ("advance", 1000), ("heal",), ("advance", 2500)):
+            simulation.step(operation)
+        testbed = simulation.testbed
+        oracle = testbed.monitor.oracle
+        evictions = [w for w in oracle.by_key[COUNTER] if w.dot in oracle.evictions]
+        self.assertEqual([write.ts < 0 for write in evictions], [True])
+        shown = visible(testbed.cluster.disks[testbed.at(0)].versions(COUNTER))
+        # The final checks delete all CRDTs.
+        simulation.run([], brief=True)
+        return numbers_of(shown.value if shown else None)
+
+    def test_written_over_http(self) -> None:
+        """The only replica evicts the value of a PUT, which is then gone."""
+        shown = self.shown_after(
+            ("batch", 0, 0, 0),
+            ("overwrite_crdt", 0, 0),
+            ("script", 882, False),
+            ("evict_crdts", 4),
+            k=1,
+        )
+        self.assertEqual(shown, {})
+
+    def test_written_after_increments(self) -> None:
+        """A replica evicts the value of a pipeline that ends with SET."""
+        shown = self.shown_after(
+            ("change_crdts_at_all", 316),
+            ("rollback", 3),
+            ("evict_crdts", 2),
+            seed=989381239,
+            k=3,
+            keys=2,
+        )
+        self.assertEqual(shown, {})
+
+    def test_later_increment(self) -> None:
+        """An increment after the eviction starts from zero."""
+        shown = self.shown_after(
+            *_STABLE_START_VALUE, ("evict_crdts", 0), _ONE_INCREMENT
+        )
+        self.assertEqual(shown, {"": 1})
+
+    def test_concurrent_increment(self) -> None:
+        """An increment that is concurrent with the eviction keeps the start value."""
+        shown = self.shown_after(
+            *_STABLE_START_VALUE,
+            ("partition", 1),
+            ("evict_crdts", 1),
+            _ONE_INCREMENT,
+        )
+        self.assertEqual(shown, {"": WRITTEN + 1})
