@@ -157,3 +157,7 @@ class FoundTests(SynchronousTestCase):
                 ("race_compare_and_set", 0, 0),
             ]
         )
+
+    def test_write_given_up_during_a_command(self) -> None:
+        """A command may wait for a lost write until that is given up (R28)."""
+        run(Order(seed=0, runs=1, sites=True).plan(183918256))

@@ -186,7 +186,7 @@ class Monitor:
         """Writes that no simulated disk has any more, though one has a later write that
         overwrote them.  The durability check accepts that nodes declare them lost."""
         self.seed_joins = SeedJoinChecks(cluster)
-        self.separation, self.sites = GroupChecks(), SiteChecks(facts)
+        self.separation, self.sites = GroupChecks(), SiteChecks(facts, self.given_up)
         self._looked_at = 0.0
         self._steps = 0
         cluster.committing, cluster.started = self._committing, self._started
