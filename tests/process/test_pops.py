@@ -110,7 +110,8 @@ class PopTests(RedisServersCase):
         [node] = self.nodes
         node.stop()
         got = replies_of(many)
-        self.assertEqual((replies_of(large), 0 < len(got) < 100), ([], True))
+        self.assertEqual(replies_of(large), [])
+        self.assertIn(len(got), range(1, len(jobs)))
         node.start()
         node.ready()
         wait_serving(node.name)
