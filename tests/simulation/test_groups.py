@@ -260,6 +260,10 @@ class MoveTests(ExcuseCase):
         cluster.advance(1, until=lambda: not former.replica.idle)
         cluster.client().put(three, "later", "v")
         moving = cluster.nodes[three].update_view("last", two)
+        self.assertTrue(cluster.advance(3, until=lambda: former.members.is_replica))
+        # As at the end of an old delta that the peer has sent without being asked.
+        former.standing.completed(three, Standing.SERVING)
+        self.assertFalse(former.standing.serves)
         self.assertTrue(cluster.advance(3, until=lambda: former.standing.serves))
         self.assertEqual(cluster.versions(one), {"later": "v", "pulled": "v"})
         cluster.wait(moving)
