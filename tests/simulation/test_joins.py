@@ -83,6 +83,14 @@ class JoinTests(JoinCase):
         self.cluster.advance(4)
         self.assert_joined(NEW)
 
+    def test_an_abandoned_attempt_is_no_error(self) -> None:
+        """Python closes an attempt that still waits when its process ends."""
+        self.start(2)
+        attempt = self.join(NEW, NOWHERE).seed_join._ask_seeds()
+        attempt.send(None)
+        attempt.close()
+        self.assertEqual(self.flushLoggedErrors(), [])
+
     def test_two_new_nodes_found_no_cluster(self) -> None:
         """Each names the other."""
         self.start(2)

@@ -83,12 +83,14 @@ class SeedJoin:
             ensureDeferred(self._ask_seeds())
 
     async def _ask_seeds(self) -> None:
-        with self._log.failuresHandled("internal error while joining; trying again"):
+        try:
             for seed in self._members.seeds.names:
                 problem = await self._join_through(seed)
                 if not self._members.joining:
                     break
                 self._report(seed, problem)
+        except Exception:
+            self._log.failure("internal error while joining; trying again")
         self._ask_at = self._runtime.now() + RETRY_S
 
     async def _join_through(self, seed: Name) -> str:
