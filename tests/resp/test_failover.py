@@ -6,6 +6,8 @@ from collections.abc import Callable
 from typing import NoReturn
 
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
+from twisted.python.monkey import MonkeyPatcher
 
 from tests.resp.test_order import NODES, OrderCase
 from twisted_kvs.core.errors import Unanswered
@@ -218,6 +220,29 @@ class SlownessTests(FailoverCase):
         for patch in patches:
             patch.restore()
         self.assertEqual([line.answer() for line in lines], [b"v", 1])
+
+    def refuse_late(self, after_s: float) -> MonkeyPatcher:
+        """Let the primary hold forwarded commands, and then deny that it is one."""
+
+        async def refuse(*_: object) -> Refused:
+            await deferLater(self.cluster.clock, after_s)
+            return Refused(421, "not the primary any more")
+
+        return self.patch(self.node(self.first)._forwarded, "answer", refuse)
+
+    def test_late_refusals_of_an_idle_primary(self) -> None:
+        """They do not prolong the 12 s that a command waits for the next primary."""
+        self.refuse_late(0.5)
+        self.assert_refused(self.lines[3].ask("INCR", "n", limit_s=12), "TRYAGAIN")
+
+    def test_late_refusals_of_a_busy_primary(self) -> None:
+        """The time at a busy node does not count as a wait for the next primary."""
+        patch = self.refuse_late(2.5)
+        self.lines[3].send("INCR", "n")
+        self.cluster.advance(14)
+        patch.restore()
+        self.cluster.advance(3)
+        self.assertEqual(self.lines[3].received(), [1])
 
     def test_a_short_pause(self) -> None:
         """No other replica decides meanwhile."""

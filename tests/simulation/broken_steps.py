@@ -197,6 +197,20 @@ STEPS = (
     ),
     Mutation(
         "R30",
+        "each late refusal begins the wait for a primary again",
+        (("if is_busy:\n                route.", "if True:\n                route."),),
+        test="tests.resp.test_failover.SlownessTests"
+        ".test_late_refusals_of_an_idle_primary",
+    ),
+    Mutation(
+        "R30",
+        "the time at a busy primary counts as a wait for the next one",
+        (("max(now - self.tried_at - idle_s, 0)", "0"),),
+        test="tests.resp.test_failover.SlownessTests"
+        ".test_late_refusals_of_a_busy_primary",
+    ),
+    Mutation(
+        "R30",
         "a long step does not extend the primary's allowed silence",
         (("self.members.expect_silence(peer)", "pass"),),
         test="tests.resp.test_long_steps.NoticeTests.test_peers_wait",

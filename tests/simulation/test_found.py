@@ -340,3 +340,7 @@ class FoundTests(SynchronousTestCase):
 
         self.patch(Members, "leaving", unaware)
         run(draw(658630359, tuple(FAULTS)))
+
+    def test_late_refusal_between_two_silent_primaries(self) -> None:
+        """A Redis command gets its reply within 12 s while no node is busy (R30)."""
+        run(draw(620865345, tuple(FAULTS)))

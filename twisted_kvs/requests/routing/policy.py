@@ -111,6 +111,13 @@ class Route:
     If it finds out only during the try, the write is routed again, to another
     replica."""
 
+    def discount_busy_time(self, now: float, *, idle_s: float) -> None:
+        """
+        Extend the request's time limit by the time that its last try spent at a busy
+        node: all beyond ``idle_s``, the longest that the try can take at an idle one.
+        """
+        self.ends_at += max(now - self.tried_at - idle_s, 0)
+
 
 @dataclass(eq=False, repr=False)
 class RoutingPolicy:
@@ -247,7 +254,7 @@ class RoutingPolicy:
             self.runtime.now(),
             route.request,
         )
-        is_busy = isinstance(error, Overloaded)
+        is_busy, is_slow = isinstance(error, Overloaded), False
         if isinstance(error, Unanswered):
             self._got_no_answer(route, error)
         elif isinstance(error, ValueDamaged) and not request.conditional:
@@ -257,11 +264,15 @@ class RoutingPolicy:
         elif not is_busy and route.target is not None:
             # The nodes disagree about who is the primary, until they exchange headers.
             self.probes.start(route.target)
-            is_busy = now - route.tried_at > self._answer_s(route.target)
-            is_busy |= self.members.is_blocked(route.target)
-        if is_busy and request.waits:
-            # The time at a busy primary does not count as a wait for a failover.
-            route.waits_since, route.ends_at = now, now + settings.failover_s
+            is_slow = now - route.tried_at > self._answer_s(route.target)
+            is_busy = self.members.is_blocked(route.target)
+        if (is_busy or is_slow) and request.waits:
+            # The time at a busy primary does not count as a wait for a failover.  Even
+            # an idle one may wait for missing writes, but only for ``request_s``.
+            route.discount_busy_time(now, idle_s=settings.request_s)
+            if is_busy:
+                route.ends_at = now + settings.failover_s
+            route.waits_since = now
             deadline = min(now + settings.request_s, request.waits_until)
             route.request = replace(request, deadline=deadline)
         if self._waits_for_primary(route):
@@ -387,8 +398,7 @@ class RoutingPolicy:
         """
         request, name, settings = route.request, route.target, self.runtime.settings
         # A try lasts longer than that only if the replica confirmed that it was busy.
-        busy_s = self.runtime.now() - route.tried_at - settings.dead_after_s
-        route.ends_at += max(busy_s, 0)
+        route.discount_busy_time(self.runtime.now(), idle_s=settings.dead_after_s)
         if request.once:
             if not request.waits or self.forwarder.version < REPEATS_PROTOCOL:
                 raise silence from None
@@ -420,7 +430,7 @@ class RoutingPolicy:
             isinstance(error, StorageFull) and not route.was_full
         ):
             # Nothing of the write is stored, so another replica can take it.
-            route.ends_at += now - route.tried_at
+            route.discount_busy_time(now, idle_s=self.runtime.settings.request_s)
             if isinstance(error, NotPrimary):
                 route.request = request.after_busy_primary(error.queued_s)
             return 0.0
