@@ -184,6 +184,18 @@ STEPS = (
         test="tests.resp.test_busy_node.ScriptTests.test_the_primary_steps_down",
     ),
     Mutation(
+        "R38",
+        "a node with a full disk stops before the members know it",
+        (
+            (
+                "\n        written = replica_set.replica.durable.vv\n",
+                "\n        written = replica_set.replica.durable.vv\n"
+                "        if replica_set.committer.full:\n            return\n",
+            ),
+        ),
+        test="tests.simulation.test_found.FoundTests.test_stop_with_a_full_disk",
+    ),
+    Mutation(
         "R30",
         "a peer is skipped without a reason",
         ((_PEER, f"{_PEER}        peer.silent |= self.runtime.rng.random() < 0.1\n"),),

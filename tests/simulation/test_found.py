@@ -344,3 +344,7 @@ class FoundTests(SynchronousTestCase):
     def test_late_refusal_between_two_silent_primaries(self) -> None:
         """A Redis command gets its reply within 12 s while no node is busy (R30)."""
         run(draw(620865345, tuple(FAULTS)))
+
+    def test_stop_with_a_full_disk(self) -> None:
+        """A primary whose last commit fails still hands over before it stops (R38)."""
+        run(draw(620865632, tuple(FAULTS)))

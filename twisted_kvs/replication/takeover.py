@@ -277,7 +277,7 @@ class Takeover:
         self, limit_s: float, work: Callable[[float], Awaitable[None]]
     ) -> Deferred[None]:
         async def quietly() -> None:
-            with suppress(CancelledError, DiskFull):
+            with suppress(CancelledError):
                 await work(self.runtime.now() + limit_s)
 
         return ensureDeferred(quietly()).addTimeout(limit_s, self.runtime.clock)
@@ -289,7 +289,8 @@ class Takeover:
             ensureDeferred(self.probes.ask(name, hello))
             for name in sorted(filter(self._must_ask, members.peers))
         ]
-        await replica_set.committer.durable(replica_set.replica.last_commit)
+        with suppress(DiskFull):  # The earlier writes must still be passed on.
+            await replica_set.committer.durable(replica_set.replica.last_commit)
         written = replica_set.replica.durable.vv
         for site in dict.fromkeys([members.sites.own, "", *self._of_sites]):
             await self._pass_writes(self.primary_order.of(site), written, until)
