@@ -7,10 +7,11 @@ import json
 import lzma
 import os
 from pathlib import Path
+from typing import NoReturn
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cli.commands.backup import arriving
+from twisted_kvs.cli.commands.backup import _restore, arriving
 from twisted_kvs.cli.transfer.backup_files import (
     BackupChain,
     choose,
@@ -22,7 +23,7 @@ from twisted_kvs.cli.transfer.backup_files import (
 from twisted_kvs.cli.transfer.foreign_files import describe
 from twisted_kvs.client.http1 import BODY_BYTES_MAX
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
-from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.errors import BadRequest, Unanswered
 from twisted_kvs.core.payload import Checkpoint, PayloadCodec
 
 RESET = '{"type":"reset"}'
@@ -62,6 +63,16 @@ class FileTests(SynchronousTestCase):
         ):
             with self.assertRaises(BadRequest):
                 read_backup(self.file(*lines, last=last))
+
+    def test_broken_connection(self) -> None:
+        """The error names the file, and says what to do."""
+
+        def load(_: object) -> NoReturn:
+            raise Unanswered("reset")
+
+        path = self.file(RESET, end("c1"))
+        error = self.assertRaises(Unanswered, _restore, load, [], [read_backup(path)])
+        self.assertEqual(str(error), f"{path}: reset; import all of it again")
 
     def test_joined_backups(self) -> None:
         """In one file or pipe, too, each backup must continue the one before it."""

@@ -45,7 +45,7 @@ from twisted_kvs.cli.transfer.redis_format import as_commands
 from twisted_kvs.cli.transfer.redis_source import read_redis
 from twisted_kvs.client import Client, KVSError, backup
 from twisted_kvs.client.results import Loaded
-from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.errors import BadRequest, Unanswered
 
 _Load: TypeAlias = Callable[[Iterable[bytes]], Loaded]
 
@@ -278,6 +278,9 @@ def _restore(
     try:
         return load(pieces)
     except KVSError as error:
+        if error.at is None and isinstance(error, Unanswered):
+            source = ", ".join(one.path for one in backups) or "standard input"
+            raise Unanswered(f"{source}: {error}; import all of it again") from None
         if error.at is None:
             raise
         if error.at == 1 and (fault := describe(head[:HEAD_BYTES])):
