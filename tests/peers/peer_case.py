@@ -136,15 +136,19 @@ class PeerCase(SynchronousTestCase):
         """Begin with a peer that answers."""
         self.net = MemoryNetwork()
         self.names: dict[str, list[str]] = {}
-        self.transport = TreqTransport(
+        self.transport = self.make_transport()
+        self.peer = Peer(self.net, PEER)
+        self.net.listen("10.0.0.2", 80, self.peer.site)
+
+    def make_transport(self, port_offset: int = 0) -> TreqTransport:
+        return TreqTransport(
             self.net,
             signer=Signer(me=ME, boot_id=7, keys=[KEY]),
             codec=Codec(),
             settings=SETTINGS,
             lookup=self.look_up,
+            port_offset=port_offset,
         )
-        self.peer = Peer(self.net, PEER)
-        self.net.listen("10.0.0.2", 80, self.peer.site)
 
     def look_up(self, host: str) -> Deferred[list[str]]:
         """Be the operating system."""

@@ -229,6 +229,12 @@ class AbsentPeerTests(PeerCase):
         self.assertTrue(said.startswith("cannot connect to 10.0.0.2:80: 10.0.0.2: "))
         self.assertNotIn("Failure", said)
 
+    def test_the_port_of_a_group_is_named(self) -> None:
+        """The port in the peer's name may be open although that of a group is not."""
+        self.transport = self.make_transport(port_offset=101)
+        said = str(self.failureResultOf(self.ask(), PeerUnreachable).value)
+        self.assertIn("10.0.0.2:80 at its group's port 181: ", said)
+
     def test_connecting_has_a_limit(self) -> None:
         """A question for which no connection is made in time is given up."""
         self.net.dropped.add(("10.0.0.2", 80))

@@ -83,6 +83,14 @@ class JoinTests(JoinCase):
         self.cluster.advance(4)
         self.assert_joined(NEW)
 
+    def test_a_stop_blames_no_seed(self) -> None:
+        """An attempt that the node's own stop ends is not reported."""
+        self.start(2)
+        self.cluster.network.cut(NEW, self.names[0])
+        node = self.join(NEW, self.names[0], wait_s=0.1)
+        self.cluster.kill(NEW)
+        self.assertIn("no answer yet", node.seed_join.obstacle or "")
+
     def test_an_abandoned_attempt_is_no_error(self) -> None:
         """Python closes an attempt that still waits when its process ends."""
         self.start(2)

@@ -255,7 +255,8 @@ class Conversation:
             addresses.worked(host, address)
             return connection
         failure = PeerRefused if kinds == {NothingListens} else PeerUnreachable
-        raise failure(f"cannot connect to {self._question.peer}: {problem}")
+        where = f" at its group's port {port}" if self._wiring.port_offset else ""
+        raise failure(f"cannot connect to {self._question.peer}{where}: {problem}")
 
     async def _open(self, endpoint: IStreamClientEndpoint) -> PeerConnection:
         """

@@ -9,6 +9,7 @@ Invariant: the joining node never changes its own view.  A member adds it, as fo
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 
 from twisted.internet.defer import ensureDeferred
 from twisted.logger import Logger
@@ -36,11 +37,17 @@ class SeedJoin:
     _log = Logger()
 
     def __init__(
-        self, runtime: Runtime, members: Members, *, messenger: Messenger
+        self,
+        runtime: Runtime,
+        members: Members,
+        *,
+        messenger: Messenger,
+        is_stopping: Callable[[], bool],
     ) -> None:
         self._runtime = runtime
         self._members = members
         self._messenger = messenger
+        self._is_stopping = is_stopping
         self._ask_at = -math.inf
         """When to ask the seeds next; infinite while they are being asked."""
         self._problems: dict[Name, str] = {}
@@ -86,7 +93,7 @@ class SeedJoin:
         try:
             for seed in self._members.seeds.names:
                 problem = await self._join_through(seed)
-                if not self._members.joining:
+                if not self._members.joining or self._is_stopping():
                     break
                 self._report(seed, problem)
         except Exception:
