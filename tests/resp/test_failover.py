@@ -228,7 +228,9 @@ class SlownessTests(FailoverCase):
             await deferLater(self.cluster.clock, after_s)
             return Refused(421, "not the primary any more")
 
-        return self.patch(self.node(self.first)._forwarded, "answer", refuse)
+        forwarded = self.node(self.first)._forwarded
+        patch: MonkeyPatcher = self.patch(forwarded, "answer", refuse)
+        return patch
 
     def test_late_refusals_of_an_idle_primary(self) -> None:
         """They do not prolong the 12 s that a command waits for the next primary."""
