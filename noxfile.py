@@ -223,17 +223,20 @@ def simulation(session: nox.Session) -> None:
 
 @with_tools
 def seeds(session: nox.Session) -> None:
-    """Simulate new histories: plain, and of CRDTs, splits, sites and job queues."""
-    session.run(*SIMULATE, "--runs=2000")
-    session.run(*SIMULATE, "--merging", "--runs=2000")
-    session.run(*SIMULATE, "--groups", "--runs=500")
-    session.run(*SIMULATE, "--sites", "--runs=300")
-    session.run(*SIMULATE, "--sites", "--groups", "--runs=200")
-    session.run(*QUEUES, "--runs=500")
-    session.run(*QUEUES, "--sites", "--runs=400")
-    session.run(*QUEUES, "--groups", "--runs=100")
-    session.run(*SIMULATE, "--evictions", "--runs=300")
-    session.run(*SIMULATE, "--evictions", "--merging", "--runs=200")
+    """Simulate new histories of each kind; ``-- --seed N`` repeats a run."""
+    for options in (
+        "--runs=2000",
+        "--merging --runs=2000",
+        "--groups --runs=500",
+        "--sites --runs=300",
+        "--sites --groups --runs=200",
+        "--queues --runs=500",
+        "--queues --sites --runs=400",
+        "--queues --groups --runs=100",
+        "--evictions --runs=300",
+        "--evictions --merging --runs=200",
+    ):
+        session.run(*SIMULATE, *options.split(), *session.posargs)
 
 
 @with_tools
