@@ -224,17 +224,18 @@ def simulation(session: nox.Session) -> None:
 @with_tools
 def seeds(session: nox.Session) -> None:
     """Simulate new histories of each kind; ``-- --seed N`` repeats a run."""
+    # The long ones come last, so that a violation in a short one shows early.
     for options in (
-        "--runs=2000",
-        "--merging --runs=2000",
-        "--groups --runs=500",
-        "--sites --runs=300",
-        "--sites --groups --runs=200",
         "--queues --runs=500",
         "--queues --sites --runs=400",
         "--queues --groups --runs=100",
+        "--sites --runs=300",
+        "--sites --groups --runs=200",
+        "--groups --runs=500",
         "--evictions --runs=300",
         "--evictions --merging --runs=200",
+        "--merging --runs=2000",
+        "--runs=2000",
     ):
         session.run(*SIMULATE, *options.split(), *session.posargs)
 
