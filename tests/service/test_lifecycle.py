@@ -94,6 +94,7 @@ class FakeNode:
     def __init__(self, events: list[str]) -> None:
         self._events = events
         self.stops: Deferred[None] = succeed(None)
+        self.stores: Deferred[None] = succeed(None)
 
     def start(self) -> None:
         self._events.append("node starts")
@@ -103,6 +104,9 @@ class FakeNode:
 
     def leave(self) -> None:
         self._events.append("primary steps down")
+
+    def step_down(self) -> Deferred[None]:
+        return self.stores
 
     def hand_over(self) -> Deferred[None]:
         self._events.append("handover")
@@ -309,6 +313,7 @@ class Stop(SynchronousTestCase):
     def test_what_hangs_is_given_up(self) -> None:
         """Whatever hangs, all parts are stopped and the process may end in 5 s."""
         parts = self.started(drain_s=DRAIN_DEFAULT_S)
+        parts.node.stores = Deferred()
         parts.connections.closes = Deferred()
         parts.node.stops = Deferred()
         parts.transport.closes = Deferred()
@@ -321,6 +326,19 @@ class Stop(SynchronousTestCase):
         # The interpreter takes some time to end, too.
         self.assertLess(DRAIN_DEFAULT_S + STOP_S, 4.5)
         self.assertEqual(parts.events[-1], "store closes")
+
+    def test_a_slow_disk_keeps_the_port_open(self) -> None:
+        """The later parts still get their time when the last writes are stored."""
+        parts = self.started()
+        parts.node.stores, parts.connections.closes = Deferred(), Deferred()
+        stopped = parts.service.stopService()
+        parts.clock.advance(1.5)
+        self.assertNotIn("port closes", parts.events)
+        parts.node.stores.callback(None)
+        parts.clock.advance(STOP_CONNECTIONS_S - 0.1)
+        self.assertNoResult(stopped)
+        parts.clock.advance(0.2)
+        self.successResultOf(stopped)
 
     def test_what_is_given_up_is_told(self) -> None:
         """After the grace period, a pending request can be dropped."""

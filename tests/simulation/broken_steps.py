@@ -196,6 +196,13 @@ STEPS = (
         test="tests.simulation.test_found.FoundTests.test_stop_with_a_full_disk",
     ),
     Mutation(
+        "R38",
+        "a primary closes its port before its last decision is on its disk",
+        (("await self.replica_set.committer.durable(last)", "pass"),),
+        test="tests.requests.routing.test_policy.RaceTests"
+        ".test_a_stop_waits_for_a_slow_disk",
+    ),
+    Mutation(
         "R30",
         "a peer is skipped without a reason",
         ((_PEER, f"{_PEER}        peer.silent |= self.runtime.rng.random() < 0.1\n"),),

@@ -161,3 +161,7 @@ class FoundTests(SynchronousTestCase):
     def test_write_given_up_during_a_command(self) -> None:
         """A command may wait for a lost write until that is given up (R28)."""
         run(Order(seed=0, runs=1, sites=True).plan(183918256))
+
+    def test_stop_of_a_primary_with_a_slow_disk(self) -> None:
+        """Its successor does not pop an element that it has popped (R38)."""
+        run(Order(seed=0, runs=1, queues=True, sites=True).plan(620865440))

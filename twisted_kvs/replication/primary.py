@@ -184,6 +184,13 @@ class PrimaryOrder:
         if self._may_return and not self.queue():
             self._resigned = self._may_return = False
 
+    def last_decision_anywhere(self) -> int:
+        """
+        Return the number of this node's latest commit when it last stopped being the
+        primary of the cluster or of any site.
+        """
+        return max(order.last_decision for order in (self, *self._of_sites.values()))
+
     def _step_down_everywhere(self) -> None:
         for order in (self, *self._of_sites.values()):
             order._step_down()

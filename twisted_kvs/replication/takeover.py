@@ -263,6 +263,22 @@ class Takeover:
             self.primary_order.resign(may_return=True)
             self._within(self.runtime.settings.dead_after_s, self._hand_over)
 
+    async def step_down(self) -> None:
+        """
+        Leave the failover order before this node stops, and wait until its last writes
+        as a primary are on its disk.  Until then it must stay reachable, to object to a
+        successor that would decide without them.
+        """
+        if self.members.alone:
+            return
+        self.primary_order.resign()
+        last = self.primary_order.last_decision_anywhere()
+        if last > self.replica_set.replica.durable_commit:
+            for name in sorted(filter(self._must_ask, self.members.peers)):
+                self.probes.start(name)
+            with suppress(DiskFull):
+                await self.replica_set.committer.durable(last)
+
     def hand_over(self) -> Deferred[None]:
         """
         Leave the failover order before this node stops; fires when the next primary has

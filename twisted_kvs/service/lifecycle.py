@@ -51,6 +51,9 @@ from .variables import DRAIN_DEFAULT_S
 STOP_S = 3.4
 """Time limit for a node's shutdown after the drain; the interpreter needs the rest of 5
 s to exit."""
+STOP_DISK_S = 2.0
+"""How long a stopping primary waits for a slow disk to store its last writes: two
+commits of a second.  The later steps of the shutdown begin that much later."""
 STOP_HANDOVER_S = 0.5
 STOP_PORT_S = 0.7
 STOP_CONNECTIONS_S = 1.8
@@ -59,8 +62,9 @@ STOP_TRANSPORT_S = 3.1
 ANSWER_S = 1.0
 """The time within which a request in progress is answered; a shutdown keeps the
 connections open for at least this long."""
-# Each STOP_*_S counts from the end of the drain.  When it is over the next part is
-# stopped, even if this one has not finished.
+# The limits from STOP_HANDOVER_S on count from the start of the handover, and none ends
+# after STOP_S.  When one is over the next part is stopped, even if this one has not
+# finished.
 assert STOP_PORT_S + ANSWER_S < STOP_CONNECTIONS_S
 assert STOP_CONNECTIONS_S < STOP_NODE_S < STOP_TRANSPORT_S < STOP_S
 assert DRAIN_DEFAULT_S + STOP_S < 4.5, "by default a node ends within 5 s"
@@ -81,6 +85,9 @@ class NodeLife(Protocol):
 
     def leave(self) -> None:
         """Begin to hand the role of primary to another replica, and return at once."""
+
+    def step_down(self) -> Deferred[None]:
+        """Stop being the primary; fires when the writes made as one are on disk."""
 
     def hand_over(self) -> Deferred[None]:
         """Wait, before a shutdown, until the next primary has this node's writes."""
@@ -168,6 +175,9 @@ class NodeService(Service):
 
     def leave(self) -> None:
         self._node.leave()
+
+    def step_down(self) -> Deferred[None]:
+        return self._node.step_down()
 
     def hand_over(self) -> Deferred[None]:
         return self._node.hand_over()
@@ -411,6 +421,8 @@ class KVSService(MultiService):
             )
         if self._drain_s > 0:
             await self._drained()
+        ends_at = self._clock.seconds() + STOP_S
+        await self._stop_part("primary", parts.node.step_down, STOP_DISK_S)
         began = self._clock.seconds()
         stops: tuple[tuple[str, Callable[[], object], float], ...] = (
             ("handover", parts.node.hand_over, STOP_HANDOVER_S),
@@ -423,19 +435,23 @@ class KVSService(MultiService):
             ("store", self._close_store, STOP_S),
         )
         for name, stop, until_s in stops:
-            left_s = max(0.0, began + until_s - self._clock.seconds())
-            try:
-                await maybeDeferred(stop).addTimeout(left_s, self._clock)
-            # In both cases the remaining parts must still be stopped.
-            except DeferredTimeoutError:
-                self._log.warn(
-                    "{part} did not stop in time, stopping the rest of the node",
-                    part=name,
-                )
-            except Exception:
-                self._log.failure(
-                    "cannot stop {part}, stopping the rest of the node", part=name
-                )
+            left_s = min(began + until_s, ends_at) - self._clock.seconds()
+            await self._stop_part(name, stop, max(0.0, left_s))
+
+    async def _stop_part(
+        self, name: str, stop: Callable[[], object], limit_s: float
+    ) -> None:
+        try:
+            await maybeDeferred(stop).addTimeout(limit_s, self._clock)
+        # In both cases the remaining parts must still be stopped.
+        except DeferredTimeoutError:
+            self._log.warn(
+                "{part} did not stop in time, stopping the rest of the node", part=name
+            )
+        except Exception:
+            self._log.failure(
+                "cannot stop {part}, stopping the rest of the node", part=name
+            )
 
 
 def one_line(error: Exception) -> str:

@@ -63,6 +63,17 @@ class RaceTests(ChangeCase):
             statuses = Counter(self.cluster.wait(each).status for each in sent)
             self.assertEqual(statuses, {201: 1, 412: 3}, stops)
 
+    def test_a_stop_waits_for_a_slow_disk(self) -> None:
+        """The primary keeps its port open until its last decision is on its disk."""
+        self.cluster.disks[self.names[0]].delay_s = 0.85, 0.85
+        first = self.send(0, PUT, Write("k", b"1", NO_VALUE))
+        self.cluster.advance(0.01)
+        self.stop(0)
+        self.cluster.advance(0.5)
+        second = self.send(1, PUT, Write("k", b"2", NO_VALUE))
+        statuses = [self.cluster.wait(each).status for each in (first, second)]
+        self.assertEqual(statuses, [201, 412])
+
     def test_during_a_rolling_restart(self) -> None:
         """Exactly one write succeeds while one replica after the other restarts."""
         number = 0
