@@ -235,7 +235,11 @@ class SlownessTests(FailoverCase):
     def test_late_refusals_of_an_idle_primary(self) -> None:
         """They do not prolong the 12 s that a command waits for the next primary."""
         self.refuse_late(0.5)
-        self.assert_refused(self.lines[3].ask("INCR", "n", limit_s=12), "TRYAGAIN")
+        self.lines[3].send("INCR", "n")
+        self.cluster.advance(12)
+        replies = self.lines[3].received()
+        self.assertEqual(len(replies), 1)
+        self.assert_refused(replies[0], "TRYAGAIN")
 
     def test_late_refusals_of_a_busy_primary(self) -> None:
         """The time at a busy node does not count as a wait for the next primary."""
