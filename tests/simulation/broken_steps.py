@@ -203,6 +203,13 @@ STEPS = (
         ".test_a_stop_waits_for_a_slow_disk",
     ),
     Mutation(
+        "R40",
+        "a try at a distant primary is repeated too late",
+        (("ANSWER_TRIPS + 1 if request.options.tried else 2", "2"),),
+        test="tests.simulation.test_found_at_sites.FoundTests"
+        ".test_second_try_at_a_distant_primary",
+    ),
+    Mutation(
         "R30",
         "a peer is skipped without a reason",
         ((_PEER, f"{_PEER}        peer.silent |= self.runtime.rng.random() < 0.1\n"),),

@@ -165,3 +165,7 @@ class FoundTests(SynchronousTestCase):
     def test_stop_of_a_primary_with_a_slow_disk(self) -> None:
         """Its successor does not pop an element that it has popped (R38)."""
         run(Order(seed=0, runs=1, queues=True, sites=True).plan(620865440))
+
+    def test_second_try_at_a_distant_primary(self) -> None:
+        """A read gets no try whose silence would outlast its time limit (R40)."""
+        run(Order(seed=0, runs=1, sites=True).plan(620865502))

@@ -323,10 +323,9 @@ class RoutingPolicy:
         waited_s = max(now - route.waits_since, vacant_s)
         if request.waits:
             delay_s = self.members.longest_delay_s()
-            waited_s, spare_s = (
-                waited_s - HANDOVER_TRIPS * delay_s,
-                spare_s + 2 * delay_s,
-            )
+            waited_s -= HANDOVER_TRIPS * delay_s
+            # A repeated try must have ended a round trip before the deadline.
+            spare_s += (ANSWER_TRIPS + 1 if request.options.tried else 2) * delay_s
         return waited_s < settings.handover_s and self.forwarder.left(request) > spare_s
 
     def _give_up_on_primary(self, route: Route, error: KVSError) -> float:
