@@ -46,8 +46,8 @@ READS = (
         "the VV of a peer counts before this node covers it",
         (
             (
-                "is not None and leq(self._next[1], mine):",
-                "is not None:",
+                "in self._ahead if leq(had, mine)]:",
+                "in self._ahead]:",
             ),
         ),
     ),

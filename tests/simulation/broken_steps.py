@@ -210,6 +210,13 @@ STEPS = (
         ".test_second_try_at_a_distant_primary",
     ),
     Mutation(
+        "R25",
+        "the answer to a pull is ignored while an earlier vector is not covered",
+        (("del self._ahead[1:-2]", "if self._ahead:\n            return"),),
+        test="tests.simulation.test_found_at_sites.FoundTests"
+        ".test_one_pull_makes_a_read_fresh",
+    ),
+    Mutation(
         "R30",
         "a peer is skipped without a reason",
         ((_PEER, f"{_PEER}        peer.silent |= self.runtime.rng.random() < 0.1\n"),),

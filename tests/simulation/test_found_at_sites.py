@@ -169,3 +169,7 @@ class FoundTests(SynchronousTestCase):
     def test_second_try_at_a_distant_primary(self) -> None:
         """A read gets no try whose silence would outlast its time limit (R40)."""
         run(Order(seed=0, runs=1, sites=True).plan(620865502))
+
+    def test_one_pull_makes_a_read_fresh(self) -> None:
+        """Also if the writes that an earlier probe named are still on the way (R25)."""
+        run(Order(seed=0, runs=1, sites=True).plan(620865525))

@@ -39,10 +39,10 @@ class CaughtUp:
     """
 
     _until: Moment = NEVER
-    _next: tuple[Moment, VersionVector] | None = None
-    """The next freshness point that this node has yet to reach: a moment, and the
-    peer's version vector at that moment.  The node is up to date with the peer as of
-    that moment as soon as it has all writes of the vector."""
+    _ahead: list[tuple[Moment, VersionVector]] = field(default_factory=list)
+    """The freshness points that this node has yet to reach: a moment, and the peer's
+    version vector at that moment.  The node is up to date with the peer as of that
+    moment as soon as it has all writes of the vector."""
 
     def told(self, asked_at: Moment, had: VersionVector, mine: VersionVector) -> None:
         """
@@ -53,18 +53,18 @@ class CaughtUp:
         """
         self.until(mine)
         # Under constant writes each new vector is a little ahead of this node.  So keep
-        # an earlier one until it is covered.
-        if self._next is None or leq(had, mine):
-            self._next = asked_at, had
+        # the oldest until it is covered; a read may be waiting for one of the latest.
+        del self._ahead[1:-2]
+        self._ahead.append((asked_at, had))
 
     def until(self, mine: VersionVector) -> Moment:
         """
         Return the latest moment at which the peer had no write that the version vector
         ``mine`` lacks; ``NEVER`` if that is unknown.
         """
-        if self._next is not None and leq(self._next[1], mine):
-            self._until = max(self._until, self._next[0])
-            self._next = None
+        if reached := [at for at, had in self._ahead if leq(had, mine)]:
+            self._until = max(self._until, *reached)
+            self._ahead = [point for point in self._ahead if point[0] > self._until]
         return self._until
 
 
