@@ -65,6 +65,19 @@ class CatchingUpTests(RedisCase):
                 self.change_view(2, kind, self.names[0])
                 self.assert_waits(at, 4, release)
 
+    def test_delta_asked_for_before_a_promotion(self) -> None:
+        """Only a transfer that a new replica has begun as one ends its catch-up."""
+        self.begin(3, k=2)
+        self.hold_copies(2)
+        standing, now = self.node(2).standing, self.node(2).runtime.now
+        as_a_proxy = now()
+        self.cluster.advance(0.01)
+        self.change_view(2, "remove", self.names[0])
+        standing.completed(self.names[1], Standing.SERVING, as_a_proxy)
+        self.assertFalse(standing.serves)
+        standing.completed(self.names[1], Standing.SERVING, now())
+        self.assertTrue(standing.serves)
+
     def test_all_replicas_are_removed(self) -> None:
         """The new ones do not take each other's empty stores for the data."""
         self.begin(4, k=2)

@@ -20,12 +20,12 @@ def _broken(rule: str, says: str, old: str, new: str, *, found: str = "") -> Mut
 
 
 SITES = (
-    _broken(
+    Mutation(
         "R15",
         "a delta that was asked for before a promotion ends the catching up",
-        "if asked_s < self._lagging_since:",
-        "if False:",
-        found="delta_asked_for_before_a_promotion",
+        (("if asked_s < self._lagging_since:", "if False:"),),
+        test="tests.resp.test_catching_up.CatchingUpTests"
+        ".test_delta_asked_for_before_a_promotion",
     ),
     _broken(
         "R39",
