@@ -118,6 +118,21 @@ class AllowedOutcomeTests(SynchronousTestCase):
         history += ("duplicate", 50), ("advance", 700), ("work_queue", 950)
         simulation.run([*history, ("advance", 3), ("wipe", 0), ("advance", 4000)])
 
+    def test_the_last_replica_loses_its_disk(self) -> None:
+        """Only pops whose confirmation the removed replica lacks may be repeated."""
+        simulation = QueueSimulation(
+            SETTINGS["brisk and local"],
+            seed=504644518,
+            nodes=2,
+            k=3,
+            keys=1,
+            sites=Sites("ab", 140),
+        )
+        work: list[Op] = [("work_queue", 107), ("work_off", 504644518), ("line_up", 6)]
+        work += ("advance", 1200), ("remove_at_work", 3, 1, 971), ("wipe", 0)
+        simulation.run(work)
+        self.assertEqual(simulation.stored.lost_pops, {15, 29, 39})
+
     def test_a_move_at_a_silent_primary(self) -> None:
         """The worker's site may lack the moved element when the worker removes it."""
         simulation = QueueSimulation(

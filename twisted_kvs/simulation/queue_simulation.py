@@ -42,11 +42,11 @@ class QueueSimulation(Simulation):
         cluster, timeline = self.cluster, self.testbed.timeline
         self.workers = QueueClients(self.testbed, self.clients)
         self.queue_faults = QueueFaults(self.testbed, self.injector, self.workers)
-        self._faults, self._stored = FaultLog(timeline), StoredJobs(cluster)
+        self._faults, self.stored = FaultLog(timeline), StoredJobs(cluster)
         self._more_parts = self.workers, self.queue_faults
         cluster.committing = lambda name, commit: None
         cluster.started, cluster.ends = timeline.started, self._ends
-        cluster.minted = self._stored.minted
+        cluster.minted = self.stored.minted
         super()._start(seconds)
 
     def _ends(self, process: Process, keep_disk: bool) -> None:
@@ -56,7 +56,7 @@ class QueueSimulation(Simulation):
     def _look(self) -> None:
         self.testbed.timeline.stepped()
         self._faults.look()
-        self._stored.look()
+        self.stored.look()
         self.workers.look()
         self.group_splits.look()
 
@@ -97,7 +97,7 @@ class QueueSimulation(Simulation):
             self.workers.calls,
             self.testbed.verdicts,
             faults=self._faults,
-            stored=self._stored,
+            stored=self.stored,
             round_trip_s=trip_s,
         ).check()
         self.testbed.verdicts.judges("lists: nothing left")

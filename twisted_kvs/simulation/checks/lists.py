@@ -189,6 +189,7 @@ class ListChecks:
     def _faults_of(self, number: int) -> Iterator[Cause | None]:
         find, pops = self._faults.find, self._pops.get(number, [])
         yield Cause.OLD_DISK if number in self._stored.copied else None
+        yield Cause.LOST_DISK if number in self._stored.lost_pops else None
         if self._stored.pushed[number] > 1:
             yield self._repeated(self._pushes[number])
         primaries = self._stored.primaries.get(number, [])

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Mapping
 
 from twisted_kvs.commands.table import RESTORE
-from twisted_kvs.core.causality import Name
+from twisted_kvs.core.causality import Dot, Name, covers
 from twisted_kvs.core.rows import RECEIPTS
 from twisted_kvs.core.versions import Antichain
 from twisted_kvs.requests.write.batch import OpenBatch
@@ -30,6 +30,12 @@ class StoredJobs:
         self.lost: set[int] = set()
         """The elements of job queues that were on a disk that is gone, and on no other
         disk; their loss is excused."""
+        self.lost_pops: set[int] = set()
+        """The elements of job queues whose pop, or the confirmation of its reply, was
+        on a disk that is gone, and on no other disk; they may be handed out twice."""
+        self._pops: dict[Dot, list[int]] = {}
+        """For each write that pops elements or removes the record of their pop (the
+        receipt), these elements."""
         self.copied: set[int] = set()
         """The elements of job queues that were on a backup or clone of a disk from
         which a process was started; they may be handed out twice."""
@@ -50,10 +56,18 @@ class StoredJobs:
         cluster = self._cluster
         disks = {*cluster.disks.values(), *[p.disk for p in cluster.twins.values()]}
         if gone := self._disks - disks:
-            self.lost |= _jobs_on(gone) - _jobs_on(disks & self._disks)
+            kept = disks & self._disks
+            self.lost |= _jobs_on(gone) - _jobs_on(kept)
+            for dot in self._pops_on(gone) - self._pops_on(kept):
+                self.lost_pops.update(self._pops[dot])
         if new := disks - self._disks:
             self.copied |= _jobs_on(new)
         self._disks = disks
+
+    def _pops_on(self, disks: set[SimulatedDisk]) -> set[Dot]:
+        """Return the writes on these disks that pop elements or remove a receipt."""
+        vectors = [state.vv for one in disks if (state := one.content.state)]
+        return {dot for dot in self._pops if any(covers(one, dot) for one in vectors)}
 
     def minted(
         self, process: Process, batch: OpenBatch, before: Mapping[str, Antichain]
@@ -76,6 +90,12 @@ class StoredJobs:
                     moved.append(number)
         for number in moved:
             self.primaries.setdefault(number, []).append(process.name)
+        receipts = [one.value for k in before if k[0] == RECEIPTS for one in before[k]]
+        # A disk has all of a batch or none of it, so one write stands for the batch.
+        key = batch.values[0][0]
+        written = {one.dot for one in process.node.replica.antichains.applied(key)}
+        for dot in written - {one.dot for one in before[key]}:
+            self._pops[dot] = [*moved, *jobs_in(receipts)]
 
 
 def _jobs_on(disks: set[SimulatedDisk]) -> set[int]:
