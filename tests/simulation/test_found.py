@@ -348,3 +348,7 @@ class FoundTests(SynchronousTestCase):
     def test_stop_with_a_full_disk(self) -> None:
         """A primary whose last commit fails still hands over before it stops (R38)."""
         run(draw(620865632, tuple(FAULTS)))
+
+    def test_old_disk_with_a_removal(self) -> None:
+        """Compaction waits for the removed node until 30 s after the start (R12)."""
+        run(draw(504644754, tuple(FAULTS)))

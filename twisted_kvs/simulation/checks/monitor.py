@@ -199,6 +199,9 @@ class Monitor:
     def _started(self, process: Process) -> None:
         self.timeline.started(process)
         self.merges.outdated.started(process)
+        # The 30 s of a removal on an old disk begin now, not at the next step (R12).
+        self.timeline.look()
+        self.late.look()
 
     @property
     def lost(self) -> set[Dot]:
