@@ -352,3 +352,7 @@ class FoundTests(SynchronousTestCase):
     def test_old_disk_with_a_removal(self) -> None:
         """Compaction waits for the removed node until 30 s after the start (R12)."""
         run(draw(504644754, tuple(FAULTS)))
+
+    def test_forward_to_a_twin_that_lacks_a_generation(self) -> None:
+        """A write is marked stale if a marker of its proxy is unknown (R20)."""
+        run(draw(504645455, tuple(FAULTS)))

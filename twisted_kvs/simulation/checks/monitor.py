@@ -515,6 +515,10 @@ class Monitor:
         payload, which abbreviates ended writers that the node did not know yet (R20).
         """
         given = asking.node.payloads.decode(asking.token).vector
+        if self._versions[write.dot].origin != asking.node.me:
+            # The node that forwards a request abbreviates its payload, too.
+            retired = asking.node.replica.durable.retired
+            given = retired.pack(given, retired.head)
         return has_marker(self._could_read[write.dot].unpack(given))
 
     def _wrote(
