@@ -31,11 +31,11 @@ class StoredJobs:
         """The elements of job queues that were on a disk that is gone, and on no other
         disk; their loss is excused."""
         self.lost_pops: set[int] = set()
-        """The elements of job queues whose pop, or the confirmation of its reply, was
+        """The elements of job queues whose pop, its confirmation or its undoing was
         on a disk that is gone, and on no other disk; they may be handed out twice."""
         self._pops: dict[Dot, list[int]] = {}
-        """For each write that pops elements or removes the record of their pop (the
-        receipt), these elements."""
+        """For each batch of writes, by one of its dots: the elements of job queues that
+        it pops, puts back or names in a reply, or whose pop it confirms."""
         self.copied: set[int] = set()
         """The elements of job queues that were on a backup or clone of a disk from
         which a process was started; they may be handed out twice."""
@@ -65,7 +65,7 @@ class StoredJobs:
         self._disks = disks
 
     def _pops_on(self, disks: set[SimulatedDisk]) -> set[Dot]:
-        """Return the writes on these disks that pop elements or remove a receipt."""
+        """Return a dot for each recorded batch of writes that these disks have."""
         vectors = [state.vv for one in disks if (state := one.content.state)]
         return {dot for dot in self._pops if any(covers(one, dot) for one in vectors)}
 
