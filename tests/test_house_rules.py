@@ -7,6 +7,7 @@ path on the first line, then its source, in the form that ``ruff format`` gives 
 
 from __future__ import annotations
 
+import ast
 import re
 from collections import Counter
 from collections.abc import Iterator
@@ -17,6 +18,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 PROJECT = Path(__file__).parent.parent
 ROOTS = (".ci", "bench", "tests", "twisted_kvs")
+CODE_LINES_MAX = 500
 BANNED = "data|engine|handler|helper|info|manager|misc|processor|util"
 TEST = 'tests/test_it.py\n    {} test_it(self) -> {}:\n        """{}"""\n'
 
@@ -53,13 +55,6 @@ RULES = (
         r"|\b(?:storm|stor(?:y|ies))",
         "tests/test_node.py\n# Ask the replica that decides.\n",
         "tests/test_node.py\n# The primary decides; see the history.\n",
-    ),
-    Rule(
-        "a module has at most 600 lines",
-        "",
-        r"\A(?:.*\n){602}",
-        "twisted_kvs/node.py\n" + "\n" * 601,
-        "twisted_kvs/node.py\n" + "\n" * 600,
     ),
     Rule(
         "a silenced finding needs a reason",
@@ -132,6 +127,18 @@ def find_faults(text: str) -> Iterator[str]:
                 yield f"{path}:{line}: {rule.fault}"
 
 
+def count_code(source: str) -> int:
+    """Count the lines that are no docstring, comment, import or blank."""
+    lines = dict(enumerate(source.splitlines(), 1))
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.Import | ast.ImportFrom) or (
+            isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
+        ):
+            for number in range(node.lineno, (node.end_lineno or 0) + 1):
+                lines.pop(number, None)
+    return sum(line.strip()[:1] not in {"", "#"} for line in lines.values())
+
+
 class HouseRuleTests(SynchronousTestCase):
     """The project keeps the rules, and each rule can fail."""
 
@@ -145,6 +152,23 @@ class HouseRuleTests(SynchronousTestCase):
             for fault in find_faults(f"{path.relative_to(PROJECT)}\n{path.read_text()}")
         ]
         self.assertEqual(faults, [], "\n".join(faults))
+
+    def test_modules_are_short(self) -> None:
+        """A module has at most 500 lines of code; prose and imports are free."""
+        sample = '"""Doc."""\nimport os\n\n# Why.\nX = (\n    1\n)\n"""Doc."""\n'
+        self.assertEqual(count_code(sample), 3)
+        sources = {
+            str(path.relative_to(PROJECT)): path.read_text()
+            for root in ROOTS
+            for path in (PROJECT / root).rglob("*.py")
+        }
+        too_long = {
+            name: count
+            for name, source in sources.items()
+            if source.count("\n") > CODE_LINES_MAX
+            and (count := count_code(source)) > CODE_LINES_MAX
+        }
+        self.assertEqual(too_long, {})
 
     def test_class_names_are_unique(self) -> None:
         """A class name means one thing in each package below ``twisted_kvs``."""

@@ -29,6 +29,7 @@ from tests.simulation.broken_preloads import PRELOADS
 from tests.simulation.broken_pushes import PACING
 from tests.simulation.broken_queues import QUEUES
 from tests.simulation.broken_reads import READS
+from tests.simulation.broken_requests import REQUESTS
 from tests.simulation.broken_rules import RULES
 from tests.simulation.broken_site_links import SITE_LINKS
 from tests.simulation.broken_sites import SITES
@@ -39,6 +40,7 @@ from twisted_kvs.simulation.world.cluster import Died
 
 MUTATIONS = (
     *RULES,
+    *REQUESTS,
     *READS,
     *STEPS,
     *MERGES,

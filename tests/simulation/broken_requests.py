@@ -1,0 +1,301 @@
+"""Ways to break the rules for requests and members, R13 to R23 and R37."""
+
+from __future__ import annotations
+
+from tests.simulation.mutation import Mutation
+
+_HERE = "return join(self._floor, *upto)"
+_NONE = "upto={} if covered else {},"
+_CLAIMS = "return self._delta(base, frontier, versions=versions)"
+_READ_PAYLOAD = "vector = join(self.durable.floor, payload.vector, *upto)"
+_SERVING = "msgspec.structs.replace(found, fresh=False)"
+_LAG = """\
+        self.level = Standing.LAGGING
+        self._served_since_promotion = self._may_serve_first = False
+"""
+_NEWER = "newer = max(self, other, key=lambda member: (member.n, not member.present))"
+_LEAVES_SUM = """\
+            self.visible -= 1
+            self.live_hash ^= version_hash
+"""
+_READ_L = """\
+        self._lamport = max(self._lamport, payload.lamport) + 1
+        vector = join("""
+_EMPTY_BASE = (
+    "base = asker if replica.holds_all else restrict(asker, sorted(durable.vv))"
+)
+_DIALS = "if name in members.peers and now - self._dialled.get(name, -1e9) >= wait:"
+
+REQUESTS = (
+    Mutation(
+        "R13",
+        "the delta of a proxy has no base (H5)",
+        (
+            (_EMPTY_BASE, "base = asker if replica.holds_all else {}"),
+            (
+                _CLAIMS,
+                _CLAIMS.replace("(base,", "(base if replica.holds_all else {},"),
+            ),
+        ),
+        test="tests.test_holes.DeltaTests"
+        ".test_h05_a_late_delta_of_a_proxy_has_a_base_too",
+    ),
+    Mutation(
+        "R13",
+        "a proxy follows the VVs of its peers, but not their clocks (H7)",
+        (("replica.hear_clock(vectors.clock)", "assert vectors"),),
+    ),
+    Mutation(
+        "R13",
+        "a write replaces versions that its node has only heard of",
+        ((_HERE, "return join(self._vv, self._clock)"),),
+    ),
+    Mutation(
+        "R13",
+        "a write replaces missing versions that another client has named",
+        (("self.first if leq(past, vv) else self.second", "self.first"),),
+    ),
+    Mutation(
+        "R13",
+        "a forwarded write does not replace what the forwarder has",
+        (("upto={} if covered else dict(replica.has(request.keys)),", _NONE),),
+    ),
+    Mutation(
+        "R13",
+        "GETs that share a message get each other's answers",
+        (("zip(gets, answers, strict=True)", "zip(gets, answers[::-1], strict=True)"),),
+    ),
+    Mutation(
+        "R14",
+        "the payload of a read names only the winner (H3)",
+        (
+            (
+                _READ_PAYLOAD,
+                _READ_PAYLOAD.replace(
+                    "*upto",
+                    "*(v.upto for v in siblings"
+                    " if v is visible(siblings, wall_us=wall_us))",
+                ),
+            ),
+        ),
+    ),
+    Mutation(
+        "R14",
+        "the payload for an absent key leaves out the floor (H16)",
+        ((_READ_PAYLOAD, _READ_PAYLOAD.replace("self.durable.floor, ", "")),),
+    ),
+    Mutation(
+        "R14",
+        "a read does not wait for the writes that its payload names",
+        (
+            (
+                "await self._fetch.for_read(key, payload.vector, request.deadline)",
+                "assert payload",
+            ),
+        ),
+    ),
+    Mutation(
+        "R14",
+        "an answer that lacks writes from its payload is not flagged",
+        (("_lamport),\n            fresh=fresh,\n", "_lamport),\n"),),
+    ),
+    Mutation(
+        "R15",
+        "a node serves before its first delta (H15)",
+        ((_LAG, _LAG.replace("LAGGING", "SERVING")),),
+    ),
+    Mutation(
+        "R15",
+        "provisional answers are not flagged",
+        ((_SERVING, "found"),),
+    ),
+    Mutation(
+        "R15",
+        "a demoted node drops writes that other replicas lack",
+        (
+            (
+                "if self._covered() and replica_set.replica.idle:",
+                "if members.replicas() and replica_set.replica.idle:",
+            ),
+        ),
+    ),
+    Mutation(
+        "R15",
+        "a successor serves before it has the data of removed members",
+        (("if vv is None or not leq(vv, durable)", "if False"),),
+    ),
+    Mutation(
+        "R16",
+        "removed members are not told of their removal",
+        (("if now >= self._next_unaware:", "if not now:"),),
+    ),
+    Mutation(
+        "R16",
+        "members that remove each other leave the view empty",
+        (("        if present or not self._entries:\n", "        if True:\n"),),
+    ),
+    Mutation(
+        "R16",
+        "of members that remove each other, only the last one stays",
+        (("parted = min(twice, default=max(counts))", "parted = max(counts)"),),
+    ),
+    Mutation(
+        "R16",
+        "a view change does not increase n",
+        (("n = 1 + max((member.n for", "n = max((member.n for"),),
+    ),
+    Mutation(
+        "R16",
+        "of two view changes with the same n, each side keeps its own",
+        ((_NEWER, "newer = max(self, other, key=lambda member: member.n)"),),
+    ),
+    Mutation(
+        "R16",
+        "a node does not adopt K from its peers",
+        (
+            (
+                "register = register.join(count) if mine.entries else count",
+                "register = register if mine.entries else count",
+            ),
+        ),
+    ),
+    Mutation(
+        "R17",
+        "different data under equal VVs is not reported",
+        (("replica_set.hash_mismatches += 1", "replica_set.hash_mismatches += 0"),),
+    ),
+    Mutation(
+        "R17",
+        "the checksum still contains overwritten versions",
+        ((_LEAVES_SUM, "            self.visible -= 1\n"),),
+    ),
+    Mutation(
+        "R18",
+        "a node ignores the L of its peers (H19)",
+        (("if self._lamport < lamport < COUNTER_MAX:", "if not lamport:"),),
+    ),
+    Mutation(
+        "R18",
+        "a read does not increase L",
+        ((_READ_L, _READ_L.replace(" + 1", "")),),
+    ),
+    Mutation(
+        "R19",
+        "a node gossips only with live members (H13)",
+        (
+            (
+                "self._shuffle.draw(members.peers, self.runtime.rng)",
+                "self._shuffle.draw(members.peers & members.alive(), self.runtime.rng)",
+            ),
+            (_DIALS, _DIALS.replace("members.peers", "members.alive()")),
+        ),
+    ),
+    Mutation(
+        "R20",
+        "payloads leave out retired actors without a marker",
+        (("packed[Actor(MARKER + generation)] = 1", "assert generation"),),
+    ),
+    Mutation(
+        "R20",
+        "clients get a marker before every member knows it",
+        (
+            (
+                "self.of(peer).retired == head for peer in",
+                "self.of(peer) for peer in",
+            ),
+        ),
+        test="tests.simulation.test_deletes.GrowthTests"
+        ".test_no_marker_before_all_have_said_that_they_know_it",
+    ),
+    Mutation(
+        "R20",
+        "a node only pulls for a marker that it does not know",
+        (("if has_marker(missing):", "if has_marker({}):"),),
+        test="tests.simulation.test_deletes.GrowthTests"
+        ".test_a_read_asks_for_a_marker_that_its_node_does_not_know",
+    ),
+    Mutation(
+        "R20",
+        "a node does not read the marker in a payload",
+        (("expanded = self.retired.unpack(vector)", "expanded = vector"),),
+    ),
+    Mutation(
+        "R20",
+        "an actor is retired while it still writes",
+        (
+            ("        and actor not in writing\n", ""),
+            ("if entries.get(a) != n}", "if a not in entries}"),
+        ),
+    ),
+    Mutation(
+        "R21",
+        "writes of a batch do not come after each other",
+        (("if writes > 1:", "if not writes:"),),
+    ),
+    Mutation(
+        "R21",
+        "a write that comes after missing ones shares the batch of its turn",
+        (("has_all(request.payload.vector, request.upto)", "has_all()"),),
+        "tests.requests.write.test_coalescer.TurnTests.test_a_missing_write_concerns_one_client",
+    ),
+    Mutation(
+        "R21",
+        "two writes of one key share the batch of their turn",
+        (("if write.key in keys:\n                return False", "assert write"),),
+    ),
+    Mutation(
+        "R21",
+        "a push can end within a batch",
+        (
+            (
+                "if version.past.get(version.actor, 0) <= version.counter:",
+                "if version:",
+            ),
+        ),
+    ),
+    Mutation(
+        "R21",
+        "a restored sibling comes after its winner",
+        (("first.actor: first.counter - 1}", "first.actor: writer.counter}"),),
+    ),
+    Mutation(
+        "R21",
+        "a restored sibling has the timestamp of its winner",
+        (("max(won.version.ts - place, 0)", "won.version.ts"),),
+    ),
+    Mutation(
+        "R22",
+        "a repeated request is executed again",
+        (("executed.find(name) if name else None", "executed.find('')"),),
+    ),
+    Mutation(
+        "R22",
+        "deltas do not name the requests that made their writes",
+        (("executed.between(base, frontier.vv)", "executed.between({}, {})"),),
+    ),
+    Mutation(
+        "R23",
+        "a condition is checked against what is on disk",
+        (
+            (
+                "siblings = self.antichains.applied(key)\n        return siblings_etag",
+                "siblings = self.antichains.durable(key)\n        return siblings_etag",
+            ),
+        ),
+    ),
+    Mutation(
+        "R23",
+        "every replica decides about conditions",
+        (("self.is_first() and self._has_taken_over", "bool(self.place)"),),
+    ),
+    Mutation(
+        "R37",
+        "a node serves alone before it has joined",
+        (("        if self.joining:\n", "        if False:\n"),),
+    ),
+    Mutation(
+        "R37",
+        "a removed node may join",
+        (("if members.view.removed(name):", "if not name:"),),
+    ),
+)
