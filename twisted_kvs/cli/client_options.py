@@ -95,10 +95,7 @@ class GivenPath(click.Path):
 
 
 class Connect(Protocol):
-    """
-    A factory for the ``Client`` with which a ``kvs`` command reaches the cluster; tests
-    pass their own.
-    """
+    """A factory for the client of a ``kvs`` command; tests pass their own."""
 
     def __call__(
         self,
@@ -109,10 +106,7 @@ class Connect(Protocol):
         parse_number: Callable[[str], float],
         db: int | None,
     ) -> Client:
-        """
-        Return a client for the given node addresses.  It continues the causal session
-        of ``payload``, the token that an earlier command has saved.
-        """
+        """Return a client for ``nodes`` that continues the session of ``payload``."""
 
 
 @contextmanager

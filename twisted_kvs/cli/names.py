@@ -36,7 +36,7 @@ def sent(client: Client, name: str) -> str | bytes:
 
 
 def name_fields(client: Client, name: str) -> dict[str, Value]:
-    """Return the JSON fields that identify a key: name and, with ``--db``, database."""
+    """Return the JSON fields of a key: its name and, with ``--db``, its database."""
     return encode_key(sent(client, name), client.db)
 
 

@@ -43,10 +43,7 @@ def standard_input() -> BinaryIO:
 
 
 def error_message(message: str) -> str:
-    """
-    Return an error message of ``kvs`` for printing: if standard error is a terminal,
-    control characters are escaped, so that a key or value cannot control it.
-    """
+    """Return a message that click can safely print to standard error."""
     if is_terminal(sys.stderr):
         return _escaped(message, sys.stderr.encoding)
     return message
@@ -59,7 +56,7 @@ def own_command() -> str:
 
 
 def is_terminal(stream: TextIO | None) -> bool:
-    """Return whether standard input, output or error is a terminal; False if closed."""
+    """Whether a standard stream is a terminal; False if it is closed."""
     # None if the process was started with this stream closed.
     return stream is not None and stream.isatty()
 

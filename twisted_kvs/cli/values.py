@@ -72,10 +72,7 @@ def parse_value(text: str, *, raw: bool, from_json: bool) -> Value:
 
 
 def _checked(text: str) -> JSONText:
-    """
-    Check that the VALUE given with ``--from-json`` is valid JSON, and wrap it so that
-    the client sends it to the node as it was written.
-    """
+    """Check that a text is valid JSON, and wrap it to be sent unchanged."""
     try:
         # Numbers stay as they are written.
         json.loads(text, parse_int=str, parse_float=str, parse_constant=_refuse)

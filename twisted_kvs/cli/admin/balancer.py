@@ -2,11 +2,11 @@
 Moves replicas between machines for ``kvs balance``, ``add`` and ``remove`` (G9).
 
 ``placement`` plans the moves; this module carries them out through the public port of
-one machine.  A node without groups (shards) counts as a machine with one group.
+one machine.  A node without groups counts as a machine with one group.
 
 Invariants: a replica is moved only while all members are alive, and all staying
-replicas of all groups have caught up.  The membership views are the only state, so an
-interrupted command can be repeated.
+replicas of all groups have caught up.  The views are the only state, so an interrupted
+command can be repeated.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ How long the balancer waits for a silent member before it counts it as dead, in 
 to the time that the nodes need to notice the silence.
 """
 COPY_S = 3600.0
-"""The longest time that the balancer waits for a new replica to copy the data."""
+"""How long the balancer waits for a new replica to copy the data."""
 REPORT_S = 5.0
 _NO_COPY = (
     "; no live replica has caught up, so keys may be missing until you start it and "
@@ -43,15 +43,12 @@ class NotMoved(KVSError):
 
 
 class Balanced(NamedTuple):
-    """
-    The result of rebalancing: how many replicas have moved, and of how many groups
-    (shards) each machine is a replica now.
-    """
+    """The result of rebalancing: how many replicas moved, and what each machine has."""
 
     moved: int
     groups: int
     held: dict[str, int]
-    """For each machine, the number of groups (shards) of which it is a replica."""
+    """For each machine, the number of groups of which it is a replica."""
 
     def __str__(self) -> str:
         counts = " or ".join(map(str, sorted({*self.held.values()})))
@@ -66,10 +63,7 @@ def update_view(
     client: Client, kind: str, node: str, group: int | None = None
 ) -> dict[str, Value]:
     """
-    Change the cluster's membership view through a node's HTTP API, in one group (shard)
-    or in all: add a member, remove it, or put it last.  Return the node's answer.
-
-    Return the node's answer.
+    Add a member, remove it or put it last, in one group or all; return the answer.
     """
     only = "" if group is None else f"&group={group}"
     path = f"/kv-store/update_view?type={kind}{only}"
@@ -85,14 +79,14 @@ def update_view(
 
 @dataclass(eq=False, repr=False)
 class Balancer:
-    """Evens out the replicas of groups (shards) over machines, one move at a time."""
+    """Evens out the replicas of groups over machines, one move at a time."""
 
     client: Client
     _: KW_ONLY
     now: Callable[[], float]
     sleep: Callable[[float], object]
     say: Callable[[str], object]
-    """Prints a line that tells the operator how far the rebalancing has come."""
+    """Prints a line of progress for the operator."""
 
     def balance(self, leaving: str | None = None) -> Balanced:
         """
@@ -126,10 +120,10 @@ class Balancer:
 
     def can_hand_over(self, name: str) -> bool:
         """
-        Return whether a machine that is to be removed can hand over its data first.
+        Whether a machine that is to be removed can hand over its data first.
 
-        It must be a member of all groups (shards), and still answer.  A machine that
-        has just died is still believed alive, so it must be heard from again.
+        It must be a member of all groups, and still answer.  A machine that has just
+        died is still believed alive, so it must be heard from again.
 
         :raises BadRequest: if the machine that the client asks is no member, and so
             might not hear a live one.
@@ -150,10 +144,7 @@ class Balancer:
             self.sleep(POLL_S)
 
     def hear(self, name: str) -> NodeStatus:
-        """
-        Poll the node's status until it shows the site of a new member, or for
-        ``PATIENCE_S``; return the last status.  A cluster without sites needs no wait.
-        """
+        """Wait up to ``PATIENCE_S`` for the site of a new member; return the status."""
         began = self.now()
         while True:
             status = parse_node(self.client.ask("GET", "/kvs/status"))
@@ -198,8 +189,7 @@ class Balancer:
 
 def _obstacle(groups: Sequence[NodeStatus | SilentGroup]) -> str | None:
     """
-    Return why the balancer may not move replicas now, such as a dead member, with
-    advice for the operator; None if it may.
+    Return why no replica may be moved now, with advice; None if one may.
 
     :raises BadRequest: if the machine that answers is no member.
     """
@@ -240,9 +230,8 @@ def _plan(groups: Sequence[NodeStatus], leaving: str | None) -> list[ReplicaMove
 
 def _is_idle(groups: Sequence[NodeStatus], name: str) -> bool:
     """
-    Return whether a machine that is to leave the cluster has nothing to hand over: it
-    is a replica of no group (shard), all groups have the same members, and the balancer
-    would move no other replica.
+    Whether a member is a replica of no group, all groups have the same members, and no
+    move is planned.
     """
     holds = any(name in one.replicas for one in groups)
     same_members = all({*one.view} == {*groups[0].view} for one in groups)
@@ -255,8 +244,7 @@ def _is_served(group: NodeStatus) -> bool:
 
 def _lagging(groups: Sequence[NodeStatus], leaving: str | None) -> str | None:
     """
-    Return the balancer's message about a replica that is still catching up with the
-    data, or None if there is none.
+    Return a message that names a replica that has not caught up, or None.
 
     The ``leaving`` machine is ignored, since it may never catch up.
     """

@@ -35,7 +35,7 @@ _PEM = serialization.Encoding.PEM
 
 
 def make_key() -> bytes:
-    """Return a new EC private key for the CA or a node's TLS, as unencrypted PEM."""
+    """Return a new EC private key as unencrypted PEM."""
     return ec.generate_private_key(ec.SECP256R1()).private_bytes(
         _PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
@@ -55,7 +55,7 @@ def load_key(pem: bytes) -> Key:
 
 
 def make_ca(key: Key, now: datetime) -> bytes:
-    """Return the self-signed certificate, as PEM, of a cluster's new TLS CA."""
+    """Return the self-signed certificate of a new CA, as PEM."""
     name = _name("kvs CA")
     return (
         _begin(name, key, now)
@@ -73,8 +73,6 @@ class Authority:
 
     def __init__(self, certificates: bytes, key: Key, now: datetime) -> None:
         """
-        Prepare to sign the nodes' TLS certificates with the CA's private key.
-
         :param certificates: the CA's certificates as PEM, one of them for ``key``;
             there are two while an operator replaces the CA.
         :raises BadConfiguration: if none matches the key, or that one has expired.
@@ -134,10 +132,7 @@ class Authority:
 
     def _identifier(self) -> x509.AuthorityKeyIdentifier:
         """
-        Return the extension by which a node's certificate names the CA's key.
-
-        The identifier is copied from the CA's certificate if that has one, since there
-        are many ways to derive it.
+        Return the CA's own key identifier, if any: there are many ways to derive it.
         """
         try:
             own = self._own.extensions.get_extension_for_class(

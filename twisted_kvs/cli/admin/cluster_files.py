@@ -64,15 +64,9 @@ PRIVATE = frozenset({SECRET, AUTH, CA_KEY, NODE_KEY, CLIENT_ENV})
 COPIED = SECRET, AUTH, CA_CERT
 """The cluster-wide files of which each node's directory gets a copy."""
 OPERATOR = "# operator"
-"""
-The comment line in the auth file that marks the operator's secret.  ``kvs init`` signs
-the access token in ``client.env`` with the secret below it.
-"""
+"""The comment in the auth file above the secret that signs the token of client.env."""
 LOCAL_HOSTS = "localhost", "127.0.0.1"
-"""
-Host names that ``kvs init`` adds to every node's TLS certificate, if the CA allows
-them, so that clients on the node's own machine can connect.
-"""
+"""Host names in every node's certificate, if the CA allows them, for local clients."""
 
 
 class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -83,9 +77,7 @@ class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
 
     view: Annotated[tuple[Name, ...], msgspec.Meta(min_length=1)]
-    """
-    The cluster's initial members (``VIEW``); nodes that are added later join them.
-    """
+    """The nodes that found the cluster; all others join it."""
     replicas: Annotated[int, msgspec.Meta(ge=1)] = 3
     redis_port: Annotated[int, msgspec.Meta(ge=0, le=PORT_MAX)] = REDIS_PORT
     """The first port for Redis clients; 0: the nodes have no Redis port."""
@@ -94,20 +86,14 @@ class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     groups: int = 1
 
     def http_ports(self, node: Name) -> range:
-        """
-        Return the HTTP ports on which a node listens: that of its address and, if the
-        cluster is sharded, one more for each group (shard).
-        """
+        """Return all HTTP ports of a node: the one in its name, and one per group."""
         _, port = split_name(node)
         return range(
             port, port + 1 + SlotRange(self.groups - 1, self.groups).port_offset
         )
 
     def redis_ports(self, first: int) -> range:
-        """
-        Return a node's ports for Redis clients: one for each group (shard), counting up
-        from ``first``; none if ``first`` is 0.
-        """
+        """Return a node's Redis ports, one per group; none if ``first`` is 0."""
         return range(first, first + self.groups if first else 0)
 
 
@@ -151,8 +137,7 @@ class ClusterFiles:
         self, plan: ClusterPlan, nodes: Sequence[Name], sites: Mapping[Name, str]
     ) -> None:
         """
-        Prepare in memory the secrets, certificates and settings that ``kvs init`` has
-        yet to write for the cluster and the given nodes.
+        Prepare in memory the files that the cluster and the given nodes lack.
 
         :param sites: the site of each of these nodes that has one.
         :raises BadConfiguration: if a file that is needed is missing or invalid.
@@ -230,9 +215,7 @@ class ClusterFiles:
 
     def describe_ports(self, plan: ClusterPlan, nodes: Sequence[Name]) -> Iterator[str]:
         """
-        Yield a line for each node with the ports that a firewall must open for it.
-
-        It reads the nodes' settings from disk, so call ``write`` first.
+        Yield for each node the ports that a firewall must open; call after ``write``.
         """
         first_ports = self._read_nodes()
         for node in nodes:
@@ -243,9 +226,7 @@ class ClusterFiles:
             )
 
     def write(self) -> list[Path]:
-        """
-        Save the files that ``kvs init`` has prepared in memory; return their paths.
-        """
+        """Save the prepared files to disk, and return their paths."""
         self._directory.mkdir(0o700, parents=True, exist_ok=True)
         if self._directory / GITIGNORE in self._new:
             # The directory may be a volume that belongs to another user.
@@ -268,10 +249,7 @@ class ClusterFiles:
         return list(self._new)
 
     def read_sites(self) -> dict[Name, str]:
-        """
-        Return the site of each node that has a ``node.env`` in the directory of ``kvs
-        init``; empty for a node without a site.
-        """
+        """Return the site of each node that has settings here; empty if it has none."""
         return {
             node: unquoted(read_env_file(str(self.path_of(node))).get("KVS_SITE", ""))
             for node in self._read_nodes()
@@ -293,10 +271,7 @@ class ClusterFiles:
                 )
 
     def _read_nodes(self) -> dict[Name, int]:
-        """
-        Return the nodes that have a ``node.env`` in the directory of ``kvs init``, each
-        with its Redis port or 0.
-        """
+        """Return the nodes that have settings here, with their Redis ports or 0."""
         found = {}
         for path in sorted(self._directory.glob(f"*/{NODE_ENV}")):
             settings = read_env_file(str(path))
@@ -334,8 +309,7 @@ class ClusterFiles:
 
     def _original(self, name: str) -> bytes:
         """
-        Return the content of the cluster's ``secret``, ``auth`` or ``ca.crt`` file,
-        which ``kvs init`` copies into the directory of each node.
+        Return the content of a file of ``COPIED``.
 
         :raises BadConfiguration: if a node could not start with a copy of it.
         """
@@ -405,10 +379,7 @@ def parse_host(text: str) -> str:
 
 @contextmanager
 def _blaming(path: Path) -> Iterator[None]:
-    """
-    Turn an error from parsing a file of ``kvs init``, such as a certificate, into a
-    ``BadConfiguration`` that names the file.
-    """
+    """Turn an error about a file's content into one that names the file."""
     try:
         yield
     except (KVSError, msgspec.MsgspecError, UnicodeError) as error:
@@ -469,12 +440,7 @@ def _check_reachable(nodes: Sequence[Name]) -> None:
 def _choose_redis_port(
     plan: ClusterPlan, node: Name, chosen: dict[Name, int], nodes: Sequence[Name]
 ) -> int:
-    """
-    Choose a node's first Redis port for ``kvs init``; 0 if nodes have no Redis port.
-
-    Each group (shard) takes one port from there on, and none may collide with another
-    port on the same host.
-    """
+    """Return a node's first Redis port, with a free port for each group; 0: none."""
     if not plan.redis_port:
         return 0
     host, _ = split_name(node)
@@ -501,7 +467,6 @@ def _choose_redis_port(
 
 
 def _is_in_use(host: str, port: int) -> bool:
-    """Whether a program on this machine listens at a host and port."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         socket.create_server((host, port), family=family).close()

@@ -1,9 +1,9 @@
 """
 Plans replica moves, so that all machines hold about equally many groups (G9).
 
-A group is a shard.  Its replicas are the first K members of its membership view, and a
-view is changed only by putting one member last.  A site that has none of those K has an
-extra replica: its first member.  A move to that one only drops the old replica.
+A group's replicas are the first K members of its view, and a view is changed only by
+putting one member last.  A site that has none of those K has an extra replica: its
+first member.  A move to that one only drops the old replica.
 
 Invariants: no I/O.  A move replaces one replica of one group by one proxy.  A plan for
 several groups depends on which machines are replicas, not on the order of the proxies,
@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 
 class ReplicaMove(NamedTuple):
-    """The move of one replica of a group (shard) from one machine to another."""
+    """The move of one replica of a group from one machine to another."""
 
     group: int
     old: str
@@ -28,24 +28,22 @@ class ReplicaMove(NamedTuple):
 
     def steps(self, view: Sequence[str], k: int, sites: Mapping[str, str]) -> list[str]:
         """
-        Return the steps that carry out this move of a replica: the cluster members to
-        put at the end of the membership view, one after the other.
+        Return the members to put at the end of the view, in order, for this move.
 
-        The first K members of the view are replicas, so the proxies ahead of the new
-        replica go to the end, and then the old replica.  Only that last step alters
-        which members are replicas.
+        These are the proxies ahead of the new replica, and then the old replica.  Only
+        that last change alters which members are replicas.
         """
         held, before = holders(view, k, sites), view[: view.index(self.new)]
         return [*(name for name in before if name not in held), self.old]
 
     def after(self, view: Sequence[str], k: int, sites: Mapping[str, str]) -> list[str]:
-        """Return the membership view (ordered members) after this move of a replica."""
+        """Return the view after this move."""
         last = self.steps(view, k, sites)
         return [*(name for name in view if name not in last), *last]
 
 
 def loads(replicas: Sequence[Collection[str]], names: Iterable[str]) -> dict[str, int]:
-    """Return, for each machine, of how many groups (shards) it is a replica."""
+    """Return, for each machine, of how many groups it is a replica."""
     return {name: sum(name in group for group in replicas) for name in sorted(names)}
 
 
@@ -55,7 +53,7 @@ def plan(
     """
     Return replica moves after which machines differ by at most one replica.
 
-    :param views: the ordered members of each group (shard); all have the same members.
+    :param views: the view of each group; all have the same members.
     :param leaving: a machine that is to hold no replica, if K others are left.
     """
     replicas, staying = [{*view[:k]} for view in views], {*views[0]} - {leaving or ""}
@@ -87,7 +85,7 @@ def plan(
 
 def holders(view: Sequence[str], k: int, sites: Mapping[str, str]) -> set[str]:
     """
-    Return the replicas of a group (shard) while all its members are alive (R39).
+    Return the replicas of a group while all its members are alive (R39).
 
     :param sites: the site of each member that has one.
     """
@@ -97,10 +95,9 @@ def holders(view: Sequence[str], k: int, sites: Mapping[str, str]) -> set[str]:
 
 def lasting_sites(sites: Mapping[str, str], leaving: str | None) -> dict[str, str]:
     """
-    Return the site (data center) of each cluster member, for planning replica moves.
+    Return the site of each member, without a site whose last machine leaves.
 
-    If ``leaving``, the machine to be removed, is the last of its site, it is left out:
-    it stays that site's extra replica until its removal, so plans ignore the site.
+    That machine stays an extra replica until it is removed, so plans ignore its site.
     """
     lasting = {site for name, site in sites.items() if name != leaving}
     return {name: site for name, site in sites.items() if site in lasting}

@@ -76,7 +76,7 @@ class _Protocol(msgspec.Struct, frozen=True):
 
 class NodeStatus(msgspec.Struct, frozen=True):
     """
-    The parsed answer of ``GET /kvs/status``: of a node, a group (shard) or a machine.
+    The parsed answer of ``GET /kvs/status``: of a node, a group or a machine.
 
     Unknown fields are ignored, so that later releases can add some.
     """
@@ -114,29 +114,22 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
     @property
     def site_of(self) -> dict[str, str]:
-        """The site (data center) of each cluster member that is known to have one."""
+        """The site of each member that is known to have one."""
         return {name: site for site, one in self.sites.items() for name in one.members}
 
     @property
     def sites_in_use(self) -> dict[str, str]:
         """
-        The site of each member; empty while the cluster's protocol version is too old
-        for sites, as during a rolling upgrade.
+        The site of each member; empty if the protocol version is too old for sites.
         """
         return self.site_of if self.protocol.version >= SITES_PROTOCOL else {}
 
     def standing_of(self, name: str) -> str:
-        """
-        Return a cluster member's catch-up state, as this status reports it: ``serving``
-        (caught up), ``provisional`` (may answer stale) or ``lagging`` (forwards).
-        """
+        """Return a member's standing: ``serving``, ``provisional`` or ``lagging``."""
         return self.peers.get(name, self).standing
 
     def has_heard(self, name: str, *, within_s: float) -> bool:
-        """
-        Return whether the node that sent this status has heard from a cluster member in
-        the last ``within_s`` seconds, or is that member itself.
-        """
+        """Return whether a member is this node, or was heard within ``within_s``."""
         if name not in self.peers:
             return name == self.name
         ago_s = self.peers[name].heard_s_ago
@@ -144,7 +137,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
 
 class SilentGroup(msgspec.Struct, frozen=True):
-    """A group (shard) whose process has returned an error in place of its status."""
+    """A group whose process has returned an error in place of its status."""
 
     group: int
     error: str
@@ -161,7 +154,7 @@ def parse_node(status: dict[str, Value]) -> NodeStatus:
 
 def parse_groups(status: dict[str, Value]) -> list[NodeStatus | SilentGroup]:
     """
-    Parse the status of each group (shard) of a machine; empty if it is not sharded.
+    Parse the status of each group of a machine; empty for a node without groups.
 
     :raises BadStatus: if they are not understood.
     """
@@ -285,10 +278,7 @@ def _cap(data: _Usage) -> Iterator[str]:
 
 
 def describe_similar(site: str, other: str) -> str:
-    """
-    Return the operator's warning that the name of a site (data center) looks like a
-    typo: the site has only one node, and its name resembles that of another.
-    """
+    """Return the warning about a site of one node whose name resembles another's."""
     return (
         f"THE SITE {site} HAS ONE NODE, and its name resembles {other}: each site has "
         "its own primary; check KVS_SITE"
@@ -296,10 +286,7 @@ def describe_similar(site: str, other: str) -> str:
 
 
 def site_warnings(node: NodeStatus) -> list[str]:
-    """
-    Return a warning for the operator about each cluster member whose setting
-    ``KVS_SITE`` (its data center) looks mistyped or forgotten.
-    """
+    """Return a line for each ``KVS_SITE`` that looks mistyped or forgotten."""
     return [describe_similar(*pair) for pair in node.similar_sites.items()] + [
         f"{name} has named no site, but other members have; check its KVS_SITE"
         for name in node.alive

@@ -229,7 +229,6 @@ def import_(
 
 
 def _tls_options(options: dict[str, Any], *, is_used: bool) -> RedisTls:
-    """Check the ``--redis-*`` TLS options of ``kvs import``, and return them."""
     tls = RedisTls(**{name.removeprefix("redis_"): x for name, x in options.items()})
     if tls.any_name and not tls.ca:
         # Anyone can get a certificate for some name from a public CA.
@@ -335,10 +334,7 @@ def _print(loaded: Loaded, *, as_json: bool) -> None:
 
 
 def _first_lines(pieces: Iterator[bytes]) -> bytes:
-    """
-    Read enough of the standard input of ``kvs import`` to recognize its format, and
-    return those bytes.
-    """
+    """Return enough of the beginning of the input to recognize its format."""
     head = b""
     for piece in pieces:
         head += piece
@@ -349,8 +345,7 @@ def _first_lines(pieces: Iterator[bytes]) -> bytes:
 
 def arriving(file: BufferedReader) -> Iterator[bytes]:
     """
-    Yield the standard input of ``kvs import -`` in chunks as they arrive, until its end
-    or Ctrl-C.
+    Yield the chunks of a pipe as they arrive, until its end or Ctrl-C.
 
     An empty chunk is yielded for each second without input.
     """

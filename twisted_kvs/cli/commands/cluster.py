@@ -105,10 +105,7 @@ def balance(client: Client, as_json: bool) -> None:
 
 
 def _machine(client: Client) -> str | None:
-    """
-    Return the address of the sharded machine that the client talks to; None if the
-    client talks to a node without groups (shards).
-    """
+    """Return the name of the machine that answers; None for a node without groups."""
     found = client.ask("GET", "/kvs/status")
     if "group" in found:
         raise BadRequest(
@@ -127,10 +124,7 @@ def _say(progress: str) -> None:
 
 @contextmanager
 def _unbalanced(state: str, next_step: str = "run: kvs balance") -> Iterator[None]:
-    """
-    If moving replicas fails in ``kvs add`` or ``kvs remove``, add to the error whether
-    the node was added or removed, and what the operator should run next.
-    """
+    """Add to an error of the balancer what has been done, and what to do next."""
     try:
         yield
     except KVSError as error:

@@ -1,4 +1,4 @@
-"""``kvs why`` and ``kvs resolve``: explain and replace siblings (concurrent writes)."""
+"""``kvs why`` and ``kvs resolve``: explain and replace siblings."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from twisted_kvs.client.calls import versions_path
 from twisted_kvs.client.results import kind_of, lacks_elements
 
 SHOWN_CHARACTERS = 60
-"""How many characters of a value ``kvs why`` prints; the rest is cut off."""
+"""How many characters of a value ``kvs why`` prints."""
 FATES = {
     "shown": "reads return it",
     "hidden": "it lost to a concurrent write",

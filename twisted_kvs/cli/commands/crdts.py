@@ -132,10 +132,7 @@ def run(client: Client, command: Sequence[str], as_json: bool) -> None:
 
 
 def _show(result: Value, *, as_json: bool) -> None:
-    """
-    Print a Redis reply or a CRDT's content as the output of a ``kvs`` command; without
-    ``--json``, one line for each item of a list.
-    """
+    """Print the result of a command; without JSON, one line for each item of a list."""
     if as_json:
         echo(to_json(_for_json(result)))
     elif isinstance(result, list):

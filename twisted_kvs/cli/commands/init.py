@@ -178,8 +178,7 @@ def _parse_sites(given: Sequence[str]) -> tuple[tuple[Name, ...], dict[Name, str
     """
     Return the nodes in arguments of the form ``[SITE=]NODE,...``, and their sites.
 
-    The nodes are ordered round-robin by site, so that the first K, which become the
-    replicas, are spread over the sites.
+    The nodes are ordered round-robin by site, so that the first K span the sites.
     """
     from twisted_kvs.service.options import parse_site
 

@@ -18,10 +18,9 @@ from twisted.internet.protocol import ProcessProtocol
 from twisted.python.failure import Failure
 
 DISTANT = "DEMO_DISTANT_PEERS"
-"""The environment variable that tells a node of ``kvs demo`` which peers are at the
-other site, so that it delays its messages to them."""
+"""The variable that tells a node the peers of the other site, to delay its messages."""
 ROUND_TRIP_S = 0.08
-"""The simulated round-trip time between the two sites of ``kvs demo``, in seconds."""
+"""The simulated round trip between the two sites."""
 _OURS = (
     *("K", "VIEW", "IPPORT", "KVS_LISTEN", "KVS_REDIS_LISTEN"),
     *("KVS_DATA_DIR", "KVS_DRAIN_S", "KVS_REDIS_ANNOUNCE", "KVS_GROUPS"),
@@ -34,17 +33,17 @@ class NodePlan:
     """The name, ports, settings and log file with which the demo starts one node."""
 
     number: int
-    """The number of the demo node, which is its ``node_id`` in HTTP answers."""
+    """The ``node_id`` in the node's HTTP answers."""
     name: str
     port: int
     redis_port: int
     settings: Mapping[str, str]
-    """The environment variables that the demo sets for this node."""
+    """Environment variables."""
     log: Path
 
     @property
     def site(self) -> str:
-        """The site of the demo node; empty if it has none."""
+        """The node's site; empty if it has none."""
         return self.settings.get("KVS_SITE", "")
 
 
@@ -52,7 +51,7 @@ class Spawn(Protocol):
     """A function that starts the process of a demo node; ``spawn_with`` makes one."""
 
     def __call__(self, protocol: ProcessProtocol, node: NodePlan) -> IProcessTransport:
-        """Start the process of a demo node, with its output in the node's log file."""
+        """Start the process, with its output in the node's log file."""
 
 
 def spawn_with(reactor: object, environ: Mapping[str, str]) -> Spawn:
@@ -83,23 +82,15 @@ class Child(ProcessProtocol):
     """The child process of one demo node, which can be killed or partitioned."""
 
     def __init__(self, node: NodePlan, ended: Callable[[Child], object]) -> None:
-        """
-        Prepare to track the process of a demo node.
-
-        :param ended: called once, when the node's process has ended.
-        """
+        """:param ended: called once, when the node's process has ended."""
         self.node = node
         self.alive = True
         self.condemned = False
-        """Whether the demo's user has killed this node with the order ``kill``.  If so,
-        the demo does not report the end of the process as a crash."""
+        """Whether the user's ``kill`` has ended the node, so that it is no crash."""
         self.end = ""
-        """
-        A message for the demo's user with the exit status or signal that has ended the
-        node's process; empty while it runs.
-        """
+        """A message that says how the node's process has ended; empty until then."""
         self.gone: Deferred[None] = Deferred()
-        """Fires when the process of the demo node has ended."""
+        """Fires when the process has ended."""
         self._ended = ended
 
     def processEnded(self, reason: Failure) -> None:
@@ -119,9 +110,7 @@ class Child(ProcessProtocol):
                 self.transport.signalProcess(name)
 
     def kill(self) -> None:
-        """
-        Kill the node's process with SIGKILL, because the demo's user asked for it.
-        """
+        """Send SIGKILL, at the user's order."""
         self.condemned = True
         self.signal("KILL")
 

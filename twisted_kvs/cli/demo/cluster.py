@@ -53,10 +53,7 @@ LOG_LINES_SHOWN = 5
 
 Echo = Callable[[str], object]
 Ask = Callable[[str], Deferred[object]]
-"""
-A health probe by which the demo learns that the node at an address has started; fails
-with a ``KVSError`` if the node does not answer.
-"""
+"""Probes whether the node at an address answers; fails with a ``KVSError``."""
 
 
 @dataclass(eq=False, repr=False)
@@ -69,17 +66,13 @@ class Demo:
     spawn: Spawn
     ask: Ask
     echo: Echo
-    """Prints one or several lines to the demo's terminal."""
     welcome: str
     """The instructions that the demo prints once all nodes answer."""
 
     def __post_init__(self) -> None:
         self._children: list[Child] = []
         self._cut: frozenset[int] = frozenset()
-        """
-        The numbers of the demo nodes that the user has cut off from the others; empty
-        if there is no partition.
-        """
+        """The numbers of the nodes on one side of the partition; empty: none."""
         self._up = self._failed = self._stopping = False
         self._over: Deferred[None] = Deferred()
         self._orders = DeferredLock()
@@ -102,10 +95,7 @@ class Demo:
 
     @property
     def state(self) -> dict[str, list[int]]:
-        """
-        The demo's state for its web page: the numbers of the nodes that the user has
-        cut off from the others, and of those that run.
-        """
+        """The numbers of the nodes that are partitioned off, and of those that run."""
         running = [child.node.number for child in self._children if child.alive]
         return {"cut": sorted(self._cut), "running": running}
 
@@ -208,10 +198,7 @@ class Demo:
             child.signal(name)
 
     async def _all_answer(self) -> bool:
-        """
-        Wait for the demo's nodes to start: poll until all answer.  Return False if one
-        exits, the demo is stopped, or the time runs out.
-        """
+        """Poll until all nodes answer; False if one exits, on a stop or a timeout."""
         deadline = self.reactor.seconds() + READY_S
         waiting = list(self._children)
         while waiting:

@@ -48,10 +48,7 @@ class DistantTransport:
         total_s: float,
         version: int = PROTOCOL_VERSION,
     ) -> Deferred[Reply]:
-        """
-        Send a request to a peer.  If the peer is at the other site, delay the request
-        and its answer by half the simulated round-trip time each.
-        """
+        """Delay a request to the other site, and its answer, by half a round trip."""
 
         def send() -> Deferred[Reply]:
             return self._transport.ask(
@@ -82,21 +79,14 @@ class CuttableTransport:
     def __init__(
         self, transport: PeerTransport, *, clock: IReactorTime, lost: Collection[str]
     ) -> None:
-        """
-        Wrap a peer transport, so that it drops the messages to some peers.
-
-        :param lost: the peers that cannot be reached.
-        """
+        """:param lost: the peers that cannot be reached."""
         self._transport = transport
         self._clock = clock
         self._lost = frozenset(lost)
         self._under_way: dict[Deferred[Reply], Name] = {}
 
     def lose(self, peers: Collection[str]) -> None:
-        """
-        Set the peers that the demo's simulated partition separates from this node.
-        Messages to them are dropped from now on, also those in flight.
-        """
+        """Drop messages to exactly these peers from now on, also those in flight."""
         self._lost = frozenset(peers)
         for asked, peer in list(self._under_way.items()):
             if peer in self._lost:
@@ -111,10 +101,7 @@ class CuttableTransport:
         total_s: float,
         version: int = PROTOCOL_VERSION,
     ) -> Deferred[Reply]:
-        """
-        Send a request to a peer; if the simulated partition separates this node from
-        the peer, fail after the timeout.
-        """
+        """Send a request to a peer; if that is cut off, fail after the timeout."""
         if peer in self._lost:
             limit_s = min(connect_s, total_s)
             return self._silence(limit_s, PeerUnreachable("cut off by the demo"))
@@ -137,10 +124,7 @@ class CuttableTransport:
         return self._transport.close()
 
     def _silence(self, limit_s: float, error: PeerError) -> Deferred[Reply]:
-        """
-        Simulate a request that the demo's partition has dropped: return a Deferred that
-        fails with ``error`` after ``limit_s`` seconds, like a timeout.
-        """
+        """Return a Deferred that fails with ``error`` after ``limit_s`` seconds."""
 
         def give_up(result: Any, _: float) -> Any:
             return Failure(error)
@@ -150,7 +134,7 @@ class CuttableTransport:
 
 
 def main() -> None:
-    """Run one node of ``kvs demo`` until its standard input ends, or until SIGTERM."""
+    """Run the node until standard input ends, or SIGTERM ends it."""
     # Ctrl-C reaches all processes of a terminal.  The demo then stops the nodes.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     from twisted.internet import reactor

@@ -27,10 +27,7 @@ class DemoPlan:
     nodes: int
     replicas: int
     port: int
-    """
-    The HTTP port of the demo's first node; the other nodes and then the demo's web page
-    take the next ports.
-    """
+    """The HTTP port of the first node; the other nodes and the web page follow."""
     may_move: bool = False
     """Whether the demo may take the next free ports if one of its ports is in use."""
     directory: Path | None
@@ -38,11 +35,10 @@ class DemoPlan:
     redis_ports: tuple[int, ...] = ()
     """The Redis port of each node; ``find_ports`` chooses them."""
     has_sites: bool = False
-    """Whether the demo divides its nodes into two sites (data centers)."""
+    """Whether each half of the nodes is a site."""
 
     @property
     def page_port(self) -> int:
-        """The port of the demo's web page, which also accepts orders such as kill."""
         return self.port + self.nodes
 
 

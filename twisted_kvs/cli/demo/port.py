@@ -31,10 +31,8 @@ from twisted_kvs.web.page import CONTENT_TYPE, make_page
 HOSTS = (b"127.0.0.1", b"localhost")
 CONNECT_S = 1.0
 ANSWER_S = 60.0
-"""
-How long the demo's proxy waits for a node's response to begin.  A bulk load is answered
-only after its last write.
-"""
+"""How long the proxy waits for a node's response to begin.  A bulk load is answered
+only after its last write."""
 ORDER_BYTES_MAX = 1000
 _NODE_PATH = re.compile(rb"/nodes/([0-9]{1,3})(/.*)")
 _OF_ONE_CONNECTION = (
@@ -46,7 +44,7 @@ _OF_ONE_CONNECTION = (
     "transfer-encoding",
     "upgrade",
 )
-"""The hop-by-hop headers, which the demo's proxy does not forward to a node."""
+"""The hop-by-hop headers, which are not forwarded."""
 
 
 class Orders(Protocol):
@@ -150,10 +148,7 @@ class _NodesResource(Resource):
         self._agent = Agent.usingEndpointFactory(reactor, _Endpoints(reactor, ca))
 
     def render(self, request: Request) -> int:
-        """
-        Forward a browser's request for ``/nodes/N/PATH`` to demo node N; the path keeps
-        its percent-encoding.
-        """
+        """Forward a request to its node; the path keeps its percent-encoding."""
         found = _NODE_PATH.fullmatch(request.uri)
         if found is None or int(found[1]) >= len(self._urls):
             error = "there is no such node; expected /nodes/N/PATH"
@@ -174,19 +169,13 @@ class _NodesResource(Resource):
 
 
 class _Answer(Receiver):
-    """
-    The part of the demo's reverse proxy that streams a node's response to the browser,
-    with backpressure.
-    """
+    """Streams a node's response to the browser, with backpressure."""
 
     def __init__(self, request: Request) -> None:
         self._request = request
 
     def follow(self, asked: Deferred[IResponse]) -> None:
-        """
-        Relay a demo node's response to the browser when it arrives; cancel the proxied
-        request if the browser disconnects first.
-        """
+        """Wait for the node's response; cancel the request if the browser leaves."""
         self._request.notifyFinish().addErrback(lambda _: asked.cancel())
         asked.addCallbacks(self._begin, self._fail)
 
@@ -240,10 +229,7 @@ class _Endpoints:
 
 
 def _has_left(request: Request) -> bool:
-    """
-    Whether the browser has closed its connection to the demo's web server, so that its
-    request cannot be answered.
-    """
+    """Whether the browser has closed the connection: then nothing can be answered."""
     return request.channel is None
 
 

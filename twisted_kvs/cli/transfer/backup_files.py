@@ -1,9 +1,10 @@
 """
 Reads the files of ``kvs export``, also after gzip, an editor or a shell has saved them.
 
-A backup ends with a checkpoint that says ``live``.  An incremental backup, made with
-``--since``, has only the changes, and begins with the checkpoint of the backup before
-it.  So ``choose`` notices if a file is missing.
+A backup ends with a checkpoint that says ``live``.  In a full backup, all keys follow a
+``reset`` line.  An incremental backup, made with ``--since``, has only the changes, and
+begins with the checkpoint of the backup before it.  So ``choose`` notices if a file is
+missing.
 """
 
 from __future__ import annotations
@@ -27,10 +28,7 @@ from .foreign_files import EXPECTED, HEAD_BYTES, describe
 
 PIECE_BYTES = 2**17
 CHECKPOINT_BYTES_MAX = 2**20
-"""
-How much of a line of a piped backup is buffered across chunks, to recognize a
-checkpoint line (a position in the change feed).
-"""
+"""How much of an unfinished input line is kept, to recognize a checkpoint."""
 _RESET = re.compile(rb'\s*\{\s*"type"\s*:\s*"reset"\s*\}\s*')
 _OF_FEED = re.compile(rb'\s*\{.*?"type"\s*:\s*"(reset|key|checkpoint)"')
 _OF_LOAD = re.compile(rb'\s*\{.*?"key(_base64)?"\s*:')
@@ -52,21 +50,16 @@ class Backup(NamedTuple):
 
     path: str
     lines_before: int
-    """
-    How many lines at the start of the backup file a restore skips: those up to and
-    including the last ``reset`` line, after which the file lists all keys anew.  0 if
-    it has no such line, and so is an incremental backup.
-    """
+    """The line number of the last ``reset``; 0 in an incremental backup."""
     lines: int
-    """The total number of lines in the backup file."""
     follows: str
     """For an incremental backup, the checkpoint at which it begins; else empty."""
     checkpoint: str
-    """The checkpoint (position in the change feed) at which the backup ends."""
+    """The checkpoint at which the backup ends."""
 
     @property
     def prefix(self) -> str:
-        """The key prefix that was exported into this backup."""
+        """The key prefix that was exported."""
         return prefix_of(self.checkpoint)
 
 
@@ -95,30 +88,20 @@ def increment_head(checkpoint: str) -> bytes:
 
 
 class BackupChain:
-    """
-    Checks a series of backups in one file or pipe: each incremental backup must begin
-    at the checkpoint at which the backup before it has ended.
-    """
+    """Checks that backups which are joined in one file or pipe continue each other."""
 
     def __init__(self) -> None:
         self.gap = ""
-        """The error text if a backup is missing or cut off in a series of backups; it
-        is printed after the input's name.  Empty if there is no gap."""
+        """What is missing or cut off, as a text to follow the input's name; or
+        empty."""
         self.is_complete = False
-        """
-        Whether the last backup read from the file or pipe is complete: it has a
-        checkpoint marked ``live``, which says that the export had caught up.
-        """
+        """Whether the last backup so far has reached its live checkpoint."""
         self._lines = 0
         self._reached: str | None = None
-        """
-        The last checkpoint (position in the change feed) in a series of backups, at
-        which the next incremental backup must begin.  Empty after a ``reset`` line,
-        which starts a full backup; None before either kind of line.
-        """
+        """The last checkpoint; empty after a reset, None before either."""
 
     def take(self, line: bytes) -> None:
-        """Examine the next line of a series of backups, to detect a gap or the end."""
+        """Follow the next line of the input."""
         self._lines += 1
         line = line.removeprefix(BOM_UTF8)
         if _RESET.fullmatch(line):
@@ -137,10 +120,7 @@ class BackupChain:
         self.is_complete |= live
 
     def until_gap(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
-        """
-        Yield the chunks of a pipe with backups, up to the first line that shows that a
-        backup is missing or cut off.
-        """
+        """Yield the chunks of a pipe, up to the first line that shows a gap."""
         begun = b""
         for piece in pieces:
             *lines, rest = piece.split(b"\n")
@@ -156,10 +136,7 @@ class BackupChain:
 
 
 def content_of(path: str) -> Iterator[bytes]:
-    """
-    Yield the bytes of a file for ``kvs import``, unpacked if it is gzipped; raise
-    ``BadRequest`` if unpacking fails.
-    """
+    """Yield a file's bytes, unpacked if gzipped; raise ``BadRequest`` if that fails."""
     with _unpacking(path), _open(path) as file:
         while piece := file.read(PIECE_BYTES):
             yield piece
@@ -226,7 +203,7 @@ class _Unreadable(Exception):
 
 
 def _lines(path: str) -> Iterator[bytes]:
-    """Yield the lines of a backup file, converted to UTF-8, each with a line feed."""
+    """Yield the lines of a file in UTF-8, each with a line feed."""
     with _open(path) as file:
         encoding = encoding_of(file.peek(4))
         # Bytes that cannot be decoded become surrogates, which name their line below.
@@ -249,10 +226,7 @@ def _lines(path: str) -> Iterator[bytes]:
 
 
 def head_of(path: str) -> bytes:
-    """
-    Return the first bytes of a backup or another file to import, unpacked and as UTF-8,
-    to detect its format.
-    """
+    """Return the first bytes of a file, unpacked and as UTF-8, to detect its format."""
     with _unpacking(path), _open(path) as file:
         return in_utf_8(file.read(HEAD_BYTES))
 
@@ -269,7 +243,7 @@ def encoding_of(head: bytes) -> str:
 
 
 def _open(path: str) -> BufferedReader | gzip.GzipFile:
-    """Open a backup or another file to import, unpacking it if it is gzipped."""
+    """Open a file, which may be compressed by gzip."""
     with open(path, "rb") as file:
         if not file.seekable():
             raise BadRequest(f"{path} is a pipe, but it is read twice; save it first")
@@ -320,10 +294,7 @@ def choose(backups: Sequence[Backup]) -> Sequence[Backup]:
 
 def pieces_of(backups: Sequence[Backup]) -> Iterator[bytes]:
     """
-    Yield the lines of backup files in chunks, for the bulk load that restores them.
-
-    Of each file, only the lines after its last ``reset`` line count: there the export
-    began to list all keys anew.
+    Yield the lines to restore in chunks: of each backup, those after its last reset.
     """
     for one in backups:
         piece = bytearray()

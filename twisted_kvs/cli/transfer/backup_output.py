@@ -72,10 +72,7 @@ def _create(name: str, directory: int) -> int:
 
 @contextmanager
 def _exiting_on_signals() -> Iterator[None]:
-    """
-    Turn SIGTERM, SIGHUP and SIGQUIT into ``SystemExit``, so that an interrupted export
-    can delete its temporary file.
-    """
+    """Turn signals into ``SystemExit``, so that the temporary file is deleted."""
 
     def leave(number: int, _frame: FrameType | None) -> None:
         raise SystemExit(128 + number)

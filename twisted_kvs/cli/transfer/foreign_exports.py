@@ -41,7 +41,7 @@ class _ConsulAnswer(_ConsulKey, rename="pascal"):
 class _EtcdKey(msgspec.Struct):
     key: bytes
     value: bytes | None = None
-    """The value of the etcd key; etcd omits it if it is empty."""
+    """etcd omits an empty value."""
     lease: int | float | str = 0
     """
     The id of the key's etcd lease, or 0. jq may turn it into a float, and etcd's

@@ -8,9 +8,7 @@ import re
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 
 HEAD_BYTES = 4096
-"""
-How many bytes at the start of a file ``kvs import`` examines to recognize its format.
-"""
+"""How many bytes at the start of a file are examined to recognize its format."""
 EXPECTED = (
     "expected a file of kvs export, consul kv export or etcdctl get -w json. To load "
     "other data, convert it to "

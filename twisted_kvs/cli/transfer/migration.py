@@ -25,10 +25,7 @@ from .backup_files import PIECE_BYTES
 NAMED_MAX = 5
 """How many skipped keys an import names for each reason; it only counts the rest."""
 _SHOWN_BYTES = 200
-"""
-How many bytes of a key's name an import shows when it warns that it has skipped a key
-whose name is too long.
-"""
+"""How many bytes of an overlong key name a warning shows."""
 _OUTCOMES_MAX = 500
 """
 The most keys, imported or skipped, for one chunk of a bulk load.  A node aborts a load
@@ -47,18 +44,13 @@ class Moved(NamedTuple):
     database: int
     name: bytes
     value: bytes
-    """
-    The value of the key from Redis, Consul or etcd, converted to the bytes that nodes
-    store.
-    """
+    """The value in this store's encoding."""
     expires: int = 0
-    """When the imported key expires, in microseconds since the epoch; 0: never."""
+    """In microseconds since the epoch; 0: never."""
     offset: int = 0
-    """If a list or stream is imported in several parts: how many of its elements
-    precede this part."""
+    """For a part of a list or stream: how many elements precede it."""
     goes_on: bool = False
-    """Whether this record is a part of an imported list or stream, and another part
-    follows."""
+    """Whether another part of the list or stream follows."""
 
 
 class LeftOut(NamedTuple):
@@ -70,7 +62,6 @@ class LeftOut(NamedTuple):
 
     @classmethod
     def key(cls, database: int, name: bytes, why: str) -> LeftOut:
-        """Return the record for one key that an import skips."""
         if len(name) > NAME_BYTES_MAX:
             name = name[:_SHOWN_BYTES] + b"..."
         return cls(in_words(marked_key(database, name)), why)
@@ -90,8 +81,6 @@ class Move:
         self, warn: Callable[[str], object], *, names_all: bool = False
     ) -> None:
         """
-        Prepare an import from another store, which warns about the keys that it skips.
-
         :param names_all: whether to name all skipped keys, not only ``NAMED_MAX`` for
             each reason.
         """
@@ -100,12 +89,9 @@ class Move:
         self._reasons: Counter[str] = Counter()
         self._has_found = self._goes_on = False
         self.left_out = 0
-        """The number of keys that the import has skipped."""
+        """The number of skipped keys."""
         self.error: KVSError | None = None
-        """
-        The error that has cut the import short while it read from Redis, Consul or
-        etcd; None if there was none.
-        """
+        """The error with which reading the source store has ended early, if any."""
 
     @property
     def complete(self) -> bool:
@@ -128,11 +114,10 @@ class Move:
 
     def loads(self, outcomes: Iterable[Outcome]) -> Iterator[Iterable[bytes]]:
         """
-        Turn the keys read from another store into requests to ``POST /v1/bulk``: yield
-        the body of each, as chunks of whole lines.  Consume each before the next.
+        Yield the body of each bulk load, as chunks; consume each before the next.
 
-        If reading from that store fails, the last body still ends cleanly, and the
-        failure is kept in ``error``.
+        A chunk has whole lines.  If the source fails, the last load still ends cleanly,
+        and ``error`` is set.
         """
         pieces = self._pieces(outcomes)
         for first in pieces:

@@ -14,10 +14,7 @@ from twisted_kvs import clock
 from twisted_kvs.cli.terminal import echo
 
 FIRST_S = 1.0
-"""
-The delay before an export or import shows its progress line, so that a quick one shows
-none.
-"""
+"""The delay before progress is shown, so that a quick command shows none."""
 EVERY_S = 0.25
 _ERASE = "\r\x1b[K"
 
@@ -35,8 +32,7 @@ class Progress:
 
     def counted(self, pieces: Iterable[bytes], total: int = 0) -> Iterator[bytes]:
         """
-        Pass the chunks of an export or import through unchanged, and show in the
-        progress line how many lines and bytes have passed.
+        Pass chunks through unchanged, and show how many lines and bytes have passed.
 
         :param total: how many lines the chunks have; 0 if that is unknown.
         """
@@ -53,7 +49,7 @@ class Progress:
                 self._draw(f"{self._verb}: {done}")
 
     def warn(self, message: str) -> None:
-        """Erase the progress line of an export or import, and print a warning."""
+        """Print a warning on a line of its own."""
         self.close()
         echo(f"kvs: {message}", err=True)
 

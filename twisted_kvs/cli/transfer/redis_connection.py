@@ -24,15 +24,11 @@ if TYPE_CHECKING:
     from ssl import SSLContext
 
 SILENT_S = 5.0
-"""The socket timeout, in seconds, for the Redis server from which keys are imported.
-It equals the time after which Redis reports a running script as busy."""
+"""The socket timeout: the time after which Redis reports a running script as busy."""
 REPLY_BYTES_MAX = 32 * 2**20
-"""Limit for a reply of the source Redis; a larger one is read and discarded."""
+"""A larger reply is read and discarded."""
 _ITEM_BYTES = 50
-"""
-The estimated memory overhead of one item of a Redis reply, which an import counts
-towards its size limit for a reply, ``REPLY_BYTES_MAX``.
-"""
+"""The estimated overhead of one item of a reply; counts towards ``REPLY_BYTES_MAX``."""
 _LINE_BYTES_MAX = _PIECE_BYTES = 2**16
 _DEPTH_MAX = 4
 """Limit for the nesting of a Redis reply; ``CLUSTER SLOTS`` needs this depth."""
@@ -42,11 +38,11 @@ _TLS_ADVICE = {
     OTHER_NAME: "use a name in its certificate, or --redis-ca with --redis-any-name",
     "alert": "it needs a client certificate that it trusts: --redis-cert, --redis-key",
 }
-"""Advice for TLS errors with the source Redis, by a part of the error's message."""
+"""Advice for TLS errors, by a part of the error's message."""
 
 
 class Refusal(NamedTuple):
-    """An error reply of the Redis server from which keys are imported."""
+    """An error reply."""
 
     message: str
 
@@ -62,8 +58,7 @@ class RedisUrl(NamedTuple):
     port: int
     tls: bool
     credentials: Words
-    """The user name and password of a ``redis://`` URL, as the arguments of ``AUTH``;
-    empty if there are none."""
+    """The arguments of ``AUTH``, if any."""
     database: int | None
 
     def __str__(self) -> str:
@@ -109,19 +104,12 @@ class RedisTls(NamedTuple):
     """The TLS options of ``kvs import`` for a ``rediss://`` source."""
 
     ca: str | None = None
-    """
-    The file with the CA certificates that verify the Redis server from which keys are
-    imported; None: those of the system.
-    """
+    """A file with certificates to trust; None: those of the system."""
     cert: str | None = None
     key: str | None = None
-    """
-    The file with the private key of the client certificate that an import presents to
-    Redis; None if the key is in the certificate's file.
-    """
+    """The file with the client certificate's key; None if it is in ``cert``."""
     any_name: bool = False
-    """Whether TLS skips the check that the certificate of the source Redis matches its
-    host name."""
+    """Whether the server's certificate need not name its host."""
 
     def context(self) -> SSLContext:
         """
@@ -167,8 +155,7 @@ class RedisLink:
         self.url = url
         self._answered = False
         self._room = 0
-        """How many more bytes of the current Redis reply fit into ``REPLY_BYTES_MAX``.
-        Once it is negative, the rest of the reply is read and discarded."""
+        """How many more bytes of the current reply are kept; the rest is discarded."""
         with self._failing():
             self._socket = socket.create_connection((url.host, url.port), SILENT_S)
             if context:
@@ -202,7 +189,7 @@ class RedisLink:
             self._socket.sendall(b"".join(map(encode_command, commands)))
 
     def refused(self, command: bytes, refusal: Refusal) -> BadRequest:
-        """Return the error that ends an import because Redis has refused a command."""
+        """Return the error for a command that the server has refused."""
         # An error about an unknown command repeats its arguments.
         message = refusal.message.partition(", with args")[0]
         if message.startswith("NOAUTH"):

@@ -39,16 +39,13 @@ def as_commands(pieces: Iterable[bytes]) -> Iterator[bytes]:
 
 
 class _Sequences:
-    """Converts the lists and streams of a backup, part by part, to Redis commands."""
+    """Converts the consecutive parts of lists and streams."""
 
     def __init__(self) -> None:
         self._last_id = 0
 
     def commands(self, name: bytes, part: Excerpt) -> Iterator[Words]:
-        """
-        Yield the Redis commands for one part of a list or stream in a backup: the first
-        part replaces the key, and later parts append to it.
-        """
+        """Yield the commands for a part: the first replaces the key, others append."""
         if not part.before:
             self._last_id = 0
             yield [b"DEL", name]

@@ -21,8 +21,7 @@ from twisted_kvs.core.errors import TooLarge
 from .redis_connection import RedisLink, Refusal, Words
 
 _FIRST_COUNT = 50
-"""How many elements an import requests in the first page of a Redis list or stream.
-The size of those elements decides the length of the next page."""
+"""The elements of the first page; their size decides that of the next one."""
 Ask: TypeAlias = Callable[[Sequence[Words]], Iterator[Any]]
 
 
@@ -31,23 +30,19 @@ class SourceSequence:
 
     def __init__(self, ask: Ask, name: bytes, kind: ValueKind, length: int) -> None:
         """
-        Prepare to read one list or stream from the source Redis of an import.
-
         :param ask: pipelines commands, and yields their replies.
         :param length: at most so many elements are read, however many are pushed.
         """
         self._ask, self._name, self._kind, self._length = ask, name, kind, length
         self._last_id = 0
         self.flaws: dict[str, None] = {}
-        """
-        The reasons why the imported copy of a Redis list or stream differs from the
-        original, for warnings.  Complete once ``excerpts`` has yielded all parts.
-        """
+        """Why the copy is not exact; final when ``excerpts`` is exhausted."""
 
     def inspect(self, redis: RedisLink) -> None:
         """
-        Read a stream's last id from the source Redis with ``XINFO STREAM``, and note if
-        it has consumer groups, which are not imported.  A refusal is ignored.
+        Read a stream's last id, and note consumer groups, which are not imported.
+
+        A refusal is ignored.
         """
         reply: Any = next(redis.pipeline([[b"XINFO", b"STREAM", self._name]]))
         if isinstance(reply, list):
@@ -57,10 +52,7 @@ class SourceSequence:
                 self.flaws["consumer groups are not copied"] = None
 
     def excerpts(self) -> Iterator[Excerpt]:
-        """
-        Yield the Redis list or stream that is being imported, in order, in parts of
-        limited size.  A part's field ``after`` is 1 if another follows, else 0.
-        """
+        """Yield the elements in order; ``after`` is 0 only in the last excerpt."""
         part, size = Excerpt(self._kind, [], []), 0
         for entry_id, content in self._elements():
             if len(part.contents) == ELEMENTS_MAX or size >= EXCERPT_BYTES:
@@ -75,10 +67,7 @@ class SourceSequence:
             yield part._replace(last_id=self._last_id)
 
     def _elements(self) -> Iterator[tuple[int, bytes]]:
-        """
-        Yield the entry id and content of each element of the Redis list or stream that
-        is being imported; in a list, the id is 0.
-        """
+        """Yield each element's id, which is 0 in a list, and its content."""
         done, count, last = 0, _FIRST_COUNT, (0, b"")
         while done < self._length:
             count = min(count, self._length - done)
@@ -100,10 +89,7 @@ class SourceSequence:
     def _page(
         self, done: int, count: int, last: tuple[int, bytes]
     ) -> list[tuple[int, bytes]] | None:
-        """
-        Read up to ``count`` more elements of the Redis list or stream that is being
-        imported, after the element ``last``; None if the reply is too large.
-        """
+        """Return the elements that follow ``last``; None if they are too large."""
         name = self._name
         if self._kind is STREAM:
             start = id_text(last[0] + 1)

@@ -32,20 +32,11 @@ from .redis_sequences import SourceSequence
 
 SCAN_COUNT = b"500"
 GROUP_BYTES = 2**20
-"""
-About how many bytes of values an import requests in one Redis pipeline.  It is limited
-because that Redis buffers the replies.
-"""
+"""About how many bytes one pipeline reads; the source Redis buffers its replies."""
 _GONE = -2
-"""
-The reply of Redis to ``PTTL`` for a key that does not exist (any more); an import
-passes over such a key.
-"""
+"""The reply of ``PTTL`` for a key without a value."""
 _ITEM_BYTES = 100
-"""
-The assumed bytes of one item of a Redis hash, set or sorted set.  An import uses it to
-estimate a value's size from its item count, before it reads the value.
-"""
+"""The assumed size of a field or member, to estimate a value's size from its count."""
 _DATABASE = re.compile(r"^db([0-9]+):keys=([0-9]+)(.*)", re.MULTILINE)
 _LOADING = re.compile("^(loading|master(_[0-9]+)?_sync_in_progress):1", re.MULTILINE)
 """
@@ -54,9 +45,10 @@ KeyDB numbers its masters, if it has several.
 """
 _LINK_DOWN = re.compile("^master(?:_[0-9]+)?_link_down_since_seconds:(-?[0-9]+)", re.M)
 _NEVER_S = 10**9
-"""If ``INFO`` of a Redis replica reports its link to the master as down for this many
-seconds, the link was never up: old versions of Redis then count from 1970, and newer
-ones report -1."""
+"""
+A replication link that is reported down for this long was never up: old versions of
+Redis count from 1970, and newer ones report -1.
+"""
 _OF_ONE_KEY = {
     "WRONGTYPE": "its type has changed meanwhile",
     "MOVED |ASK ": "it is moving to another node of the cluster",
@@ -109,10 +101,7 @@ def read_redis(url: RedisUrl, tls: RedisTls) -> Iterator[Outcome]:
 
 @contextmanager
 def _logged_in(url: RedisUrl, tls: RedisTls) -> Iterator[tuple[RedisLink, str]]:
-    """
-    Connect and log in to the Redis server from which keys are imported; yield the
-    connection and its ``INFO``.  A Sentinel, or a server that is loading, is refused.
-    """
+    """Yield a connection and its ``INFO``; refuse a Sentinel or a loading server."""
     with closing(RedisLink(url, tls)) as redis:
         if url.credentials:
             redis.ask(b"AUTH", *url.credentials)
@@ -194,9 +183,7 @@ def _scan(redis: RedisLink, database: int) -> Iterator[Outcome]:
 
 def _ask_about_keys(redis: RedisLink, commands: Sequence[Words]) -> Iterator[Any]:
     """
-    Pipeline commands to the Redis from which keys are imported, and yield the replies.
-    An error that concerns only one key, such as ``WRONGTYPE``, is yielded as a
-    ``Refusal``, so that the import can skip that key.
+    Pipeline commands and yield the replies; an error about one key is a ``Refusal``.
 
     :raises BadRequest: for any other error reply.
     """
@@ -242,10 +229,7 @@ def _page(redis: RedisLink, database: int, names: list[bytes]) -> Iterator[Outco
 def _sequence(
     redis: RedisLink, database: int, name: bytes, of: _Type
 ) -> Iterator[Outcome]:
-    """
-    Yield a list or stream of the source Redis in parts to import, and then a
-    ``LeftOut`` record for each way in which the copy is not exact.
-    """
+    """Yield the parts of a list or stream, and then what the copy lacks."""
     ask, now_us = partial(_ask_about_keys, redis), time.time_ns() // 1000
     length, ttl_ms = ask([[of.measure, name], [b"PTTL", name]])
     if refusals := [one for one in (length, ttl_ms) if isinstance(one, Refusal)]:
