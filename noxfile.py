@@ -61,15 +61,7 @@ SERVERS = (
 )
 HELM = "kubernetes-helm=4.2.0"
 KUBERNETES = ("kubernetes-server=1.34.3", "kubernetes-client=1.34.3", "coredns=1.8.4")
-HISTORIES = {
-    "simulation",
-    "test_holes",
-    "test_holes_deletes",
-    "test_holes_lost",
-    "test_holes_nodes",
-    "test_model",
-    "test_regressions",
-}
+HISTORIES = {"protocol", "simulation", "test_model"}
 """Tests of the core and of simulated clusters, which take longest."""
 AS_ROOT = () if os.getuid() == 0 else ("sudo", "-n")
 TRIAL = ("-m", "twisted.trial", "--random=0")

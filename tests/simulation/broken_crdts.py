@@ -129,28 +129,28 @@ MERGES = (
         "R34",
         "a share returns if the sibling that has removed it has other shares",
         (("if _has_removed_folded(rest):", "if not rest.shares:"),),
-        test="tests.test_holes_merging.OldDiskTests"
+        test="tests.protocol.test_crdts.OldDiskTests"
         ".test_a_forgotten_removal_still_holds",
     ),
     Mutation(
         "R34",
         "a process that still runs is folded",
         (("for a in done if not self._may_run(a)}", "for a in done}"),),
-        test="tests.test_holes_merging.RemovedNodeTests"
+        test="tests.protocol.test_crdts.RemovedNodeTests"
         ".test_its_process_counts_on_after_its_actor_has_retired",
     ),
     Mutation(
         "R16",
         "an earlier removal counts as the confirmation of a later one",
         (("theirs.entries[name].n >= view.entries[name].n", "True"),),
-        test="tests.test_holes_merging.RemovedNodeTests"
+        test="tests.protocol.test_crdts.RemovedNodeTests"
         ".test_it_has_confirmed_only_an_earlier_removal",
     ),
     Mutation(
         "R27",
         "a pass of compaction goes on after the view has changed",
         (("return self._members.view == view and ", "return "),),
-        test="tests.test_holes_merging.SealTests"
+        test="tests.protocol.test_crdts.SealTests"
         ".test_a_slow_clock_is_added_between_two_seals",
     ),
     Mutation(
@@ -162,7 +162,7 @@ MERGES = (
                 "self._replica_set.of(peer).restarted()",
             ),
         ),
-        test="tests.test_holes_merging.SealTests"
+        test="tests.protocol.test_crdts.SealTests"
         ".test_an_increment_outlives_the_disk_of_its_node",
     ),
     _broken(

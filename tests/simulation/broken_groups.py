@@ -112,6 +112,7 @@ GROUPS = (
         "R28",
         "the seal that ends a return has the key of a client",
         (("writer.mint((NO_KEY,", 'writer.mint(("-",'),),
-        test="tests.test_holes_lost.ReturnTests.test_the_last_seal_deletes_no_value",
+        test="tests.protocol.test_lost_writes.ReturnTests"
+        ".test_the_last_seal_deletes_no_value",
     ),
 )

@@ -226,7 +226,7 @@ READS = (
                 "self._know(including(self._vv, min(lost.items())), EMPTY)",
             ),
         ),
-        test="tests.test_holes_lost.GivenUpTests"
+        test="tests.protocol.test_lost_writes.GivenUpTests"
         ".test_h24_writes_are_given_up_with_their_past",
     ),
     Mutation(
@@ -237,7 +237,7 @@ READS = (
             ("if request.cuts != cuts_id(replica.cuts.known):", "if not request:"),
             ("return known.known == cuts", "return known is not None"),
         ),
-        test="tests.test_holes_lost.ReturnTests"
+        test="tests.protocol.test_lost_writes.ReturnTests"
         ".test_h25_a_delta_arrives_before_the_cuts",
     ),
     Mutation(
@@ -250,7 +250,8 @@ READS = (
         "two processes under one name give up each other's writes",
         (("replica_set.of(peer).hears_double", "False"),),
         test=(
-            "tests.test_holes_lost.GivenUpTests.test_h12_two_processes_under_one_name"
+            "tests.protocol.test_lost_writes.GivenUpTests"
+            ".test_h12_two_processes_under_one_name"
         ),
     ),
     Mutation(
@@ -258,7 +259,7 @@ READS = (
         "a write is given up while a member may be getting it",
         (("max(since, members.last_loss)", "since"),),
         test=(
-            "tests.test_holes_lost.GivenUpTests"
+            "tests.protocol.test_lost_writes.GivenUpTests"
             ".test_h12_the_wait_begins_anew_when_a_member_restarts"
         ),
     ),
@@ -266,7 +267,7 @@ READS = (
         "R28",
         "a node goes on under an actor that was cut",
         (("if any(actor in replica.cuts.heard for", "if any(not actor for"),),
-        test="tests.test_holes_lost.ReturnTests"
+        test="tests.protocol.test_lost_writes.ReturnTests"
         ".test_h23_a_removed_node_returns_with_its_writes",
     ),
     Mutation(

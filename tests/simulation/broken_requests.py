@@ -37,7 +37,7 @@ REQUESTS = (
                 _CLAIMS.replace("(base,", "(base if replica.holds_all else {},"),
             ),
         ),
-        test="tests.test_holes.DeltaTests"
+        test="tests.protocol.test_deltas.DeltaTests"
         ".test_h05_a_late_delta_of_a_proxy_has_a_base_too",
     ),
     Mutation(

@@ -262,7 +262,7 @@ RULES = (
         "R12",
         "compaction goes on when a removed node knows of its removal",
         ((_IS_LEAVING, "if {*members.leaving(reported_at)} & {*members.unaware()}:"),),
-        test="tests.simulation.test_found.FoundTests"
+        test="tests.protocol.test_stability.LastWritesTests"
         ".test_removed_node_forgets_its_removal",
     ),
     Mutation(

@@ -8,14 +8,13 @@ from __future__ import annotations
 
 from tests.simulation.mutation import Mutation
 
-_FOUND = "tests.simulation.test_found_at_sites.FoundTests.test_"
 _ORDER_OF = "def of(self, site: str) -> PrimaryOrder:\n"
 _TAKEOVER_OF = "def of(self, site: str) -> Takeover:\n"
 
 
-def _broken(rule: str, says: str, old: str, new: str, *, found: str = "") -> Mutation:
+def _broken(rule: str, says: str, old: str, new: str, *, test: str = "") -> Mutation:
     return Mutation(
-        rule, says, ((old, new),), test=found and _FOUND + found, sites=True
+        rule, says, ((old, new),), test=test and f"tests.protocol.{test}", sites=True
     )
 
 
@@ -68,14 +67,14 @@ SITES = (
         "the primary of a site takes over without asking",
         "        if self._is_within_site():\n",
         "        if self.primary_order.site:\n            names = []\n",
-        found="order_through_restarts",
+        test="test_primary.FarRestartTests.test_order_through_restarts",
     ),
     _broken(
         "R39",
         "sites count beside a node of the last release",
         "use_sites(self.version >= SITES_PROTOCOL)",
         "use_sites(True)",
-        found="one_order_during_an_update",
+        test="test_primary.FarRestartTests.test_one_order_during_an_update",
     ),
     _broken(
         "R39",
@@ -93,28 +92,28 @@ SITES = (
         "R39",
         "a push from another site is shown before the writes that it comes after",
         (("replica.holds_all and self.members.sites.is_remote(peer)", "False"),),
-        test=f"{_FOUND}writes_of_two_far_nodes",
+        test="tests.protocol.test_sites.LocalReplyTests.test_writes_of_two_far_nodes",
     ),
     _broken(
         "R39",
         "PUBLISH counts the subscribers of other sites",
         "if not self._members.sites.is_local(member):",
         "if False:",
-        found="count_of_subscribers",
+        test="test_sites.LocalReplyTests.test_count_of_subscribers",
     ),
     _broken(
         "R39",
         "a far decision is answered before its writes are at the site",
         "await self.bring_to_site(result.payload)",
         "pass",
-        found="plain_command_after_a_far_decision",
+        test="test_sites.LocalReplyTests.test_plain_command_after_a_far_decision",
     ),
     _broken(
         "R39",
         "a restarted replica waits for a primary that it takes for a proxy",
         "members.liveness.presumes_any(replicas)",
         "False",
-        found="restart_beside_a_stand_in",
+        test="test_primary.FarRestartTests.test_restart_beside_a_stand_in",
     ),
     _broken(
         "R40",
@@ -127,34 +126,34 @@ SITES = (
         "a busy peer counts as far",
         " + peer_lag_s",
         "",
-        found="load_is_no_distance",
+        test="test_time_limits.RoundTripTests.test_load_is_no_distance",
     ),
     _broken(
         "R40",
         "the search for an ETag outlasts its request",
         " or (delay_s and not request.options.tried)",
         "",
-        found="far_condition_that_fails",
+        test="test_time_limits.RoundTripTests.test_far_condition_that_fails",
     ),
     _broken(
         "R40",
         "a near replica gets no time to fetch from a far one",
         " + self._fetch_s",
         "",
-        found="session_moves_to_a_far_proxy",
+        test="test_reads.FarReadTests.test_session_moves_to_a_far_proxy",
     ),
     _broken(
         "R40",
         "only ordinary gossip measures the first round trips",
         "filter(members.sites.may_be_far, sorted(members.peers - suspects))",
         "[]",
-        found="round_trips_are_known_soon",
+        test="test_time_limits.RoundTripTests.test_round_trips_are_known_soon",
     ),
     _broken(
         "R40",
         "empty replicas serve before another site can answer",
         "name in members.alive() and members.peer(name).failed_since is None",
         "False",
-        found="a_site_loses_its_disks",
+        test="test_catching_up.FarCatchUpTests.test_a_site_loses_its_disks",
     ),
 )

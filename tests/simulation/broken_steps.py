@@ -193,7 +193,7 @@ STEPS = (
                 "        if replica_set.committer.full:\n            return\n",
             ),
         ),
-        test="tests.simulation.test_found.FoundTests.test_stop_with_a_full_disk",
+        test="tests.protocol.test_primary.RestartTests.test_stop_with_a_full_disk",
     ),
     Mutation(
         "R38",
@@ -206,15 +206,14 @@ STEPS = (
         "R40",
         "a try at a distant primary is repeated too late",
         (("ANSWER_TRIPS + 1 if request.options.tried else 2", "2"),),
-        test="tests.simulation.test_found_at_sites.FoundTests"
+        test="tests.protocol.test_time_limits.RoundTripTests"
         ".test_second_try_at_a_distant_primary",
     ),
     Mutation(
         "R25",
         "the answer to a pull is ignored while an earlier vector is not covered",
         (("del self._ahead[1:-2]", "if self._ahead:\n            return"),),
-        test="tests.simulation.test_found_at_sites.FoundTests"
-        ".test_one_pull_makes_a_read_fresh",
+        test="tests.protocol.test_reads.FarReadTests.test_one_pull_makes_a_read_fresh",
     ),
     Mutation(
         "R30",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 
-from tests.test_holes_lost import HEALED_S, LostWriteCase
+from tests.protocol.test_lost_writes import HEALED_S, LostWriteCase
 
 
 class CopyTests(LostWriteCase):

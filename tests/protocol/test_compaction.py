@@ -1,10 +1,4 @@
-"""
-The known ways to get deletes and compaction wrong, as short histories on the real code.
-
-A history fails when the rule that prevents it is broken; where it is cheap, the naive
-rule stands beside it and is seen to go wrong.  The numbers are those of
-``docs/internals/protocol.md``.
-"""
+"""R9 to R12: a delete is compacted only when no write can undo it."""
 
 from __future__ import annotations
 

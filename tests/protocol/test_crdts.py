@@ -1,5 +1,5 @@
 """
-The known ways to get replication wrong, continued: CRDTs (R32 to R34).
+R32 to R34: no change of a CRDT is lost or undone.
 
 The last of three replicas is the one that is away.
 """

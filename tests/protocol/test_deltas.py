@@ -1,0 +1,288 @@
+"""R7: a pull is one atomic delta."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted.internet.defer import Deferred, ensureDeferred, succeed
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.core.replica_case import ReplicaCase
+from tests.protocol.history_case import HistoryCase
+from tests.protocol.versions import A, B, C, version
+from twisted_kvs.core.causality import Actor, Name, VersionVector
+from twisted_kvs.core.messages.peer import Delta, Standing
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.core.versions import Version, dominates, maximal
+from twisted_kvs.simulation.fault_kinds import FAULTS
+from twisted_kvs.simulation.histories import draw, run
+from twisted_kvs.simulation.simulation import Simulation
+from twisted_kvs.simulation.world.cluster import Client, SimulatedCluster
+from twisted_kvs.storage.memory import MemoryStorage
+from twisted_kvs.web.answers import Answers
+
+
+class PartTests(ReplicaCase):
+    """H2: a delta in parts, each of which claims something."""
+
+    def settings(self) -> Settings:
+        """Let every version travel alone."""
+        return Settings(delta_part_versions_max=1)
+
+    def test_h02_a_part_claims_nothing(self) -> None:
+        """After some parts a node still says that it lacks what it lacks."""
+        a, b = self.stations(2)
+        first = a.put("k0").version
+        second = a.put("k1", b"old")
+        third = a.put("k1", b"new")
+        for parts in ([first], [third.version]):
+            stage = b.stage(a.delta(session=1), parts)
+            read = b.read("k1", second.payload)
+            self.assertEqual((read.fresh, read.version, b.vv), (False, None, {}))
+            b.do(b.replica.staging.drop, stage)
+            b.commit()
+        naive = Delta(
+            base={},
+            claim={a.actor: 2},
+            lamport=0,
+            standing=Standing.SERVING,
+            versions=[first],
+        )
+        c = self.station(3)
+        c.replica.apply_delta(naive)
+        while (commit := c.replica.take_commit()) is not None:
+            c.storage.commit(commit)
+            c.storage.flush()
+            c.replica.committed(commit)
+        read = c.replica.read("k1", second.payload)
+        self.assertEqual((read.fresh, read.version), (True, None))
+
+    def test_h02_a_transfer_that_breaks_off_shows_nothing_of_itself(self) -> None:
+        """Cut in the middle of a delta, a node flags its answers; later it has all."""
+        simulation = Simulation(nodes=2, k=2, settings=self.settings())
+        one, two = simulation.names
+        simulation.cluster.network.cut(one, two)
+        writer = simulation.cluster.client()
+        for key, value in (("k0", "a"), ("k1", "old"), ("k1", "new"), ("k2", "b")):
+            writer.put(one, key, value)
+        simulation.injector.heal()
+        receiver = simulation.cluster.nodes[two].receiver
+        for _ in range(9000):
+            simulation.cluster.advance(0.001)
+            if receiver.received:
+                break
+        self.assertEqual((receiver.receiving, receiver.received), (one, 1))
+        simulation.cluster.network.cut(one, two)
+        self.assertIsNone(writer.get(two, "k1"))
+        self.assertTrue(writer.stale)
+        simulation.end_faults()
+        self.assertEqual(writer.get(two, "k1"), "new")
+        self.assertFalse(writer.stale)
+
+    def test_h02_no_order_of_parts_helps(self) -> None:
+        """A node that keeps live versions only may claim nothing before all is sent."""
+        a2 = version(A, 2, 2, {A: 1, B: 1}, key="k2")
+        b2 = version(B, 2, 2, {A: 1, B: 1}, key="k1")
+        crossed = [version(A, 1, 1, key="k1"), version(B, 1, 1, key="k2"), a2, b2]
+        straight = [version(A, 1, 1, key="k2"), version(B, 1, 1, key="k1"), a2, b2]
+
+        def honest(history: list[Version], sent: list[Version]) -> VersionVector:
+            claim: dict[Actor, int] = {}
+            for actor in (A, B):
+                own = sorted((v.counter, v) for v in history if v.actor == actor)
+                for counter, one in own:
+                    if one not in sent and not any(
+                        dominates(y, one) and y.key == one.key for y in sent
+                    ):
+                        break
+                    claim[actor] = counter
+            return claim
+
+        for history in (crossed, straight):
+            for key, left in (("k1", b2), ("k2", a2)):
+                siblings = maximal(v for v in history if v.key == key)
+                self.assertEqual(siblings, (left,))
+            self.assertEqual(honest(history, [a2, b2]), {A: 2, B: 2})
+        for sent in (a2, b2):
+            claims = honest(crossed, [sent]), honest(straight, [sent])
+            both = {x: min(n, claims[1].get(x, 0)) for x, n in claims[0].items()}
+            self.assertEqual([n for n in both.values() if n], [])
+
+
+class DeltaTests(ReplicaCase):
+    """H5: a delta that was computed for a node that had more."""
+
+    def test_h05_a_delta_for_lost_data_leaves_no_hole(self) -> None:
+        """The asker restarts empty; the delta for what it had is thrown away."""
+        a, b = self.stations(2)
+        a.put("k0")
+        b.pull(a)
+        a.put("k1")
+        delta = a.delta(b.replica.durable.vv)
+        again = b.restart(9, disk=False)
+        self.assertIsNone(again.take(delta))
+        again.pull(a)
+        self.assertEqual([again.value("k0"), again.value("k1")], [b'"v"'] * 2)
+
+    def test_h05_a_delta_in_parts_for_lost_data_leaves_no_hole(self) -> None:
+        """The same in parts: what counts is what the node has at the last of them."""
+        a, b = self.stations(2)
+        first = a.put("k0")
+        late = a.put("k1").version
+        stage = b.stage(a.delta(first.payload.vector, session=1), [late])
+        self.assertIsNone(b.do(b.replica.finish_stage, stage))
+        b.pull(a)
+        self.assertEqual([b.value("k0"), b.value("k1")], [b'"v"'] * 2)
+
+    def test_h05_a_delta_without_its_base_is_a_hole_for_ever(self) -> None:
+        """The naive rule: VV skips missing writes, and no node asks for them again."""
+        a, b = self.stations(2)
+        first = a.put("k0")
+        a.put("k1")
+        delta = a.delta(first.payload.vector)
+        naive = Delta(
+            base={},
+            claim=delta.claim,
+            lamport=0,
+            standing=Standing.SERVING,
+            versions=delta.versions,
+        )
+        b.replica.apply_delta(naive)
+        self.assertEqual(a.delta(b.vv).versions, [])
+        self.assertEqual(b.replica.antichains.applied("k0"), ())
+
+    def test_h05_a_late_delta_reaches_a_node_that_lost_its_disk(self) -> None:
+        """On the network: a delta that was under way arrives after the restart."""
+        simulation = Simulation(nodes=2, k=2)
+        one, two = simulation.names
+        client = simulation.cluster.client()
+        client.put(one, "k0", "a")
+        simulation.cluster.advance(1)
+        simulation.cluster.network.cut(one, two)
+        client.put(one, "k1", "b")
+        late = self.late_delta(simulation)
+        self.assertEqual(len(late.versions), 1)
+        self.deliver(simulation, late)
+        simulation.end_faults()
+        self.assertEqual([client.get(two, "k0"), client.get(two, "k1")], ["a", "b"])
+
+    def test_h05_a_late_delta_of_a_proxy_has_a_base_too(self) -> None:
+        """A proxy's second write does not hide its first from a node that lost that."""
+        simulation, client = self.proxy_that_wrote()
+        two = simulation.names[1]
+        simulation.cluster.network.cut(*simulation.names)
+        simulation.cluster.advance(1)
+        client.put(two, "k1", "b")
+        self.assertFalse(simulation.cluster.nodes[two].replica.holds_all)
+        late = self.late_delta(simulation, sender=1)
+        self.assertEqual(len(late.versions), 1)
+        self.deliver(simulation, late, receiver=0)
+        simulation.end_faults()
+        self.assertEqual([client.get(two, "k0"), client.get(two, "k1")], ["a", "b"])
+
+    def test_h05_a_late_empty_delta_of_a_proxy_has_a_base_too(self) -> None:
+        """A proxy has nothing new for a replica, which then loses everything."""
+        simulation, client = self.proxy_that_wrote()
+        late = self.late_delta(simulation, sender=1)
+        self.assertEqual(late.versions, [])
+        simulation.cluster.network.cut(*simulation.names)
+        self.deliver(simulation, late, receiver=0)
+        simulation.end_faults()
+        self.assertEqual(client.get(simulation.names[0], "k0"), "a")
+
+    def proxy_that_wrote(self) -> tuple[Simulation, Client]:
+        """Let a cut-off proxy write k0, and the replica pull it."""
+        simulation = Simulation(nodes=2, k=1)
+        simulation.cluster.network.cut(*simulation.names)
+        simulation.cluster.advance(1)
+        client = simulation.cluster.client()
+        client.put(simulation.names[1], "k0", "a")
+        self.assertTrue(client.stale)
+        simulation.injector.heal()
+        simulation.cluster.advance(6)
+        self.assertFalse(
+            simulation.cluster.nodes[simulation.names[1]].members.is_replica
+        )
+        self.assertEqual(client.get(simulation.names[0], "k0"), "a")
+        return simulation, client
+
+    def late_delta(self, simulation: Simulation, *, sender: int = 0) -> Delta:
+        """Make what one of two nodes would send the other now."""
+        source, target = simulation.names[sender], simulation.names[1 - sender]
+        had = simulation.cluster.nodes[target].replica.durable.vv
+        delta = simulation.cluster.nodes[source].sender.make(target, had, one_part=True)
+        assert delta is not None
+        self.assertNotEqual(dict(had), {})
+        return delta
+
+    def deliver(
+        self, simulation: Simulation, delta: Delta, *, receiver: int = 1
+    ) -> None:
+        """Let a node lose its disk, restart, and then get this."""
+        simulation.injector.kill(receiver, False)
+        simulation.injector.start(receiver)
+        node = simulation.cluster.nodes[simulation.names[receiver]]
+        peer = simulation.names[1 - receiver]
+        taking = ensureDeferred(node.receiver.take(peer, delta))
+        self.assertFalse(simulation.cluster.wait(taking))
+
+
+class FoldingTests(SynchronousTestCase):
+    """A delta in parts, after it became valid."""
+
+    def test_store_in_memory_folds_any_number_of_slices(self) -> None:
+        """A node without a disk takes a delta of many slices and stays alive."""
+        settings = Settings(fold_versions=1, delta_part_versions_max=50)
+        cluster = SimulatedCluster(1, k=2, settings=settings)
+        disks: dict[Name, Any] = cluster.disks
+        # Its commits are durable at once, unlike those of a disk.
+        disks[B] = MemoryStorage()
+        cluster.start([A], view=[A, B])
+        cluster.advance(1)
+        for number in range(400):
+            Answers(cluster.nodes[A]).put(f"k{number}", b"1", EMPTY_PAYLOAD)
+        cluster.advance(1)
+        cluster.start([B], view=[A, B])
+        cluster.advance(3)
+        self.assertEqual(disks[B].result.unfolded, 0)
+        self.assertEqual(disks[B].count(), 400)
+
+
+class BusyTests(SynchronousTestCase):
+    """A node that receives a delta in parts takes no other one meanwhile."""
+
+    def test_a_read_asks_a_busy_peer_again(self) -> None:
+        """Found by `kvs simulate`: it was answered at once, and marked."""
+        cluster = SimulatedCluster(6)
+        cluster.start([A, B, C])
+        cluster.advance(1)
+        asked: list[Name] = []
+        pulls = cluster.nodes[C].pulls
+        ask = pulls.pull
+
+        def busy_at_first(
+            peer: Name, *, connect_s: float, large: bool = False
+        ) -> Deferred[bool]:
+            asked.append(peer)
+            if len(asked) < 4:
+                return succeed(False)
+            return ask(peer, connect_s=connect_s, large=large)
+
+        pulls.pull = busy_at_first  # type: ignore[method-assign] # the others are busy
+        cluster.network.cut(B, C)
+        cluster.nodes[B].pushes.push = lambda versions: None  # type: ignore[method-assign] # no peer gets it
+        client = cluster.client()
+        client.put(B, "k", "v")
+        cluster.network.heal()
+        self.assertEqual(client.get(C, "k"), "v")
+        self.assertFalse(client.stale)
+        self.assertGreaterEqual(len(asked), 4)
+
+
+class AbandonedDeltaTests(HistoryCase):
+    """A delta that no node waits for blocks no other."""
+
+    def test_abandoned_deltas_of_one_peer(self) -> None:
+        """Deltas that one peer has given up keep no other from pulling (R7)."""
+        run(draw(912001465, tuple(FAULTS)))
