@@ -39,6 +39,34 @@ class Runs(Flag):
     ALWAYS = BEFORE_LOGIN | IN_MULTI | SUBSCRIBED
 
 
+class Trait(Flag):
+    """What a node must know of a command besides its keys and its routing."""
+
+    NONE = 0
+    AT_CAP = auto()
+    """It writes but adds no data, so it also runs at the cap (R45).  The commands of a
+    script are checked one by one."""
+    INSPECTS = auto()
+    """It is no use of the key for LRU, as in Redis: tools send it for all keys."""
+    BLIND = auto()
+    """Without a condition, neither its effect nor its reply depends on stored values.
+    So it may run on a node that has not caught up (R15)."""
+    RECEIPTED = auto()
+    """It only pops, and the primary undoes a pop whose reply was lost.  So it is sent
+    once more if the primary does not answer (R43)."""
+    NO_SCRIPT = auto()
+    """A script may not call it, as in Redis."""
+    FLUSHES = auto()
+    """It lists or deletes keys.  A script that calls nothing else may run in parts."""
+    MANY_KEYS = auto()
+    """It runs in parts if it has very many keys, or their values are large."""
+    MANY_ELEMENTS = auto()
+    """It runs in parts if it goes through very many elements of a list."""
+    MANY_MATCHES = auto()
+    """It is a script, and runs in parts if it flushes very many keys."""
+
+
+_IN_PARTS = Trait.MANY_KEYS | Trait.MANY_ELEMENTS | Trait.MANY_MATCHES
 SORT_OPTIONS = {b"BY": 1, b"GET": 1, b"STORE": 1, b"LIMIT": 2}
 """The options of SORT that have arguments, and how many."""
 
@@ -73,10 +101,12 @@ class KeyPlaces(NamedTuple):
     sorts: bool = False
     """Whether a Redis command's first key is followed by the options of SORT, which
     name more keys (STORE) or describe them by patterns (BY, GET)."""
+    value: int = 0
+    """For a command that sets strings, the distance from each key to its value."""
 
     def find(self, words: list[bytes]) -> list[bytes]:
         """Return the keys among the arguments of a command."""
-        first, last, step, counted, streams, sorts = self
+        first, last, step, counted, streams, sorts, _ = self
         if sorts:
             return [*words[:1], *sort_target(words)]
         if streams:
@@ -89,7 +119,7 @@ class KeyPlaces(NamedTuple):
 
 
 class Command(NamedTuple, Generic[_Subject, _Result]):
-    """An entry of the table of Redis commands: name, arity, function, keys, routing."""
+    """An entry of the table of Redis commands: all that a node knows of it."""
 
     name: str
     """The name of the Redis command, in lower case."""
@@ -113,6 +143,16 @@ class Command(NamedTuple, Generic[_Subject, _Result]):
     timeout: Callable[[list[bytes]], float | None] | None = None
     """For a blocking command such as BLPOP: a function that parses from its arguments
     how many seconds it may wait.  None, as field or result, means no blocking."""
+    traits: Trait = Trait.NONE
+
+    def __or__(self, traits: Trait) -> Command[_Subject, _Result]:
+        """Return this entry with further traits."""
+        return self._replace(traits=self.traits | traits)
+
+    @property
+    def divisible(self) -> bool:
+        """Whether the command runs in parts if it is too large for one step."""
+        return bool(self.traits & _IN_PARTS)
 
     @property
     def writes(self) -> bool:

@@ -46,8 +46,8 @@ from twisted_kvs.core.versions import (
 )
 
 from .args import QUOTA_BYTES, Quota
-from .at_cap import INSPECTIONS, RUN_AT_CAP
 from .channel_names import check_speaker
+from .command import Command, Trait
 from .floats import doubles
 from .receipts import MustLeaveSite, Receipt, add_receipt
 from .replies import RedisError, Reply
@@ -169,15 +169,16 @@ class Keyspace:
         if self._scripts_s is not None:
             self._store_view.lua.extend(self.workload.grant())
 
-    def begin(self, name: str, *, writes: bool) -> None:
+    def begin(self, command: Command[Keyspace, Reply]) -> None:
         """
         Prepare for the next Redis command; raise ``CapReached`` if it may add data and
         the node has reached the cap on its data size.
         """
         view = self._store_view
-        if view.refusal and writes and name not in RUN_AT_CAP:
+        if view.refusal and command.writes and Trait.AT_CAP not in command.traits:
             raise view.refusal.with_traceback(None)
-        self._reads = None if name in INSPECTIONS else view.reads
+        if view.reads:
+            self._reads = None if Trait.INSPECTS in command.traits else view.reads
 
     def idle_s(self, key: str) -> int:
         """Return the seconds since a key was used; 0 if reads are not tracked."""

@@ -8,16 +8,19 @@ same turn of the reactor, so no step runs twice.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 
 from msgspec import Struct
 
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import BadRequest, KVSError, ValueDamaged
+from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.messages.requests import WRITES_MAX, Needs, Step
+from twisted_kvs.core.settings import LARGE_BYTES
 
 from .args import VISITS_MAX, Args
-from .command import RedisCall
+from .command import RedisCall, Trait
 from .keyspace import Keyspace
 from .receipts import MustLeaveSite, handed_out
 from .replies import RedisError, Reply, Shape, Shaped, Status, pack_reply
@@ -41,12 +44,6 @@ quarter of the CPU work that one command may do uses that budget up.
 DIVIDE = 0
 """The result code by which a replica tells the client's node that a Redis command is
 too large to run atomically, and must be split into several smaller ones."""
-LONG_LISTS = frozenset((b"LRANGE", b"LPUSH", b"RPUSH"))
-"""The list commands that run in parts if they have too many elements to run
-atomically."""
-_UNBOUNDED = LONG_LISTS | {b"EVAL"}
-"""The Redis commands that can be too large to run atomically although they name few
-keys, and then run in parts."""
 LEAVE_SITE = 1
 """The outcome code that tells the client's node to resend a command or transaction to
 the primary of the whole cluster, because it would pop elements (R43)."""
@@ -87,7 +84,8 @@ def plan(
     Build the step (atomic unit) for one Redis command or one MULTI transaction.
 
     :param watched: the WATCH fingerprint of each watched key.
-    :param divisible: whether the caller can run its one command in parts.
+    :param divisible: whether the caller can run its one command in parts.  The step is
+        not divisible if its only part would be the command itself.
     :raises KVSError: if a key is invalid, or the client's token does not allow it.
     """
     keys, needs = list(watched), {Needs.READS} if watched else set()
@@ -104,9 +102,26 @@ def plan(
         need = needs.pop()
     else:
         need = Needs.MERGES if needs in _WITH_MERGES and not watched else Needs.DECISION
-    divisible = divisible and (len(keys) > 1 or commands[0][0].upper() in _UNBOUNDED)
+    if divisible and len(keys) <= 1:
+        divisible = Trait.MANY_KEYS not in calls[0].command.traits
     step = Step(commands, limit, dict(watched), token, divisible=divisible)
     return StepPlan(step, keys, need, others)
+
+
+def large_strings(steps: Iterable[Step]) -> Iterator[tuple[str, bytes]]:
+    """
+    Yield the key and value of each large string that the steps are about to set, so
+    that the node can encode the value before they run.
+    """
+    for step in steps:
+        for name, words, database in step.commands:
+            command = KEY_COMMANDS.get(name.upper())
+            if command and command.keys and (distance := command.keys.value):
+                for key, value in zip(words[::2], words[distance::2], strict=False):
+                    if LARGE_BYTES < len(value) <= step.value_bytes_max:
+                        # The command reports an invalid key when it runs.
+                        with suppress(KVSError):
+                            yield stored_key(database, key), value
 
 
 def run_steps(
@@ -280,7 +295,7 @@ def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
         try:
             limit, used = step.value_bytes_max, keyspace.used
             args = Args(command.name, words, limit, used, database=database)
-            keyspace.begin(command.name, writes=command.writes)
+            keyspace.begin(command)
             replies.append(command.run(keyspace, args))
         except RedisError as error:
             replies.append(error)

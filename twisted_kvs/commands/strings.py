@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Sequence
 
-from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.keys import stored_key
-from twisted_kvs.core.messages.requests import Needs, Step
-from twisted_kvs.core.settings import LARGE_BYTES
+from twisted_kvs.core.messages.requests import Needs
 from twisted_kvs.core.values import from_stored
 
 from .args import Args, wrong_count
@@ -20,12 +16,6 @@ from .store_view import Held
 _OF_SET = {b"NX": 0, b"XX": 0}, {b"GET": 0}, {**TIME_OPTIONS, b"KEEPTTL": 0}
 _DEPENDENT = frozenset({b"NX", b"XX", b"GET", b"KEEPTTL"})
 _OF_GETEX = {**TIME_OPTIONS, b"PERSIST": 0}
-_KEY_TO_VALUE = {
-    **dict.fromkeys([b"set", b"setnx", b"getset", b"mset", b"msetnx"], 1),
-    **dict.fromkeys([b"setex", b"psetex"], 2),
-}
-"""For each Redis command that sets strings: the distance from a key to its value among
-the arguments."""
 
 
 def _shown(args: Args, held: Held | None) -> bytes | None:
@@ -131,18 +121,3 @@ def msetnx(keyspace: Keyspace, args: Args) -> Reply:
     for key, value in pairs.items():
         keyspace.put(key, value)
     return 1
-
-
-def large_strings(steps: Iterable[Step]) -> Iterator[tuple[str, bytes]]:
-    """
-    Yield the key and value of each large string that SET or a similar command is about
-    to write, so that the node can encode the value before the command runs.
-    """
-    for step in steps:
-        for name, words, database in step.commands:
-            if distance := _KEY_TO_VALUE.get(name):
-                for key, value in zip(words[::2], words[distance::2], strict=False):
-                    if LARGE_BYTES < len(value) <= step.value_bytes_max:
-                        # The command reports an invalid key when it runs.
-                        with suppress(KVSError):
-                            yield stored_key(database, key), value

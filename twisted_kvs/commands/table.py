@@ -33,7 +33,7 @@ from . import (
 )
 from .algebra import Combination
 from .args import Args
-from .command import Command, KeyPlaces, by_name
+from .command import Command, KeyPlaces, Trait, by_name
 from .expiry import EX, EXAT, PX, PXAT
 from .keyspace import Keyspace
 from .ranges import By
@@ -43,7 +43,8 @@ from .scripts.evaluation import evaluate, evaluate_unknown
 UNNAMED = KeyPlaces(1, 0)
 """The key positions of EVAL: none, since a script may use keys it has not declared."""
 ONE, TWO = KeyPlaces(1, 1), KeyPlaces(1, 2)
-ALL, PAIRS = KeyPlaces(1, -1), KeyPlaces(1, -1, 2)
+ALL, PAIRS = KeyPlaces(1, -1), KeyPlaces(1, -1, 2, value=1)
+PAIR, TIMED_PAIR = KeyPlaces(1, 1, value=1), KeyPlaces(1, 1, value=2)
 SORTED = KeyPlaces(1, 1, sorts=True)
 WRITES, DECISION = Needs.WRITES, Needs.DECISION
 PUT, BATCH = Kind.PUT, Kind.BATCH
@@ -51,7 +52,11 @@ COUNTED, ONE_AND_COUNTED = KeyPlaces(1, 0, counted=True), KeyPlaces(1, 1, counte
 HASH, SET, ZSET = ValueKind.HASH, ValueKind.SET, ValueKind.ZSET
 LIST, STREAM = ValueKind.LIST, ValueKind.STREAM
 BEFORE_TIMEOUT, AFTER_TIMEOUT = KeyPlaces(1, -2), KeyPlaces(2, 1, counted=True)
-_Row: TypeAlias = Command[Keyspace, Reply]
+AT_CAP, INSPECTS, BLIND = Trait.AT_CAP, Trait.INSPECTS, Trait.BLIND
+RECEIPTED, NO_SCRIPT = Trait.RECEIPTED, Trait.NO_SCRIPT
+MANY_KEYS, MANY_ELEMENTS = Trait.MANY_KEYS, Trait.MANY_ELEMENTS
+DELETES = AT_CAP | Trait.FLUSHES | MANY_KEYS
+_Entry: TypeAlias = Command[Keyspace, Reply]
 
 
 def _reads(
@@ -60,7 +65,7 @@ def _reads(
     run: Callable[..., Reply],
     keys: KeyPlaces = ONE,
     **given: object,
-) -> _Row:
+) -> _Entry:
     return Command(name, arity, partial(run, **given), Kind.GET, keys)
 
 
@@ -70,7 +75,7 @@ def _merges(
     run: Callable[..., Reply],
     keys: KeyPlaces = ONE,
     **given: object,
-) -> _Row:
+) -> _Entry:
     return Command(name, arity, partial(run, **given), PUT, keys, Needs.MERGES)
 
 
@@ -80,7 +85,7 @@ def _counts(
     run: Callable[..., Reply],
     keys: KeyPlaces = ONE,
     **given: object,
-) -> _Row:
+) -> _Entry:
     """
     Return the table entry of a CRDT command that is not idempotent, such as INCR.
 
@@ -100,17 +105,17 @@ def _pops(
     run: Callable[..., Reply],
     keys: KeyPlaces = ONE,
     **given: object,
-) -> _Row:
+) -> _Entry:
     """
     Return the command-table entry of a Redis pop or move, such as LPOP or BLMOVE; the
     command is a blocking one if its name begins with b.
     """
     timeout = partial(pops.timeout_at, at=0 if keys is AFTER_TIMEOUT else -1)
-    row = Command(name, arity, partial(run, **given), PUT, keys, DECISION)
-    return row._replace(timeout=timeout) if name.startswith("b") else row
+    entry = Command(name, arity, partial(run, **given), PUT, keys, DECISION) | AT_CAP
+    return entry._replace(timeout=timeout) if name.startswith("b") else entry
 
 
-def _combinations(how: Combination) -> list[_Row]:
+def _combinations(how: Combination) -> list[_Entry]:
     name = how.name.lower()
     return [
         _reads(f"s{name}", -2, algebra.combine_sets, ALL, how=how),
@@ -122,42 +127,48 @@ def _combinations(how: Combination) -> list[_Row]:
 
 KEY_COMMANDS = by_name(
     Command("get", 2, strings.get, Kind.GET, ONE),
-    Command("mget", -2, strings.mget, Kind.GET, ALL),
+    Command("mget", -2, strings.mget, Kind.GET, ALL) | MANY_KEYS,
     Command("strlen", 2, substrings.strlen, Kind.GET, ONE),
     Command("getrange", 4, substrings.getrange, Kind.GET, ONE),
     Command("substr", 4, substrings.getrange, Kind.GET, ONE),
-    Command("set", -3, strings.set_, PUT, ONE, strings.needs_of_set),
-    Command("setnx", 3, strings.msetnx, PUT, ONE, DECISION),
-    Command("setex", 4, partial(strings.setex, unit=EX), PUT, ONE, WRITES),
-    Command("psetex", 4, partial(strings.setex, unit=PX), PUT, ONE, WRITES),
-    Command("getset", 3, strings.getset, PUT, ONE, DECISION),
+    Command("set", -3, strings.set_, PUT, PAIR, strings.needs_of_set) | BLIND,
+    Command("setnx", 3, strings.msetnx, PUT, PAIR, DECISION),
+    Command("setex", 4, partial(strings.setex, unit=EX), PUT, TIMED_PAIR, WRITES)
+    | BLIND,
+    Command("psetex", 4, partial(strings.setex, unit=PX), PUT, TIMED_PAIR, WRITES)
+    | BLIND,
+    Command("getset", 3, strings.getset, PUT, PAIR, DECISION),
     Command("append", 3, substrings.append, PUT, ONE, DECISION),
     Command("setrange", 4, substrings.setrange, PUT, ONE, DECISION),
-    Command("getex", -2, strings.getex, PUT, ONE, WRITES),
-    Command("getdel", 2, strings.getdel, Kind.DELETE, ONE, DECISION),
-    Command("mset", -3, strings.mset, BATCH, PAIRS, WRITES),
+    Command("getex", -2, strings.getex, PUT, ONE, WRITES) | AT_CAP,
+    Command("getdel", 2, strings.getdel, Kind.DELETE, ONE, DECISION) | AT_CAP,
+    Command("mset", -3, strings.mset, BATCH, PAIRS, WRITES) | BLIND | MANY_KEYS,
     Command("msetnx", -3, strings.msetnx, BATCH, PAIRS, DECISION),
-    Command("exists", -2, keys.exists, Kind.GET, ALL),
-    Command("touch", -2, keys.exists, Kind.GET, ALL),
-    Command("type", 2, keys.type_, Kind.GET, ONE),
-    Command("watch", -2, keys.marks, Kind.GET, ALL),
-    Command("del", -2, keys.delete, Kind.DELETE, ALL, WRITES),
-    Command("unlink", -2, keys.delete, Kind.DELETE, ALL, WRITES),
-    Command("rename", 3, partial(keys.rename, replaces=True), BATCH, TWO, DECISION),
-    Command("renamenx", 3, partial(keys.rename, replaces=False), BATCH, TWO, DECISION),
+    Command("exists", -2, keys.exists, Kind.GET, ALL) | INSPECTS | MANY_KEYS,
+    Command("touch", -2, keys.exists, Kind.GET, ALL) | MANY_KEYS,
+    Command("type", 2, keys.type_, Kind.GET, ONE) | INSPECTS,
+    Command("watch", -2, keys.marks, Kind.GET, ALL) | INSPECTS | NO_SCRIPT,
+    Command("del", -2, keys.delete, Kind.DELETE, ALL, WRITES) | DELETES,
+    Command("unlink", -2, keys.delete, Kind.DELETE, ALL, WRITES) | DELETES,
+    Command("rename", 3, partial(keys.rename, replaces=True), BATCH, TWO, DECISION)
+    | AT_CAP,
+    Command("renamenx", 3, partial(keys.rename, replaces=False), BATCH, TWO, DECISION)
+    | AT_CAP,
     Command("copy", -3, keys.copy, BATCH, TWO, DECISION),
-    Command("move", 3, keys.move, BATCH, ONE, DECISION),
-    Command("ttl", 2, partial(expiry.ttl, unit=EX), Kind.GET, ONE),
-    Command("pttl", 2, partial(expiry.ttl, unit=PX), Kind.GET, ONE),
-    Command("expiretime", 2, partial(expiry.ttl, unit=EXAT), Kind.GET, ONE),
-    Command("pexpiretime", 2, partial(expiry.ttl, unit=PXAT), Kind.GET, ONE),
-    Command("expire", -3, partial(expiry.expire, unit=EX), PUT, ONE, WRITES),
-    Command("pexpire", -3, partial(expiry.expire, unit=PX), PUT, ONE, WRITES),
-    Command("expireat", -3, partial(expiry.expire, unit=EXAT), PUT, ONE, WRITES),
-    Command("pexpireat", -3, partial(expiry.expire, unit=PXAT), PUT, ONE, WRITES),
-    Command("persist", 2, expiry.persist, PUT, ONE, WRITES),
-    _reads("object", -2, objects.object_, KeyPlaces(2, 2)),
-    _reads("memory", -2, objects.memory, KeyPlaces(2, 2)),
+    Command("move", 3, keys.move, BATCH, ONE, DECISION) | AT_CAP,
+    Command("ttl", 2, partial(expiry.ttl, unit=EX), Kind.GET, ONE) | INSPECTS,
+    Command("pttl", 2, partial(expiry.ttl, unit=PX), Kind.GET, ONE) | INSPECTS,
+    Command("expiretime", 2, partial(expiry.ttl, unit=EXAT), Kind.GET, ONE) | INSPECTS,
+    Command("pexpiretime", 2, partial(expiry.ttl, unit=PXAT), Kind.GET, ONE) | INSPECTS,
+    Command("expire", -3, partial(expiry.expire, unit=EX), PUT, ONE, WRITES) | AT_CAP,
+    Command("pexpire", -3, partial(expiry.expire, unit=PX), PUT, ONE, WRITES) | AT_CAP,
+    Command("expireat", -3, partial(expiry.expire, unit=EXAT), PUT, ONE, WRITES)
+    | AT_CAP,
+    Command("pexpireat", -3, partial(expiry.expire, unit=PXAT), PUT, ONE, WRITES)
+    | AT_CAP,
+    Command("persist", 2, expiry.persist, PUT, ONE, WRITES) | AT_CAP,
+    _reads("object", -2, objects.object_, KeyPlaces(2, 2)) | INSPECTS,
+    _reads("memory", -2, objects.memory, KeyPlaces(2, 2)) | INSPECTS,
     Command("sort", -2, sorting.sort, PUT, SORTED, sorting.needs_of_sort),
     _reads("sort_ro", -2, sorting.sort, SORTED, may_store=False),
     # Bitmaps.
@@ -182,7 +193,7 @@ KEY_COMMANDS = by_name(
     _merges("hset", -4, hashes.hset),
     _merges("hmset", -4, hashes.hmset),
     Command("hsetnx", 4, hashes.hsetnx, PUT, ONE, DECISION),
-    _merges("hdel", -3, items.remove, kind=HASH),
+    _merges("hdel", -3, items.remove, kind=HASH) | AT_CAP,
     _counts("hincrby", 4, counters.hincrby),
     _counts("hincrbyfloat", 4, counters.hincrbyfloat),
     _reads("hget", 3, hashes.hget),
@@ -197,9 +208,9 @@ KEY_COMMANDS = by_name(
     _reads("hrandfield", -2, items.pick, kind=HASH, option=b"WITHVALUES"),
     # Sets.
     _merges("sadd", -3, sets.sadd),
-    _merges("srem", -3, items.remove, kind=SET),
-    _counts("spop", -2, sets.spop),
-    _merges("smove", 4, sets.smove, TWO),
+    _merges("srem", -3, items.remove, kind=SET) | AT_CAP,
+    _counts("spop", -2, sets.spop) | AT_CAP,
+    _merges("smove", 4, sets.smove, TWO) | AT_CAP,
     _reads("smembers", 2, sets.smembers),
     _reads("sismember", 3, items.contains, kind=SET),
     _reads("smismember", -3, sets.smismember),
@@ -210,13 +221,13 @@ KEY_COMMANDS = by_name(
     # Sorted sets.
     _merges("zadd", -4, zsets.zadd),
     _counts("zincrby", 4, zsets.zincrby),
-    _merges("zrem", -3, items.remove, kind=ZSET),
-    _counts("zremrangebyrank", 4, ranges.zremrange, by=By.PLACE),
-    _merges("zremrangebyscore", 4, ranges.zremrange, by=By.SCORE),
-    _merges("zremrangebylex", 4, ranges.zremrange, by=By.NAME),
-    _counts("zpopmin", -2, ranges.zpop, reverse=False),
-    _counts("zpopmax", -2, ranges.zpop, reverse=True),
-    _counts("zmpop", -4, ranges.zmpop, COUNTED),
+    _merges("zrem", -3, items.remove, kind=ZSET) | AT_CAP,
+    _counts("zremrangebyrank", 4, ranges.zremrange, by=By.PLACE) | AT_CAP,
+    _merges("zremrangebyscore", 4, ranges.zremrange, by=By.SCORE) | AT_CAP,
+    _merges("zremrangebylex", 4, ranges.zremrange, by=By.NAME) | AT_CAP,
+    _counts("zpopmin", -2, ranges.zpop, reverse=False) | AT_CAP,
+    _counts("zpopmax", -2, ranges.zpop, reverse=True) | AT_CAP,
+    _counts("zmpop", -4, ranges.zmpop, COUNTED) | AT_CAP,
     _merges("zrangestore", -5, ranges.zrangestore, TWO),
     _reads("zscore", 3, zsets.zscore),
     _reads("zmscore", -3, zsets.zmscore),
@@ -234,38 +245,42 @@ KEY_COMMANDS = by_name(
     _reads("zrangebylex", -4, ranges.zrange, by=By.NAME, reverse=False),
     _reads("zrevrangebylex", -4, ranges.zrange, by=By.NAME, reverse=True),
     _reads("zintercard", -3, algebra.zintercard, COUNTED),
-    *[row for how in Combination for row in _combinations(how)],
-    _pops("bzpopmin", -3, pops.blocking_pop, BEFORE_TIMEOUT, kind=ZSET, left=True),
-    _pops("bzpopmax", -3, pops.blocking_pop, BEFORE_TIMEOUT, kind=ZSET, left=False),
+    *[entry for how in Combination for entry in _combinations(how)],
+    _pops("bzpopmin", -3, pops.blocking_pop, BEFORE_TIMEOUT, kind=ZSET, left=True)
+    | NO_SCRIPT,
+    _pops("bzpopmax", -3, pops.blocking_pop, BEFORE_TIMEOUT, kind=ZSET, left=False)
+    | NO_SCRIPT,
     _pops("bzmpop", -5, pops.pop_many, AFTER_TIMEOUT, kind=ZSET, blocks=True),
     # Lists.
-    _merges("lpush", -3, lists.push, left=True, creates=True),
-    _merges("rpush", -3, lists.push, left=False, creates=True),
+    _merges("lpush", -3, lists.push, left=True, creates=True) | MANY_ELEMENTS,
+    _merges("rpush", -3, lists.push, left=False, creates=True) | MANY_ELEMENTS,
     _merges("lpushx", -3, lists.push, left=True, creates=False),
     _merges("rpushx", -3, lists.push, left=False, creates=False),
     _merges("lset", 4, lists.lset),
     _merges("linsert", 5, lists.linsert),
-    _merges("lrem", 4, lists.lrem),
-    _merges("ltrim", 4, lists.ltrim),
+    _merges("lrem", 4, lists.lrem) | AT_CAP,
+    _merges("ltrim", 4, lists.ltrim) | AT_CAP,
     _reads("llen", 2, lists.length, kind=LIST),
-    _reads("lrange", 4, lists.lrange),
+    _reads("lrange", 4, lists.lrange) | MANY_ELEMENTS,
     _reads("lindex", 3, lists.lindex),
     _reads("lpos", -3, lists.lpos),
-    _pops("lpop", -2, pops.pop, left=True),
-    _pops("rpop", -2, pops.pop, left=False),
-    _pops("lmpop", -4, pops.pop_many, COUNTED, kind=LIST, blocks=False),
+    _pops("lpop", -2, pops.pop, left=True) | RECEIPTED,
+    _pops("rpop", -2, pops.pop, left=False) | RECEIPTED,
+    _pops("lmpop", -4, pops.pop_many, COUNTED, kind=LIST, blocks=False) | RECEIPTED,
     _pops("lmove", 5, pops.move, TWO),
     _pops("rpoplpush", 3, pops.move, TWO),
-    _pops("blpop", -3, pops.blocking_pop, BEFORE_TIMEOUT, kind=LIST, left=True),
-    _pops("brpop", -3, pops.blocking_pop, BEFORE_TIMEOUT, kind=LIST, left=False),
+    _pops("blpop", -3, pops.blocking_pop, BEFORE_TIMEOUT, kind=LIST, left=True)
+    | NO_SCRIPT,
+    _pops("brpop", -3, pops.blocking_pop, BEFORE_TIMEOUT, kind=LIST, left=False)
+    | NO_SCRIPT,
     _pops("blmpop", -5, pops.pop_many, AFTER_TIMEOUT, kind=LIST, blocks=True),
-    _pops("blmove", 6, pops.move, TWO),
-    _pops("brpoplpush", 4, pops.move, TWO),
+    _pops("blmove", 6, pops.move, TWO) | NO_SCRIPT,
+    _pops("brpoplpush", 4, pops.move, TWO) | NO_SCRIPT,
     _reads("kvs.elements", 4, excerpts.elements),
     # Streams.
     _merges("xadd", -5, streams.xadd),
-    _merges("xtrim", -4, streams.xtrim),
-    _merges("xdel", -3, streams.xdel),
+    _merges("xtrim", -4, streams.xtrim) | AT_CAP,
+    _merges("xdel", -3, streams.xdel) | AT_CAP,
     _reads("xlen", 2, lists.length, kind=STREAM),
     _reads("xrange", -4, streams.xrange, reverse=False),
     _reads("xrevrange", -4, streams.xrange, reverse=True),
@@ -275,15 +290,33 @@ KEY_COMMANDS = by_name(
 )
 _script = partial(evaluate, commands=KEY_COMMANDS)
 KEY_COMMANDS |= by_name(
-    Command("eval", -3, partial(_script, may_write=True), BATCH, UNNAMED, DECISION),
-    Command("eval_ro", -3, partial(_script, may_write=False), Kind.GET, UNNAMED),
-    Command("evalsha", -3, evaluate_unknown, BATCH, UNNAMED, DECISION),
-    Command("evalsha_ro", -3, evaluate_unknown, Kind.GET, UNNAMED),
+    Command("eval", -3, partial(_script, may_write=True), BATCH, UNNAMED, DECISION)
+    | AT_CAP
+    | NO_SCRIPT
+    | Trait.MANY_MATCHES,
+    Command("eval_ro", -3, partial(_script, may_write=False), Kind.GET, UNNAMED)
+    | NO_SCRIPT,
+    Command("evalsha", -3, evaluate_unknown, BATCH, UNNAMED, DECISION)
+    | AT_CAP
+    | NO_SCRIPT,
+    Command("evalsha_ro", -3, evaluate_unknown, Kind.GET, UNNAMED) | NO_SCRIPT,
 )
-CONFIRM: _Row = Command("kvs.confirm", -2, pops.confirm, PUT, UNNAMED, WRITES)
-RESTORE: _Row = Command("kvs.restore", 2, pops.restore, PUT, UNNAMED, DECISION)
-SERVE: _Row = Command("kvs.serve", 1, lambda *_: None, PUT, UNNAMED, DECISION)
+CONFIRM: _Entry = (
+    Command("kvs.confirm", -2, pops.confirm, PUT, UNNAMED, WRITES) | AT_CAP
+)
+RESTORE: _Entry = (
+    Command("kvs.restore", 2, pops.restore, PUT, UNNAMED, DECISION) | AT_CAP
+)
+SERVE: _Entry = (
+    Command("kvs.serve", 1, lambda *_: None, PUT, UNNAMED, DECISION) | AT_CAP
+)
 """An internal command that does nothing.  Its request makes the primary serve the
 blocked clients whose keys were written, as any request does."""
 NODE_COMMANDS = by_name(CONFIRM, RESTORE, SERVE)
 """The commands that nodes send to the primary, and clients cannot (R43, R44)."""
+
+
+def traits_of(name: bytes) -> Trait:
+    """Return the traits of a command with keys; none for any other name."""
+    command = KEY_COMMANDS.get(name.upper())
+    return Trait.NONE if command is None else command.traits

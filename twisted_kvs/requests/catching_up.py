@@ -10,15 +10,13 @@ a command until a replica with the data runs it, or this node reaches none any m
 from __future__ import annotations
 
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.command import Trait
+from twisted_kvs.commands.table import traits_of
 from twisted_kvs.core.errors import NotServing
 from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.replication.standing import OwnStanding
 
 from .request import KeyRequest
-
-_BLIND = frozenset({b"set", b"setex", b"psetex", b"mset"})
-"""Blind writes: Redis commands whose effect and reply do not depend on stored values,
-if they have no condition.  They may run on a node that has not caught up."""
 
 
 class Postponed(NotServing):
@@ -60,7 +58,7 @@ def _shows_store(request: KeyRequest) -> bool:
     Redis commands other than blind writes.
     """
     return request.operation is Operation.KEYS or any(
-        name.lower() not in _BLIND
+        Trait.BLIND not in traits_of(name)
         for step in request.options.steps
         for name, _, _ in step.commands
     )

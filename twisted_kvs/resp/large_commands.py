@@ -16,39 +16,34 @@ from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
 from twisted_kvs.commands.args import QUOTA_BYTES, Quota, wrong_count
-from twisted_kvs.commands.command import RedisCall
+from twisted_kvs.commands.command import RedisCall, Trait
 from twisted_kvs.commands.lists import checked
 from twisted_kvs.commands.replies import Encoded, Reply
-from twisted_kvs.commands.steps import DIVIDE, LONG_LISTS, StepPlan, plan
+from twisted_kvs.commands.steps import DIVIDE, StepPlan, plan
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.requests import WRITES_MAX
 
 from .client import RedisClient
-from .reader import DIVISIBLE
 from .session import StepBatch
 from .wire import encode
 
 STEP_KEYS = 10
 """Keys in each atomic part of a large command.  Few, so that a replica can end a
 request early when it has met large values."""
-IN_PARTS = LONG_LISTS.union(DIVISIBLE)
-"""The Redis commands that a replica may refuse as too large to run atomically; the
-client's node then runs them in parts."""
 
 
 def is_long(call: RedisCall) -> bool:
     """Return whether a command has so many keys or bytes that it runs in parts."""
     keys = call.command.keys
-    return (
-        keys is not None
-        and (len(call.words) > WRITES_MAX * keys.step or _exceeds_message(call))
-        and call.command.name.upper().encode() in DIVISIBLE
-    )
+    if keys is None or Trait.MANY_KEYS not in call.command.traits:
+        return False
+    return len(call.words) > WRITES_MAX * keys.step or _exceeds_message(call)
 
 
 def _exceeds_message(call: RedisCall) -> bool:
-    """Return whether a command is an MSET that may not fit into one peer message."""
-    return call.command.name == "mset" and sum(map(len, call.words)) > QUOTA_BYTES
+    """Return whether a command sets strings that may not fit into one peer message."""
+    keys = call.command.keys
+    return bool(keys and keys.value) and sum(map(len, call.words)) > QUOTA_BYTES
 
 
 async def run_whole_or_in_parts(client: RedisClient, call: RedisCall) -> Reply:
@@ -61,7 +56,7 @@ async def run_in_parts(client: RedisClient, call: RedisCall) -> Reply:
     """
     Run a multi-key command in parts; nothing is written if an argument is refused.
     """
-    if call.command.name.upper().encode() in LONG_LISTS:
+    if Trait.MANY_ELEMENTS in call.command.traits:
         return await (_push if call.command.writes else _read_list)(client, call)
     assert call.command.keys is not None
     width = call.command.keys.step

@@ -9,7 +9,7 @@ from twisted_kvs.core.messages.requests import Needs
 from twisted_kvs.metrics import Kind
 
 from .client import RedisClient
-from .large_commands import IN_PARTS, is_long
+from .large_commands import is_long
 from .session import StepBatch
 
 
@@ -62,8 +62,7 @@ class PipelineBatch:
             if shared.router is not None:
                 shared.router.check([call], client.own_address)
             call = shared.scripts.resolve(call)
-            divisible = name in IN_PARTS or call.command.name == "eval"
-            step = plan([call], {}, client.token(), divisible=divisible)
+            step = plan([call], {}, client.token(), divisible=call.command.divisible)
         except KVSError:
             return False
         if not plans:

@@ -12,11 +12,12 @@ from __future__ import annotations
 import io
 import re
 
+from twisted_kvs.commands.command import Trait
 from twisted_kvs.commands.replies import RedisError
+from twisted_kvs.commands.table import traits_of
 from twisted_kvs.core.errors import TooLarge
 
 ARGUMENTS_MAX = 50_000
-DIVISIBLE = frozenset({b"DEL", b"UNLINK", b"MSET", b"MGET", b"EXISTS", b"TOUCH"})
 DIVISIBLE_MAX = 1_000_000, 64 * 2**20
 """Limits for the number of arguments and the bytes of a multi-key command that can run
 in parts, such as DEL or MSET."""
@@ -100,7 +101,8 @@ class CommandReader:
         Return the most arguments and bytes that the Redis command being parsed may
         have; more for multi-key commands that can run in parts, such as DEL.
         """
-        if self._args and len(self._args[0]) < 8 and self._args[0].upper() in DIVISIBLE:
+        name = self._args[0] if self._args else b""
+        if len(name) < 8 and Trait.MANY_KEYS in traits_of(name):
             return DIVISIBLE_MAX[0], max(DIVISIBLE_MAX[1], self._bytes_max)
         return ARGUMENTS_MAX, self._bytes_max
 
@@ -109,6 +111,8 @@ class CommandReader:
         Return whether the next argument of a command exceeds the limits and must be
         discarded; a short command name never is.
         """
+        if size <= self._bytes_max and self._count <= ARGUMENTS_MAX:
+            return False
         count_max, bytes_max = self._limits()
         return size > bytes_max or (
             self._count > count_max and (size > 8 or bool(self._args))

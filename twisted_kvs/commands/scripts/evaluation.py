@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from twisted_kvs.commands.args import Args
-from twisted_kvs.commands.command import Command
+from twisted_kvs.commands.command import Command, Trait
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.refusals import REASONS, unknown
 from twisted_kvs.commands.replies import RedisError, Reply
@@ -23,15 +23,6 @@ from .conversions import from_lua, to_lua
 from .extras import EXTRAS
 from .source import parse_script, script_hash
 
-_NOT_IN_SCRIPTS = frozenset(
-    b"EVAL EVALSHA EVAL_RO EVALSHA_RO SCRIPT MULTI EXEC DISCARD WATCH UNWATCH AUTH "
-    b"HELLO CLIENT CONFIG CLUSTER QUIT RESET WAIT SUBSCRIBE PSUBSCRIBE UNSUBSCRIBE "
-    b"PUNSUBSCRIBE BLPOP BRPOP BRPOPLPUSH BLMOVE BZPOPMIN BZPOPMAX".split()
-)
-"""The commands that a Lua script may not call, here as in Redis."""
-_FLUSHING = frozenset((b"KEYS", b"SCAN", b"DEL", b"UNLINK"))
-"""A Lua script that calls only these commands may run in parts, not atomically, if it
-lists very many keys; see ``resp/large_scripts.py``."""
 _Commands = Mapping[bytes, Command[Keyspace, Reply]]
 
 
@@ -47,16 +38,19 @@ def evaluate(
 
     def call(words: list[bytes], protocol: int) -> object:
         reply: Reply
-        workload.only_flushes &= words[0].upper() in _FLUSHING
+        name = words[0].upper()
+        entry = commands.get(name) or EXTRAS.get(name)
+        if entry is None or Trait.FLUSHES not in entry.traits:
+            workload.only_flushes = False
         try:
-            command = _find(commands, words, may_write=may_write)
+            command = _checked(entry, words, may_write=may_write)
             inner = args.of(command.name, words[1:])
-            keyspace.begin(command.name, writes=command.writes)
+            keyspace.begin(command)
             reply = command.run(keyspace, inner)
             args.database = inner.database  # SELECT has changed it.
         except RedisError as error:
             reply = error
-            if (name := words[0].upper()) in REASONS and name not in _NOT_IN_SCRIPTS:
+            if name in REASONS:
                 refusals.add(str(error))
         keyspace.end_command()
         return to_lua(reply, protocol)
@@ -102,17 +96,15 @@ def _split(args: Args) -> tuple[list[bytes], list[bytes]]:
     return rest[:count], rest[count:]
 
 
-def _find(
-    commands: _Commands, words: list[bytes], *, may_write: bool
+def _checked(
+    command: Command[Keyspace, Reply] | None, words: list[bytes], *, may_write: bool
 ) -> Command[Keyspace, Reply]:
-    name = words[0].upper()
-    if name in _NOT_IN_SCRIPTS:
-        raise RedisError("ERR This Redis command is not allowed from script")
-    command = commands.get(name) or EXTRAS.get(name)
-    if command is None and name in REASONS:
+    if command is None and words[0].upper() in REASONS:
         raise unknown(words)
     if command is None:
         raise RedisError("ERR Unknown Redis command called from script")
+    if Trait.NO_SCRIPT in command.traits:
+        raise RedisError("ERR This Redis command is not allowed from script")
     try:
         command.check(len(words))
     except RedisError:

@@ -7,7 +7,7 @@ The commands without keys that Lua scripts can call, such as TIME and KEYS.
 from __future__ import annotations
 
 from twisted_kvs.commands.args import SYNTAX, Args, database_of, integer, wrong_count
-from twisted_kvs.commands.command import Command, by_name
+from twisted_kvs.commands.command import Command, Trait, by_name
 from twisted_kvs.commands.globs import fixed_bytes, matcher, needle
 from twisted_kvs.commands.keys import type_
 from twisted_kvs.commands.keyspace import Keyspace
@@ -92,12 +92,22 @@ def _publish(keyspace: Keyspace, args: Args) -> Reply:
     return 0
 
 
+def _of_connections(*names: str) -> list[Command[Keyspace, Reply]]:
+    """Return the entries of commands that need a connection, which no script has."""
+    return [
+        Command(name, -1, lambda *_: None, traits=Trait.NO_SCRIPT) for name in names
+    ]
+
+
 EXTRAS = by_name(
     Command("ping", -1, _ping),
     Command("echo", 2, _echo),
     Command("time", 1, _time),
     Command("select", 2, _select),
-    Command("keys", 2, _keys),
-    Command("scan", -2, _scan),
-    Command("publish", 3, _publish, needs=Needs.WRITES),
+    Command("keys", 2, _keys) | Trait.FLUSHES,
+    Command("scan", -2, _scan) | Trait.FLUSHES,
+    Command("publish", 3, _publish, needs=Needs.WRITES) | Trait.AT_CAP,
+    *_of_connections("multi", "exec", "discard", "unwatch", "wait", "script"),
+    *_of_connections("auth", "hello", "client", "config", "cluster", "quit", "reset"),
+    *_of_connections("subscribe", "psubscribe", "unsubscribe", "punsubscribe"),
 )

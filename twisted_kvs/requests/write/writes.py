@@ -16,8 +16,8 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.steps import large_strings
 from twisted_kvs.commands.store_view import NO_LISTS_YET
-from twisted_kvs.commands.strings import large_strings
 from twisted_kvs.core.errors import (
     BadRequest,
     NotPrimary,
