@@ -36,15 +36,12 @@ def text(name: str, given: object) -> str:
 
 
 def optional_text(name: str, given: object) -> str:
-    """
-    Convert an optional text argument of a client method to ``str``; None becomes the
-    empty string.
-    """
+    """Convert an optional argument to ``str``; None becomes the empty string."""
     return "" if given is None else text(name, given)
 
 
 def seconds(name: str, given: Any) -> float:
-    """Convert a client's duration argument, a number or a ``timedelta``, to seconds."""
+    """Convert a number or a ``timedelta`` to seconds."""
     if isinstance(given, timedelta):
         return given.total_seconds()
     # Unlike float, isnan refuses texts.
@@ -65,10 +62,7 @@ def whole_seconds(name: str, given: Any) -> int:
 
 
 def whole_number(name: str, given: Any) -> int:
-    """
-    Convert an argument of a client method to ``int``; raise ``BadRequest`` if it is no
-    integer.
-    """
+    """Convert an argument to ``int``; raise ``BadRequest`` if it is no integer."""
     try:
         return operator.index(given)
     except TypeError:
@@ -76,17 +70,11 @@ def whole_number(name: str, given: Any) -> int:
 
 
 def variable(name: str) -> str:
-    """
-    Return a client setting from the environment, such as ``KVS_TOKEN``, stripped of
-    whitespace and of quotes that no shell has removed; empty if it is unset.
-    """
+    """Return an environment variable without spaces or quotes around it; or empty."""
     return os.environ.get(name, "").strip(" \t\r\n'\"")
 
 
 def wrong_type(name: str, given: object, expected: str) -> BadRequest:
-    """
-    Return the error for a wrongly typed argument of a client method.  It names the
-    parameter and the type, never the content, which may be a secret.
-    """
+    """Return the error for an argument of the wrong type."""
     kind = "None" if given is None else type(given).__name__
     return BadRequest(f"got {kind} as {name}, expected {expected}")

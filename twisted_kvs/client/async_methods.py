@@ -45,11 +45,8 @@ _T = TypeVar("_T")
 _P = ParamSpec("_P")
 StepsMethod: TypeAlias = Callable[..., Steps[Any]]
 _Wrap: TypeAlias = Callable[[StepsMethod, Any], tuple[Callable[..., Any], Any]]
-"""
-A function that makes a public method of the asyncio or Twisted client from one that
-only describes its I/O, as a generator of steps such as "send this request".  It takes
-that method and its result type, and returns the awaitable method and its return type.
-"""
+"""Turns a method that yields I/O steps into a public method.  Takes that method and its
+result type; returns the public method and its return type."""
 
 
 class _UsesCoroutines(Protocol):
@@ -62,9 +59,7 @@ class _UsesDeferreds(Protocol):
 
 class _call(Generic[_P, _T]):  # noqa: N801  # a decorator, like ``property``
     """
-    Marks a client method that only describes its I/O, as a generator of steps such as
-    "send this request".  The asyncio and Twisted clients each make an awaitable method
-    from it.
+    Marks a method that yields I/O steps, for each client to make awaitable.
 
     It also tells type checkers the signature of the awaitable method.
     """
@@ -91,18 +86,13 @@ class _call(Generic[_P, _T]):  # noqa: N801  # a decorator, like ``property``
 
 
 class _AsyncMethods(_BaseClient[_Connection, _Semaphore]):
-    """
-    The base class of the asyncio and Twisted clients, with the public methods that they
-    share, such as ``get`` and ``put``.
-    """
+    """The public methods that ``AsyncClient`` and ``TwistedClient`` share."""
 
     def __init_subclass__(cls, wrap: _Wrap | None = None, **options: Any) -> None:
         """
-        Generate the public methods of the asyncio or Twisted client when its class is
-        defined: an awaitable one for each shared method that is marked with ``_call``.
+        Give a subclass an awaitable method for each one marked with ``_call``.
 
-        :param wrap: makes one such method, which returns a coroutine or a Deferred;
-            None: the subclass inherits the methods.
+        :param wrap: makes the methods; None: the subclass inherits them.
         """
         super().__init_subclass__(**options)
         for name, call in vars(_AsyncMethods).items():

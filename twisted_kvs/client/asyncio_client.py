@@ -156,41 +156,29 @@ class AsyncioConnection(asyncio.Protocol):
             self._pending = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """
-        Keep the transport for sending requests; asyncio calls this once the connection
-        to the node is open.
-        """
+        """Keep the transport of the new connection."""
         # The transport of uvloop is not a subclass.
         self._transport = cast(asyncio.Transport, transport)
 
     def data_received(self, data: bytes) -> None:
-        """
-        Pass bytes from the node to the parser of the awaited HTTP response; close the
-        connection if no request is in progress.
-        """
+        """Pass bytes to the pending response; close if no request is pending."""
         if self._pending is None:
             self.close()
         else:
             self._pending.received(data)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """
-        Note that the connection to the node has closed, and end the HTTP request that
-        is in progress on it, if any.
-        """
+        """Mark the connection as closed, and end the pending request."""
         self._open = False
         if self._pending is not None:
             self._pending.closed()
 
     def is_open(self) -> bool:
-        """
-        Whether the client can reuse this pooled connection to a node: it is open, and
-        belongs to the running event loop.
-        """
+        """Whether the connection is open and belongs to the running event loop."""
         return self._open and self._loop is asyncio.get_running_loop()
 
     def close(self) -> None:
-        """Abort the connection to the node, unless its event loop is closed."""
+        """Abort the connection, unless its event loop is closed."""
         if not self._loop.is_closed():
             self._transport.abort()
 
@@ -203,15 +191,12 @@ class AsyncioStream(asyncio.StreamReaderProtocol):
         super().__init__(self._reader)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """
-        Keep the transport for requesting the change feed; asyncio calls this once the
-        connection to the node is open.
-        """
+        """Keep the transport of the new connection."""
         super().connection_made(transport)
         self._connected = cast(asyncio.Transport, transport)
 
     def send(self, request: bytes) -> None:
-        """Send the node the HTTP request that starts the change feed."""
+        """Send the request that starts the feed."""
         self._connected.write(request)
 
     async def receive(self, limit_s: float) -> bytes:
@@ -220,5 +205,5 @@ class AsyncioStream(asyncio.StreamReaderProtocol):
             return await self._reader.read(PIECE_BYTES)
 
     def close(self) -> None:
-        """Abort the connection on which the change feed arrives."""
+        """Abort the connection."""
         self._connected.abort()

@@ -28,30 +28,23 @@ class Calls(Protocol):
     """A semaphore that limits how many calls of a client are in progress."""
 
     def acquire(self) -> Awaitable[object]:
-        """Wait until the client is below its limit of concurrent calls; take a slot."""
+        """Wait until another call may begin."""
 
     def release(self) -> object:
-        """
-        Free the slot of a client call that has ended, so that a waiting one begins.
-        """
+        """Let the next waiting call begin."""
 
 
 class Timer(Protocol):
-    """The timer for a request's timeout: a delayed call of asyncio or Twisted."""
+    """A delayed call of asyncio or Twisted."""
 
     def cancel(self) -> object:
-        """Cancel the timer, so that the request's timeout does not fire."""
+        """Cancel the delayed call."""
 
 
 async def run(
     steps: Steps[_T], carry_out: Callable[[Step], Awaitable[Outcome]], calls: Calls
 ) -> _T:
-    """
-    Run one call of an asynchronous client, such as a ``get``, and return its result.
-
-    The call is a generator that yields the I/O that it needs (resolve a name, send a
-    request, pause); ``carry_out`` performs each such step.
-    """
+    """Perform the I/O steps that a call yields, and return the call's result."""
     await calls.acquire()
     try:
         outcome: Outcome = None
@@ -65,10 +58,7 @@ async def run(
 
 
 def raise_late(*_: object) -> NoReturn:
-    """
-    Make a timeout in the Twisted client raise ``TimeoutError``, as sockets do; a
-    callback for ``Deferred.addTimeout``.
-    """
+    """Raise ``TimeoutError``, as sockets do; a callback for ``Deferred.addTimeout``."""
     raise TimeoutError
 
 
@@ -88,26 +78,20 @@ class StreamConnection(Protocol):
     """A connection on which a client receives the change feed."""
 
     def send(self, request: bytes) -> None:
-        """Send the node the HTTP request that starts the change feed."""
+        """Send the request that starts the feed."""
 
     async def receive(self, limit_s: float) -> bytes:
-        """
-        Wait for the next bytes of the change feed from the node; empty at its end.
-        Raise ``OSError`` on a timeout.
-        """
+        """Wait for bytes of the feed; empty at its end.  ``OSError`` on a timeout."""
 
     def close(self) -> None:
-        """Abort the connection on which the change feed arrives."""
+        """Abort the connection."""
 
 
 class Background(Protocol):
-    """
-    The background task that keeps a mirror (a client's local copy of the keys with a
-    prefix) up to date: an asyncio ``Task``, or a ``Deferred``.
-    """
+    """The task that keeps a mirror up to date: an asyncio ``Task``, or a Deferred."""
 
     def cancel(self) -> object:
-        """Cancel the task, so that the client's local copy of keys is not updated."""
+        """Cancel the task."""
 
 
 class AsyncWatchStream:
@@ -119,12 +103,10 @@ class AsyncWatchStream:
         connect: Callable[[NodeAddress, float], Awaitable[StreamConnection]],
     ) -> None:
         """
-        Prepare to receive a node's change feed; the connection is opened later.
+        Begin without a connection; the feed's first ``Listen`` step opens one.
 
-        :param carry_out: performs the I/O that does not use the feed's own connection:
-            name lookups, ordinary requests and pauses.
-        :param connect: opens the feed's connection; raises OSError if that does not
-            succeed in time.
+        :param carry_out: performs all steps other than ``Listen`` and ``Receive``.
+        :param connect: raises OSError if there is no connection in time.
         """
         self._carry_out_other = carry_out
         self._connect = connect
@@ -132,7 +114,7 @@ class AsyncWatchStream:
         self._background: Background | None = None
 
     async def watch(self, feed: ChangeFeed) -> AsyncIterator[Changes]:
-        """Yield the batches of changed keys that the change feed reports, for ever."""
+        """Yield changes for ever."""
         try:
             while True:
                 yield await self._run(feed.next())
@@ -145,8 +127,7 @@ class AsyncWatchStream:
         begin: Callable[[Coroutine[Any, Any, None]], Background],
     ) -> Mirror:
         """
-        Load a mirror (a client's local copy of the keys with a prefix) from the change
-        feed, then keep it up to date in the background.
+        Wait until a mirror is complete, then keep it up to date in the background.
 
         :param begin: starts a coroutine as a background task.
         """
@@ -159,10 +140,7 @@ class AsyncWatchStream:
         return mirror
 
     def stop(self) -> None:
-        """
-        Cancel the background task that applies the change feed to a mirror (a client's
-        local copy of the keys with a prefix).
-        """
+        """Cancel the background task that keeps a mirror up to date."""
         if self._background is not None:
             self._background.cancel()
 
@@ -203,10 +181,7 @@ class AsyncWatchStream:
 
 
 class PendingResponse:
-    """
-    Collects a node's HTTP response to one request of the asyncio or Twisted client from
-    the connection's callbacks, and applies the request's timeouts.
-    """
+    """Collects the response to one request from callbacks, and applies its timeouts."""
 
     def __init__(
         self,
@@ -217,10 +192,9 @@ class PendingResponse:
         done: Callable[[Response | NoResponse], object],
     ) -> None:
         """
-        Start the timeout for a node's HTTP response; create this object when the
-        request is sent.
+        Start the timeout; create this object when the request is sent.
 
-        :param done: called once, with the response or the reason why there is none.
+        :param done: called once, with the outcome.
         """
         self._response = Response()
         self._now = now
@@ -231,10 +205,7 @@ class PendingResponse:
         self._timer: Timer = later(step.answer_s, self._late)
 
     def received(self, piece: bytes) -> None:
-        """
-        Parse more bytes of the node's HTTP response; once it is complete or invalid,
-        report that to the callback ``done``.
-        """
+        """Parse more bytes; call ``done`` when the response is complete or invalid."""
         if self._ended:
             return
         try:
@@ -250,18 +221,12 @@ class PendingResponse:
             self._timer = self._later(max(0, self._until - self._now()), self._late)
 
     def closed(self) -> None:
-        """
-        End the HTTP request because the connection to the node has closed.  It fails,
-        unless the close marks the end of the response.
-        """
+        """End the request: it fails, unless the close marks the end of the response."""
         if not self._ended:
             self._end(self._response if self._response.end() else NoResponse(CLOSED))
 
     def cancel(self) -> None:
-        """
-        Stop waiting for the node's HTTP response: cancel the timeout, and report no
-        outcome to the callback ``done``.
-        """
+        """Stop waiting for the response, without calling ``done``."""
         if not self._ended:
             self._ended = True
             self._timer.cancel()

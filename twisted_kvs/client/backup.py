@@ -32,23 +32,19 @@ LOAD_S = 60.0
 """Timeout for each send of a bulk load, and for its answer.  An overloaded node may
 retry one batch for 30 s."""
 PAGE_S = 15.0
-"""How many more seconds than usual an export waits for a node to send one page of a
-long list or stream, since a page may have 8 MiB."""
+"""The additional timeout for a page of a long list or stream, which may have 8 MiB."""
 RESET = b'{"type":"reset"}'
 POSTPONED_MAX = 5000
-"""
-About how many long lists and streams an export may put off fetching.  It fetches their
-elements last, or when this many wait, since the change feed reports a busy one again
-and again.
-"""
+"""An export reads long lists and streams last, since the feed names a busy one again
+and again.  It reads them earlier when about this many wait."""
 _LINES = "Content-Type: application/x-ndjson"
 
 
 class _KeyLine(NamedTuple):
-    """One line of the change feed, with the state of one key, as an export keeps it."""
+    """A line of the feed about one key."""
 
     name: tuple[int, str]
-    """The number of the key's Redis database, and the key's name."""
+    """The key's database and name."""
     text: bytes
     lacks_elements: bool
 
@@ -114,8 +110,7 @@ def export(
 
 class _Pages:
     """
-    The part of an export that turns the pages of the change feed into the lines of the
-    backup.  It fetches the elements of long lists and streams, which the feed omits.
+    Makes a backup of the feed's pages, adding the elements of long lists and streams.
     """
 
     def __init__(self, client: Client, prefix: str) -> None:
@@ -123,7 +118,7 @@ class _Pages:
         self._postponed: dict[tuple[int, str], _KeyLine] = {}
 
     def pieces(self, changes: Changes) -> Iterator[bytes]:
-        """Yield the backup's lines for one page of the change feed, in chunks."""
+        """Yield the lines for one page of the feed, in pieces."""
         lines, postponed = [], self._postponed
         if changes.reset:
             lines.append(RESET)
@@ -143,10 +138,7 @@ class _Pages:
         yield b"\n".join([*lines, encode_fields({"type": "checkpoint", **end}), b""])
 
     def _parts(self, line: _KeyLine) -> Iterator[bytes]:
-        """
-        Fetch the elements of a long list or stream, which the change feed omits, and
-        yield them as lines of the backup, one for each page.
-        """
+        """Fetch the elements of a long list or stream; yield a line for each page."""
         # A node puts this field last.  Python would round the numbers in it.
         head, mark, hidden = line.text.partition(b',"hidden":')
         fields, (db, key) = decode_json(head + b"}" * bool(mark)), line.name
@@ -231,10 +223,7 @@ def _send(
     connection: BlockingConnection, request: bytes, pieces: Iterable[bytes]
 ) -> None:
     def send(data: bytes) -> bool:
-        """
-        Send a chunk of a bulk load; return False if the node has answered early, or the
-        connection has failed.
-        """
+        """Send bytes; return False if the node has answered early, or is gone."""
         with suppress(OSError):
             if not connection.is_answered():
                 connection.send(data, LOAD_S)

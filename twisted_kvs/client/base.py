@@ -20,10 +20,7 @@ _Semaphore = TypeVar("_Semaphore")
 
 
 class _BaseClient(Generic[_Connection, _Semaphore]):
-    """
-    What the blocking, asyncio and Twisted clients share: their options, causal session
-    and connection pool.
-    """
+    """What all clients share: their options, session and connection pool."""
 
     _now: Callable[[], float] = staticmethod(clock.seconds)
     _semaphore: Callable[[int], _Semaphore]

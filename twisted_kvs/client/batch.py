@@ -21,10 +21,7 @@ def put(
 
 
 def delete(key: Text, if_etag: str | None) -> Write:
-    """
-    Return the JSON object for the deletion of a key in a batch (an atomic write of
-    several keys).
-    """
+    """Return the JSON object that deletes a key in a batch."""
     return {"key": key, "deleted": True, **_condition(if_etag, False)}
 
 
@@ -38,9 +35,8 @@ class _Writes(Generic[_T]):
 
     def __init__(self, commit: Callable[[list[Write]], _T]) -> None:
         self.written: Results = ()
-        """The result of each write of the batch, in order, once its ``with`` block has
-        ended.  An item is None if there was nothing to delete, or only a condition to
-        check."""
+        """After the block: the result of each write, in order; None if there was
+        nothing to delete, or only a condition to check."""
         self._commit = commit
         self._writes: list[Write] = []
 

@@ -44,10 +44,7 @@ from .watching import (
 
 PIECE_BYTES = 2**17
 WAIT_MAX_S = 86400.0
-"""
-The longest timeout that the client sets on a socket while it reads a response: sockets
-refuse infinite or very long ones.
-"""
+"""Longest socket timeout: sockets refuse infinite or very long ones."""
 _T = TypeVar("_T")
 _Step = TypeVar("_Step")
 _Outcome = TypeVar("_Outcome")
@@ -376,10 +373,7 @@ class Client(_BaseClient["BlockingConnection", BoundedSemaphore]):
         return response
 
     def _reach(self) -> tuple[NodeAddress, BlockingConnection]:
-        """
-        Open a connection for a bulk load, outside the pool, to the first of the
-        client's nodes that accepts it; return that node and the connection.
-        """
+        """Connect to the first node that can be reached, outside the pool."""
         troubles: dict[str, str] = {}
         for _ in range(len(self._session.nodes)):
             node = self._run(self._session.choose(self._session.timeout_s))
@@ -438,14 +432,12 @@ class BlockingConnection:
         self._now = now
         self._process = os.getpid()
         self._early = b""
-        """
-        The first bytes of a node's response that arrived while the request was still
-        being sent, as when the node refuses a line of a bulk load.
-        """
+        """The start of a response that arrived before the request was fully sent, as
+        when the node refuses a line of a bulk load."""
 
     def exchange(self, step: Send) -> Response:
         """
-        Send an HTTP request to the node, and block until its response is complete.
+        Send a request and return the response.
 
         :raises OSError: if there is none in time.
         :raises BadResponse: if it is not HTTP.
@@ -456,7 +448,7 @@ class BlockingConnection:
         return self.response(until)
 
     def response(self, until: float) -> Response:
-        """Read the node's HTTP response to the request that was sent, and return it."""
+        """Wait for the rest of a response."""
         response = Response()
         while True:
             piece, self._early = self._early or self._socket.recv(PIECE_BYTES), b""
@@ -469,10 +461,7 @@ class BlockingConnection:
             self._socket.settimeout(min(max(until - self._now(), 0.001), WAIT_MAX_S))
 
     def send(self, request: bytes, limit_s: float | None = None) -> None:
-        """
-        Send the node an HTTP request, or a part of one, without waiting for the
-        response.
-        """
+        """Send a request, or a part of one, without waiting for the response."""
         if limit_s is not None:
             self._socket.settimeout(limit_s)
         self._socket.sendall(request)
@@ -484,8 +473,7 @@ class BlockingConnection:
 
     def is_open(self) -> bool:
         """
-        Whether the client can reuse this idle connection to a node: this process has
-        opened it (not its parent, before a fork), and no input or EOF is waiting.
+        Whether this process, not its parent, opened it, and no input or EOF waits.
         """
         if self._process != os.getpid():
             # A child has the same connection; together they would mix up answers.
@@ -498,10 +486,7 @@ class BlockingConnection:
         return not ready.poll(0)
 
     def is_answered(self) -> bool:
-        """
-        Whether the node has begun to answer, or has closed the connection, while a bulk
-        load is still being sent.  Does not block.
-        """
+        """Whether a response has begun, or the node has closed; does not block."""
         if self.is_open():
             return False
         from .tls import receive_at_once
@@ -511,15 +496,12 @@ class BlockingConnection:
         return early is not None
 
     def close(self) -> None:
-        """Close the client's connection to the node."""
+        """Close the socket."""
         self._socket.close()
 
 
 class Stopped(Exception):
-    """
-    Raised in the background thread that follows the change feed for ``Client.mirror``,
-    to end that thread after the mirror was closed.
-    """
+    """Ends the thread of a mirror after ``WatchStream.stop`` was called."""
 
 
 class WatchStream:
@@ -531,10 +513,9 @@ class WatchStream:
         connect: Callable[[NodeAddress, float], BlockingConnection],
     ) -> None:
         """
-        Prepare to receive a node's change feed; the connection is opened later.
+        Begin without a connection; the feed's first ``Listen`` step opens one.
 
-        :param carry_out: performs the I/O that does not use the feed's own connection:
-            name lookups, ordinary requests and pauses.
+        :param carry_out: performs all steps other than ``Listen`` and ``Receive``.
         """
         self._carry_out_other = carry_out
         self._connect = connect
@@ -543,22 +524,18 @@ class WatchStream:
 
     def run(self, steps: StreamSteps[_T]) -> _T:
         """
-        Advance the change feed, blocking: perform the I/O that the generator ``steps``
-        asks for (connect, receive ...), and return its result, such as changed keys.
+        Perform the I/O steps that a change feed yields, and return their result.
 
         :raises Stopped: if another thread has called ``stop``.
         """
         return run(steps, self._carry_out)
 
     def stop(self) -> None:
-        """
-        Stop the change feed from another thread: ``run`` raises ``Stopped`` after its
-        next read, within 10 s.
-        """
+        """Make ``run``, in another thread, raise ``Stopped`` within 10 s."""
         self._stopped = True
 
     def close(self) -> None:
-        """Close the connection on which the change feed arrives, if there is one."""
+        """Close the connection, if there is one."""
         if self._connection is not None:
             self._connection.close()
             self._connection = None
@@ -583,12 +560,7 @@ class WatchStream:
 def run(
     steps: Generator[_Step, _Outcome, _T], carry_out: Callable[[_Step], _Outcome]
 ) -> _T:
-    """
-    Run a call or change feed of the blocking client, and return its result.
-
-    ``steps`` is a generator that yields the I/O that it needs, such as "send this
-    request"; ``carry_out`` performs each step, and the generator gets the outcome.
-    """
+    """Perform the I/O steps that a generator yields, and return its result."""
     try:
         step = next(steps)
         while True:

@@ -145,7 +145,7 @@ def write_batch(session: Session, writes: Sequence[Write], acks: int) -> Steps[R
 
 
 def versions(session: Session, key: Text, dot: str | None) -> Steps[Versions]:
-    """Read all concurrent versions (siblings) of a key."""
+    """Read the siblings of a key."""
     key = session.name("key", key)
     call = Call("GET", versions_path(key, dot, session.db), prefix=key, key=key)
     fields = (yield from session.request(call)).fields
@@ -171,10 +171,7 @@ def versions(session: Session, key: Text, dot: str | None) -> Steps[Versions]:
 
 
 def versions_path(key: Text, dot: str | None, db: int | None) -> str:
-    """
-    Return the URL path and query of the HTTP request that reads all concurrent versions
-    (siblings) of a key.
-    """
+    """Return the path and query for the versions of a key."""
     query = [] if dot is None else [f"dot={quote(text('dot', dot))}"]
     query += [] if db is None else [f"db={db}"]
     return f"/v1/versions/{quote(key)}?{'&'.join(query)}".removesuffix("?")
@@ -189,10 +186,7 @@ def ask(
 
 
 def _converted(session: Session, write: Write) -> Write:
-    """
-    Return one write of a batch with its key, ETag and TTL converted to the JSON fields
-    and types that nodes expect.
-    """
+    """Return a write with the types that nodes expect."""
     others = {name: one for name, one in write.items() if name != "key"}
     fields = encode_key(session.name("key", write["key"]), session.db) | others
     if "if_match" in write:

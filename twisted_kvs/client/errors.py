@@ -30,10 +30,7 @@ class BadAnswer(KVSError):
 
 
 class NoNode(NoNodeReached, BadAnswer):
-    """
-    The server at a node's address is another program, such as a gateway.  The request
-    has changed nothing.
-    """
+    """Another program answers, such as a gateway.  Nothing was changed."""
 
     code = "no_node"
     status = 502

@@ -31,8 +31,7 @@ class Response:
         """The response headers by lower-case name; the last of repeated ones wins."""
         self.body = b""
         self.keeps = False
-        """Whether this HTTP response leaves its connection open for another request
-        (keep-alive)."""
+        """Whether the connection can be used again."""
         self._received = bytearray()
         self._has_head = False
         self._at = 0
@@ -78,8 +77,7 @@ class Response:
 
     def take(self) -> bytes:
         """
-        Return the bytes of a streamed HTTP body (no ``Content-Length``) that have
-        arrived since the last call, and drop them from the buffer.
+        Return what has arrived of a body without a length, and forget it.
 
         If the response is complete, ``body`` has the rest.
         """

@@ -13,7 +13,7 @@ from .session import Call, Session, Steps, quote
 
 PAGE_KEYS = 1000
 NAMED_KEYS_MAX = 100
-"""The most keys that the client reads by name in one request; more are split up."""
+"""How many keys a request may name."""
 QUERY_BYTES_MAX = 4096
 """Limit for the keys in one query string.  HTTP proxies accept request lines of 8 KiB,
 nodes longer ones."""

@@ -1,8 +1,8 @@
 """
-The client's calls for CRDTs (counters, hashes, sets, sorted sets), without I/O.
+The client's calls for CRDTs, without I/O.
 
-Invariant: a change is sent to one node only, unless that has certainly done nothing.
-On the other side of a partition its ``Idempotency-Key`` is unknown, so it would count
+Invariant: a change is sent to one node only, unless that has certainly done nothing. On
+the other side of a partition its ``Idempotency-Key`` is unknown, so it would count
 twice.
 """
 
@@ -24,8 +24,7 @@ Words: TypeAlias = Sequence[Word]
 """A command of Redis with its arguments."""
 
 _POPS = {"LPOP", "RPOP", "LMPOP", "BLPOP", "BRPOP", "BLMPOP"}
-"""The Redis pop commands, which the client may retry: if a reply is lost, the server
-puts the popped elements back into the list."""
+"""These are safe to retry: if a reply is lost, the elements return to the list."""
 
 
 def run(

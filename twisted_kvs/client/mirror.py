@@ -36,7 +36,7 @@ class Mirror(Mapping[str, Value]):
         wall: Callable[[], float] = time.time,  # noqa: TID251  # tests pass their own
     ) -> None:
         """
-        Create an empty mirror (local copy) of a prefix; a client fills it.
+        Begin empty; a client fills it.
 
         :param now: returns monotonic seconds.
         :param close: stops the client from carrying out the steps of ``update``.
@@ -51,15 +51,12 @@ class Mirror(Mapping[str, Value]):
         self._lock = Lock()
         self._found: dict[str, Found] = {}
         self._confirmed: float | None = None
-        """When a node last confirmed that the mirror is up to date, from which its age
-        is computed; None until the first time."""
+        """When a node last confirmed the content; None until the first time."""
         self.stale = False
-        """Whether the node that feeds this mirror may lack writes that the client's
-        session should see."""
+        """Whether the node may lack writes that the session should see."""
         self.error: KVSError | None = None
-        """The error with which the nodes refuse to update this mirror, such as an
-        expired access token; None while they do not.  The mirror tries again every few
-        seconds."""
+        """Why the nodes refuse to continue, such as an expired access token; None while
+        they do not.  The mirror tries again every few seconds."""
 
     @property
     def age_s(self) -> float:
@@ -102,17 +99,11 @@ class Mirror(Mapping[str, Value]):
         return len(self.copy())
 
     def items(self) -> ItemsView[str, Value]:
-        """
-        Return the keys and values of this local copy of a key prefix, as a snapshot
-        that later updates do not change.
-        """
+        """Return a snapshot of the keys and values."""
         return self.copy().items()
 
     def values(self) -> ValuesView[Value]:
-        """
-        Return the values of this local copy of a key prefix, as a snapshot that later
-        updates do not change.
-        """
+        """Return a snapshot of the values."""
         return self.copy().values()
 
     def __repr__(self) -> str:
@@ -120,8 +111,7 @@ class Mirror(Mapping[str, Value]):
 
     def update(self) -> StreamSteps[None]:
         """
-        Update the mirror once: wait until the change feed delivers a complete set of
-        changes or confirms that there are none, and apply them.
+        Wait until the feed confirms the content or has complete changes; apply them.
 
         :raises KVSError: if the nodes refuse, and the mirror has no content yet.
         """

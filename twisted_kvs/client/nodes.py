@@ -35,7 +35,7 @@ class NodeAddress(NamedTuple):
     host: str
     port: int
     address: str
-    """The node's IP address; empty if its host name has not been resolved yet."""
+    """IP address; empty if the name has not been looked up."""
 
     @property
     def tls(self) -> bool:
@@ -43,9 +43,7 @@ class NodeAddress(NamedTuple):
         return self.url.startswith("https:")
 
     def at_port(self, port: int) -> NodeAddress:
-        """
-        Return a node's address with another port, such as that of a group (shard).
-        """
+        """Return this address with another port."""
         url = f"{self.url.rpartition(':')[0]}:{port}"
         return NodeAddress(url, self.host, port, self.address)
 
@@ -116,11 +114,7 @@ class Nodes:
         return len(self._order)
 
     def found(self, node: NodeAddress, addresses: Iterable[str]) -> NodeAddress:
-        """
-        Record a DNS result: replace a node's host name by one entry for each IP
-        address, at the front of the order in which nodes are tried.  Return the first
-        entry.
-        """
+        """Replace a host name by its IP addresses, at the front; return the first."""
         each = [node._replace(address=address) for address in addresses]
         # Calls that begin together look up the same name, each for itself.
         replaced = {node, *each}
@@ -129,10 +123,7 @@ class Nodes:
         return each[0]
 
     def failed(self, node: NodeAddress) -> None:
-        """
-        Make a node that has failed the last one that the client tries, if it is still
-        the first.
-        """
+        """Move a failed node to the end of the order, if it is still the first."""
         if self.first == node:
             self._order = (*self._order[1:], node)
 
@@ -150,8 +141,7 @@ class Nodes:
 
     def look_up_again(self) -> None:
         """
-        Forget the IP addresses to which the nodes' host names were resolved.  This is
-        for when no node answers, since the addresses may have changed.
+        Forget the IP addresses of host names, which may have changed if none answers.
         """
         if any(not node.address for node in self._given):
             self._order = self._given

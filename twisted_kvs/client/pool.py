@@ -9,8 +9,7 @@ from typing import Any, Generic, Protocol, TypeVar
 from .nodes import NodeAddress
 
 IDLE_S = 30.0
-"""For how many seconds a client may reuse an idle connection.  Nodes keep idle
-connections open for longer."""
+"""Connections are kept this long without a request; nodes keep them longer."""
 CLOSED = "the connection was closed before the end of the answer"
 LATE = "no answer in time"
 VERIFY_FAILED = "certificate verify failed"
@@ -28,12 +27,10 @@ _VERIFY_CODES = {
 
 
 class Idle(Protocol):
-    """The methods that the client's connection pool needs of an idle connection."""
+    """What the pool needs of an idle connection."""
 
     def is_open(self) -> bool:
-        """
-        Whether this idle connection to a node is still open, and so can be reused.
-        """
+        """Whether the connection can carry another request."""
 
     def close(self) -> None:
         """Close the connection; do nothing if it is closed."""
@@ -50,8 +47,7 @@ class Pool(Generic[_C]):
 
     def take(self, node: NodeAddress, now: float) -> _C | None:
         """
-        Take a connection to a node out of the pool, closing those that were idle for
-        too long; None if no usable one is left.
+        Take a usable connection out, or None; close those that were idle too long.
         """
         idle = self._idle.get(node)
         while idle:
@@ -66,7 +62,7 @@ class Pool(Generic[_C]):
         return None
 
     def give(self, node: NodeAddress, connection: _C, now: float) -> None:
-        """Put a connection to a node into the pool, for reuse by a later request."""
+        """Keep a connection for the next request."""
         self._idle.setdefault(node, []).append((connection, now))
 
     def close(self) -> None:

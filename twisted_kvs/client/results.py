@@ -36,8 +36,7 @@ class Found(NamedTuple):
     siblings: int = 1
     """Number of concurrent versions; a read shows the latest."""
     stale: bool = False
-    """Whether this read may be stale: the node may lack a newer value of the key that
-    the client's session should see."""
+    """Whether a newer value may exist that this session should see."""
     kind: str = ""
     """The CRDT type, such as ``counter`` or ``list``; empty for a plain value."""
 
@@ -70,10 +69,9 @@ class Written(NamedTuple):
     """The result of a put or delete that succeeded, and so is on a node's disk."""
 
     created: bool
-    """Whether the write has created the key, which had no value before."""
+    """Whether the key had no value before."""
     etag: str
-    """The ETag of the value that the write has stored, for ``if_etag`` in a later
-    conditional write; empty after a delete."""
+    """The ETag of the new value, for ``if_etag``; empty after a delete."""
     dot: str
     """The unique id of the write; ``versions`` says what became of it."""
     timestamp: str
@@ -89,8 +87,7 @@ class Version(NamedTuple):
     timestamp: str
     node_id: int
     shown: bool
-    """Whether reads of the key return this version: it has won over its concurrent
-    versions (siblings), or is merged with them in a CRDT."""
+    """Whether reads return this version: it has won, or is merged into a CRDT."""
     deleted: bool
     """Whether this version is a tombstone; its value is None then."""
     value: Value
@@ -102,48 +99,38 @@ class Fate(NamedTuple):
     """What became of an earlier write: whether it won, lost or was replaced."""
 
     fate: str
-    """What became of an earlier write: ``shown`` (reads return it), ``hidden`` (a
-    concurrent write won), ``replaced`` (by a later write) or ``unknown`` (the node has
-    not received it)."""
+    """``shown`` (reads return it), ``hidden`` (a concurrent write won), ``replaced``
+    (by a later write) or ``unknown`` (the node has not received it)."""
     held_by: tuple[int, ...]
-    """The node numbers of the replicas that are known to have the write in question on
-    disk, or a later write that has replaced it."""
+    """Numbers of the replicas known to have the write, or its replacement, on disk."""
 
 
 class Versions(NamedTuple):
-    """
-    The result of ``versions``: all concurrent versions (siblings) of a key, beginning
-    with the one that reads return.
-    """
+    """All concurrent versions of a key, beginning with the one that reads return."""
 
     versions: tuple[Version, ...]
     decided_by: str | None
-    """Why reads return the first of a key's concurrent versions: ``timestamp`` (it is
-    the latest), ``address`` (the node's address broke a tie) or ``merge`` (a CRDT whose
-    versions are merged); None if there are not several versions."""
+    """Why the first version won: ``timestamp`` (it is the latest), ``address`` (the
+    node's address broke a tie) or ``merge`` (a CRDT); None unless there are several."""
     etag: str
     write: Fate | None
-    """Whether the earlier write whose id was passed to ``versions`` as ``dot`` has won,
-    lost or was replaced; None if no id was passed."""
+    """What became of the write named by ``dot``; None if none was named."""
     merged: Value = None
-    """The merged value of a key's concurrent versions, if the key holds a CRDT."""
+    """The value that the versions merge into, if the key holds a CRDT."""
 
 
 class Changes(NamedTuple):
     """One batch of changes from the change feed: apply all of it, or nothing."""
 
     keys: dict[str, Found | None]
-    """The keys in this batch of the change feed, each with its present value and
-    metadata; None for a deleted key."""
+    """The present state of each changed key; None if it is deleted."""
     reset: bool
-    """Whether the change feed starts over and lists all keys again, beginning with this
-    batch; discard your local copy before you apply it."""
+    """Whether ``keys`` begins to list everything: discard your copy first."""
     live: bool
-    """Whether your local copy, after this batch of changes, equals what the node shows;
-    otherwise more changes follow soon."""
+    """Whether your copy now equals what the node shows; otherwise more follows soon."""
     checkpoint: str
-    """The position in the change feed after this batch of changes; a watch can resume
-    from it at any node."""
+    """The position in the feed after this batch; a watch can resume from it at any
+    node."""
     stale: bool
     """Whether the node may lack writes that this session should see."""
 
@@ -154,8 +141,7 @@ class Loaded(NamedTuple):
     lines: int
     written: int
     skipped: int
-    """The number of lines of a bulk load that changed nothing, such as deletions of
-    absent keys."""
+    """Lines that changed nothing, such as deletions of absent keys."""
 
 
 Results: TypeAlias = tuple[Written | None, ...]
@@ -165,10 +151,7 @@ Write: TypeAlias = Mapping[str, Value]
 
 
 class JSONText(str):
-    """
-    A value to write that is already JSON text, such as one from the command line.  The
-    client puts it into the request without encoding it again.
-    """
+    """A value as JSON text, which is sent as it is."""
 
 
 def encode_fields(fields: Mapping[str, Value]) -> bytes:
@@ -214,10 +197,7 @@ def to_base64(content: bytes | bytearray | memoryview) -> str:
 
 
 def encode_value(value: Value, kind: str = "") -> dict[str, Value]:
-    """
-    Return the JSON fields that carry a value in a write request: ``value``, with
-    ``kind`` for a CRDT, or ``base64`` for bytes.
-    """
+    """Return the JSON fields for a value: ``value``, ``kind`` or ``base64``."""
     if isinstance(value, bytes | bytearray | memoryview):
         return {"base64": to_base64(value), "content_type": "application/octet-stream"}
     if kind == "zset":
@@ -230,18 +210,12 @@ def encode_value(value: Value, kind: str = "") -> dict[str, Value]:
 
 
 def kind_of(fields: Mapping[str, Value]) -> str:
-    """
-    Return a key's CRDT type, such as ``set``, from the JSON object in which a node
-    describes the key; empty for a plain value.
-    """
+    """Return the CRDT type in a key's JSON fields; empty for a plain value."""
     return str(fields.get("kind", "")).removesuffix(_BASE64)
 
 
 def encode_key(name: str | bytes, db: int | None) -> dict[str, Value]:
-    """
-    Return the JSON fields that name a key in an HTTP request: ``key``, or
-    ``key_base64`` if it is no UTF-8, and ``db`` if a Redis database is given.
-    """
+    """Return the JSON fields that name a key: ``key`` or ``key_base64``, and ``db``."""
     fields: dict[str, Value] = {} if db is None else {"db": db}
     if isinstance(name, str):
         return fields | {"key": name}
@@ -252,10 +226,7 @@ def encode_key(name: str | bytes, db: int | None) -> dict[str, Value]:
 
 
 def decode_found(fields: dict[str, Value], *, stale: bool = False) -> Found | None:
-    """
-    Decode the JSON object in which a listing or the change feed describes a key into a
-    read result (``Found``); None if the key has no value.
-    """
+    """Decode a key's JSON fields in a listing or the feed; None if it has no value."""
     if fields.get("deleted"):
         return None
     return with_length(
@@ -274,38 +245,26 @@ def decode_found(fields: dict[str, Value], *, stale: bool = False) -> Found | No
 
 
 def decode_names(page: Mapping[str, Value]) -> list[str]:
-    """
-    Return the names in one page of a key listing, sorted by their bytes: keys, and
-    folders (common prefixes up to the delimiter).
-    """
+    """Return the keys and folders of a page, in the order of their bytes."""
     odd = [{"key_base64": name} for name in page.get("prefixes_base64", ())]
     names = [*map(decode_key, [*page["keys"], *odd]), *page.get("prefixes", ())]
     return sorted(names, key=lambda name: name.encode(errors="surrogateescape"))
 
 
 def decode_key(fields: dict[str, Value]) -> str:
-    """
-    Return a key's name from the JSON object in which a node describes the key; bytes
-    that are no UTF-8 become lone surrogates.
-    """
+    """Return the name of a key; bytes that are no UTF-8 become lone surrogates."""
     if "key" in fields:
         return str(fields["key"])
     return a2b_base64(fields["key_base64"]).decode(errors="surrogateescape")
 
 
 def lacks_elements(fields: Mapping[str, Value]) -> bool:
-    """
-    Return whether a key's JSON fields hold fewer elements than its list or stream has,
-    so that the client must fetch them separately.
-    """
+    """Whether a key's JSON fields hold fewer elements than its list or stream has."""
     return "length" in fields and int(fields["length"]) > len(fields["value"])
 
 
 def decode_value(fields: Mapping[str, Value]) -> Value:
-    """
-    Decode a key's value from the JSON object in a node's answer; None if the key is
-    deleted, or if the object holds only a part of its list or stream.
-    """
+    """Decode the value in a key's JSON fields; None if it is deleted or incomplete."""
     if lacks_elements(fields):
         return None
     if "base64" in fields:
@@ -321,21 +280,14 @@ def decode_value(fields: Mapping[str, Value]) -> Value:
 
 
 def words_of(value: Value, kind: str) -> Iterator[Value]:
-    """
-    Iterate over the strings of a collection value: the field names of a hash, the
-    members of a set or sorted set, the elements of a list, or the fields and values of
-    a stream's entries.
-    """
+    """Yield a collection's names or elements; of a stream, its fields and values."""
     if kind == "stream":
         return (word for _, words in value for word in words)
     return iter(value)
 
 
 def map_items(value: Value, kind: str, convert: Callable[[Value], Value]) -> Value:
-    """
-    Apply ``convert`` to each member, element, field name and field value of a
-    collection; scores and stream ids stay as they are.
-    """
+    """Convert the names and contents of a collection, but not scores or stream ids."""
     if kind == "stream":
         return [[name, [*map(convert, words)]] for name, words in value]
     if kind in {"set", "list"}:

@@ -20,11 +20,7 @@ class ElementPages:
     def __init__(
         self, session: Session, key: Text, kind: str, *, db: int, prefix: Text
     ) -> None:
-        """
-        Prepare to read a list or stream from its beginning.
-
-        :param prefix: a key prefix that the session may list; see ``Call.prefix``.
-        """
+        """:param prefix: one that the session may list; see ``Call.prefix``."""
         self._session, self._kind, self._db, self._prefix = session, kind, db, prefix
         self._key = (
             key.encode(errors="surrogateescape") if isinstance(key, str) else key
@@ -34,8 +30,7 @@ class ElementPages:
 
     def next(self, patience_s: float = 0.0) -> Steps[list[Value]]:
         """
-        Read the next page of the list or stream; return each element as ``str``, or as
-        ``bytes`` if it is no text.
+        Return the next elements, each as ``str``, or ``bytes`` if it is no text.
 
         :param patience_s: how long to wait for a slow node, and for one that is behind.
         """
@@ -61,7 +56,7 @@ class ElementPages:
         return list(map_items(page, self._kind, _decoded))
 
     def all(self) -> Steps[list[Value]]:
-        """Read all remaining pages of the list or stream, and return their elements."""
+        """Return all remaining elements."""
         elements: list[Value] = []
         while not self.has_ended:
             elements += yield from self.next()
@@ -69,10 +64,7 @@ class ElementPages:
 
 
 def uniform(elements: list[Value], kind: str) -> list[Value]:
-    """
-    Give the elements of a list or stream one type, as reads return them: all become
-    ``bytes`` if one of them is no text.
-    """
+    """Return elements as reads show them: all as ``bytes`` if one is no text."""
     if bytes not in map(type, words_of(elements, kind)):
         return elements
     return list(map_items(elements, kind, _encoded))

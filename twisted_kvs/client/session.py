@@ -50,8 +50,7 @@ from .results import (
 
 TIMEOUT_S = 3.0
 CALLS_MAX = 16
-"""The most calls of one client session that may be in progress at once; further calls
-wait."""
+"""How many calls of a session may be in progress at once; others wait."""
 ANSWER_S = 1.25
 """Timeout for the first byte of an answer, after which the client tries the next node.
 Nodes answer within a second."""
@@ -82,15 +81,11 @@ _BY_STATUS = {kind.status: kind for kind in reversed(_KINDS)}
 """The error class for an answer without a code, by HTTP status; of several classes, the
 first and most general one."""
 DONE_NOTHING = (RequestTimedOut, Removed, Overloaded, errors.NotServing)
-"""The errors with which a node says that it has not executed a request, so that the
-client may safely retry it at another node."""
+"""Errors after which the request was not executed, and another node is worth a try."""
 
 
 class Resolve(NamedTuple):
-    """
-    An I/O step that tells the client to resolve a host name.  Its result is the IP
-    addresses, none if the name is unknown.
-    """
+    """Look up a host name; the outcome is its IP addresses, none if it is unknown."""
 
     host: str
     port: int
@@ -98,22 +93,18 @@ class Resolve(NamedTuple):
 
 
 class Send(NamedTuple):
-    """
-    An I/O step that tells the client to send an HTTP request to a node.  Its result is
-    the response, or why there is none.
-    """
+    """Send a request; the outcome is the response, or why there is none."""
 
     node: NodeAddress
     request: bytes
     answer_s: float
-    """Timeout for connecting to the node and for the first byte of its HTTP
-    response."""
+    """Limit for connecting and for the first byte of the response."""
     total_s: float
     """Timeout for the whole request, up to the last byte of the response."""
 
 
 class Pause(NamedTuple):
-    """An I/O step that tells the client to sleep, as before a retry."""
+    """Sleep, as before a retry."""
 
     seconds: float
 
@@ -123,8 +114,7 @@ class NoResponse(NamedTuple):
 
     reason: str
     sent: bool = True
-    """Whether the node may have received the unanswered request, so that a write may
-    have been executed."""
+    """Whether the node may have received the request."""
 
 
 Step: TypeAlias = Resolve | Send | Pause
@@ -141,11 +131,9 @@ class NodeAnswer(NamedTuple):
     error: KVSError | None
     payload: str
     covers: tuple[str, ...]
-    """The causal payloads that the client's session held when it sent the request.  The
-    answer's payload includes their history, so the session can drop them."""
+    """The session's causal payloads that the payload of this answer replaces."""
     worth: tuple[bool, str, int]
-    """The sort key by which a read chooses among stale answers of several nodes:
-    success before an error, then the latest value, then the longest body."""
+    """Ranks stale answers: success, then the latest value, then the longest body."""
 
     @property
     def stale(self) -> bool:
@@ -159,35 +147,26 @@ class Call(NamedTuple):
     method: str
     path: str
     body: bytes | None = None
-    """The complete JSON body of a request that needs no causal payload, such as a
-    change of the cluster's members."""
+    """A JSON body that is sent as it is, without the causal payload."""
     members: bytes | None = None
-    """The fields of the request's JSON body, encoded without the enclosing braces, so
-    that the causal payload can be added as another field."""
+    """A JSON body without its braces; the causal payload is added to it."""
     headers: tuple[str, ...] = ()
     plain: bool = False
-    """Whether the client accepts a JSON answer without the field ``result``, by which
-    it otherwise recognizes a node of this store."""
+    """Whether the answer may lack the field ``result``, which identifies a node."""
     prefix: Text = ""
-    """A prefix of the request's keys.  If the session holds too many causal payloads
-    for one request, it first sends them with a one-key listing of this prefix, only to
-    get a single merged payload back."""
+    """A prefix of the request's keys; the reads that join causal payloads list it."""
     key: Text = ""
-    """The key that routes the request to a group (shard); empty: any group."""
+    """The key that routes the request to a group; empty: any group."""
     reads: bool = False
     """Whether the request only reads, although it is no GET."""
     once: bool = False
     """Whether the request must not be retried once it may have been executed."""
     extra_s: float = 0.0
-    """Seconds that are added to the usual timeout for each node's answer to this
-    request."""
+    """Further time that each node gets for its answer."""
 
     @property
     def changes(self) -> bool:
-        """
-        Whether this HTTP request may change data, so that a lost answer leaves its
-        effect unknown.
-        """
+        """Whether the request may write."""
         return self.method != "GET" and not self.reads
 
 
@@ -231,8 +210,7 @@ class Session:
         self.nodes = nodes
         self.db = db
         self.in_db = "" if db is None else f"&db={db}"
-        """The suffix ``&db=N`` that selects the client's Redis database in a query
-        string; empty if the client was given none."""
+        """The suffix ``&db=N`` for query strings; empty without a database."""
         self._token = token
         self.timeout_s = timeout_s
         self.now = now
@@ -241,8 +219,7 @@ class Session:
         self._payloads = tuple(filter(None, payload.split(",")))
         self._lock = Lock()
         self.stale = False
-        """Whether any answer to this client session, even a "not found", came from a
-        node that may have lacked writes which the session should see."""
+        """Whether any answer was stale, even a "not found"."""
 
     @property
     def payload(self) -> str:
@@ -252,10 +229,7 @@ class Session:
         return ",".join(self._payloads)
 
     def fresh(self, payload: str) -> Session:
-        """
-        Return a new client session with the same nodes and settings, whose causal
-        history begins with ``payload``.
-        """
+        """Return another session with the same nodes and settings."""
         return Session(
             self.nodes,
             token=self._token,
@@ -268,10 +242,7 @@ class Session:
         )
 
     def name(self, parameter: str, given: object) -> Text:
-        """
-        Validate a key or key prefix that a program passes to the client, and return it.
-        It must be text; a client with a Redis database (``db``) also accepts any bytes.
-        """
+        """Check a key or prefix argument: text, or with a database any bytes."""
         if self.db is not None:
             if isinstance(given, bytes | bytearray | memoryview):
                 return bytes(given)
@@ -281,10 +252,7 @@ class Session:
         return text(parameter, given)
 
     def prefix(self, given: object) -> Text:
-        """
-        Validate a key prefix that a program passes to the client, by the rules for
-        keys, and return it; None becomes the empty prefix.
-        """
+        """Check a prefix argument as ``name`` does; None is the empty prefix."""
         return "" if given is None else self.name("prefix", given)
 
     def part(self, payload: str, until: float, nodes: Nodes | None = None) -> Session:
@@ -300,10 +268,7 @@ class Session:
         return part
 
     def join(self, prefix: Text) -> Steps[str]:
-        """
-        Return the session's causal payload.  If concurrent calls have left several,
-        first have a node merge them into one, by a small read request.
-        """
+        """Return the causal payload; a read first merges several payloads into one."""
         if len(self._payloads) > 1:
             with suppress(NoReplicaReached):
                 yield from self.request(self._joining(prefix))
@@ -315,9 +280,7 @@ class Session:
 
     def request(self, call: Call) -> Steps[NodeAnswer]:
         """
-        Send a client's request to one node after the other, with backoff between
-        rounds, until one answers or the call times out.  A read returns a stale answer
-        only if no node has a fresh one.
+        Ask one node after the other, with backoff, until an answer or the timeout.
         """
         until, pause_s, tries = self.now() + self.timeout_s, PAUSE_S, 0
         until += call.extra_s * (1 + len(self.nodes))
@@ -380,10 +343,7 @@ class Session:
     def _try(
         self, call: Call, node: NodeAddress, until: float
     ) -> Steps[NodeAnswer | KVSError]:
-        """
-        Send a call to one node; return its answer, or an error if the client should try
-        another node.
-        """
+        """Ask one node; return an error if another node is worth a try."""
         if not node.address:
             return NoNodeReached("unknown host, or no answer from the name server")
         held = payloads = self._payloads
@@ -434,9 +394,7 @@ class Session:
         self, key: Text, node: NodeAddress, until: float
     ) -> Steps[NodeAddress | None]:
         """
-        Return the address at which a machine serves the group (shard) of a key
-        directly, after a probe if needed; None if the request must go to the machine's
-        public port.
+        Return the address of the key's group, probed if needed; None: the public port.
         """
         ports = self.nodes.own_ports[node.url]
         port = ports.port_of(key) if key else None
@@ -478,8 +436,7 @@ class Session:
 
     def accept(self, answer: NodeAnswer) -> NodeAnswer:
         """
-        Add the causal payload of a node's answer to the client's session, so that later
-        requests carry it; return the answer.
+        Adopt the causal payload of an answer, and return the answer.
 
         :raises KVSError: if it is an error.
         """
@@ -489,10 +446,7 @@ class Session:
         return answer
 
     def _accept_stale(self, answer: NodeAnswer) -> NodeAnswer:
-        """
-        Finish a read for which no node had a fresh answer: accept the best stale one,
-        and ask its node first from now on.
-        """
+        """Accept the best of the stale answers, and ask its node first from now on."""
         # This node answers, and the others may be cut off.
         self.nodes.prefer(answer.node)
         if self._raise_unknown and "value" not in answer.fields:
@@ -504,10 +458,7 @@ class Session:
         return self.accept(answer)
 
     def learn(self, payload: str, *, instead_of: tuple[str, ...], stale: bool) -> None:
-        """
-        Store the causal payload of a node's answer in the client's session, and drop
-        the older payloads ``instead_of``, whose history it includes.
-        """
+        """Adopt the causal payload of an answer, in place of those that it covers."""
         self.stale = self.stale or stale
         if payload:
             with self._lock:
@@ -537,10 +488,7 @@ class Session:
 
 
 def _count_fitting(payloads: tuple[str, ...]) -> int:
-    """
-    Return how many of a session's causal payloads, counted from the first, stay within
-    the number and size that nodes accept in one request.
-    """
+    """Return how many causal payloads, from the first, fit into one request."""
     length = 0
     for count, payload in enumerate(payloads[:PAYLOADS_MAX]):
         length += len(payload) + 1

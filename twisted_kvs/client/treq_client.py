@@ -74,7 +74,7 @@ class Requests(Protocol):
         headers: Headers,
         unbuffered: bool,
     ) -> Deferred[IResponse]:
-        """Send one HTTP request, as treq does; the Deferred fires with the response."""
+        """Send one request, as treq does."""
 
 
 @dataclass(frozen=True, init=False, eq=False)
@@ -95,7 +95,7 @@ class Stored:
     """The result of ``KVSClient.put``: the write is on a node's disk."""
 
     created: bool
-    """Whether the write has created the key, which had no value before."""
+    """Whether the key had no value before."""
     node_id: int
     """Number of the node that took the write."""
     timestamp: str
@@ -115,7 +115,7 @@ class ViewChanged:
     """The result of adding a node to the cluster, or removing one."""
 
     number_of_nodes: int
-    """The number of live members of the cluster after the change."""
+    """The number of live members after the change."""
     node_id: int | None
     """Number of the node that was added; None for a removal."""
 
@@ -216,10 +216,7 @@ class KVSClient:
         return list(fields["replicas"])
 
     async def is_replica(self) -> bool:
-        """
-        Return whether the node that answers is a replica, which stores the keys, and
-        not a proxy, which forwards requests.
-        """
+        """Return whether the node that answers is a replica, and not a proxy."""
         fields = await self._ask("GET", "/kv-store/get_node_details")
         return bool(fields["replica"] == "Yes")
 
@@ -249,10 +246,7 @@ class KVSClient:
         return written
 
     async def _in_order(self, call: Callable[[Session], Steps[_T]]) -> _T:
-        """
-        Run a read or write after all earlier ones of this client have ended, and keep
-        the causal payload of its answer for the next one.
-        """
+        """Make a call after all earlier ones, and keep the payload."""
         async with self._order:
             session = self._session.fresh(self.payload)
             try:
@@ -329,10 +323,7 @@ def _not_found(key: str) -> NotFound:
 
 
 def _cause(error: BaseException) -> BaseException:
-    """
-    Return the original error inside the wrappers in which Twisted's HTTP client reports
-    a failed request.
-    """
+    """Return the original error, which Twisted wraps for every failed request."""
     for failure in getattr(error, "reasons", ()):
         return _cause(failure.value)
     return error

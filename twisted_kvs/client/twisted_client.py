@@ -110,10 +110,7 @@ class TwistedClient(
         return self._run(listing.get_many(self._session, keys))
 
     def mirror(self, prefix: Text = "") -> Deferred[Mirror]:
-        """
-        Return a local copy of the keys with a prefix, which the change feed keeps up to
-        date; see ``Client.mirror``.
-        """
+        """Return a self-updating local copy of a prefix; see ``Client.mirror``."""
         stream = AsyncWatchStream(self._carry_out, self._listen)
 
         async def fill() -> Mirror:
@@ -171,10 +168,7 @@ class TwistedClient(
     async def _connect(
         self, node: NodeAddress, limit_s: float, protocol: Callable[[], _C]
     ) -> _C:
-        """
-        Open a connection to a node within ``limit_s``, with TLS if its URL asks for it;
-        raise ``OSError`` if this fails.
-        """
+        """Connect, with TLS if the URL asks for it; raise ``OSError`` if this fails."""
         connecting = ensureDeferred(self._begin_to_connect(node, protocol))
         try:
             # An endpoint that is cancelled does not fail with ``CancelledError``.
@@ -228,10 +222,7 @@ class TwistedConnection(Protocol):
             secured.callback(None)
 
     def exchange(self, step: Send, reactor: Any) -> Deferred[Response | NoResponse]:
-        """
-        Send an HTTP request on this connection to a node.  The Deferred fires with the
-        response, or with the reason why there is none.
-        """
+        """Send a request; fires with the response, or why there is none."""
         answered: Deferred[Response | NoResponse] = Deferred(lambda _: self.close())
 
         def done(outcome: Response | NoResponse) -> None:
@@ -268,7 +259,7 @@ class TwistedConnection(Protocol):
             self._pending.closed()
 
     def is_open(self) -> bool:
-        """Whether this connection to a node is still open, and so can be reused."""
+        """Whether the connection can carry another request."""
         return bool(self.connected)
 
     def close(self) -> None:
@@ -292,7 +283,7 @@ class TwistedStream(TwistedConnection):
         self._awaited: Deferred[None] | None = None
 
     def send(self, request: bytes) -> None:
-        """Send the HTTP request that starts the change feed on this connection."""
+        """Send the request that starts the feed."""
         self.transport.write(request)
 
     async def receive(self, limit_s: float) -> bytes:
@@ -309,19 +300,13 @@ class TwistedStream(TwistedConnection):
         return piece
 
     def dataReceived(self, data: bytes) -> None:
-        """
-        Buffer bytes of the change feed, and stop reading from the socket until
-        ``receive`` has taken them (backpressure).
-        """
+        """Buffer bytes, and pause reading until ``receive`` has taken them."""
         self._received += data
         self.transport.pauseProducing()
         self._arrived()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """
-        Wake a caller that waits for bytes of the change feed, because the connection
-        has closed.
-        """
+        """Wake a waiting ``receive``: the connection has closed."""
         super().connectionLost(reason)
         self._arrived()
 
@@ -332,20 +317,14 @@ class TwistedStream(TwistedConnection):
 
 
 def _begin(work: Coroutine[Any, Any, None]) -> Deferred[None]:
-    """
-    Start the endless coroutine that updates a mirror (a local copy of a key prefix) in
-    the background.  Cancelling the returned Deferred stops it without an error.
-    """
+    """Run an endless coroutine; cancelling the Deferred ends it without an error."""
     running = ensureDeferred(work)
     running.addErrback(lambda failure: failure.trap(CancelledError) and None)
     return running
 
 
 class _Connections(Factory):
-    """
-    The Twisted factory for the client's connections to nodes; unlike the default, it
-    does not log its start and stop.
-    """
+    """A factory that, unlike the default, does not log its start and stop."""
 
     noisy = False
 
@@ -362,15 +341,12 @@ class _Addresses:
         self._found: list[str] = []
 
     def resolutionBegan(self, resolutionInProgress: IHostResolution) -> None:
-        """Do nothing when a DNS lookup begins; the addresses arrive in later calls."""
+        """Do nothing; the addresses arrive in later calls."""
 
     def addressResolved(self, address: IAddress) -> None:
         """Collect one resolved IP address."""
         self._found.append(address.host)  # type: ignore[attr-defined]  # it is TCP
 
     def resolutionComplete(self) -> None:
-        """
-        End a DNS lookup: fire the Deferred ``complete`` with the IP addresses found,
-        without duplicates.
-        """
+        """Fire ``complete`` with the resolved addresses, each once."""
         self.complete.callback(list(dict.fromkeys(self._found)))

@@ -56,10 +56,7 @@ def _trust(
 
 
 def explain(error: object) -> str:
-    """
-    Describe why a TLS handshake with a node has failed, in the same words as the
-    blocking and asyncio clients.
-    """
+    """Say why a handshake has failed, in the words of the other clients."""
     if isinstance(error, VerificationError):
         return f"{VERIFY_FAILED}: {OTHER_NAME}"
     # pyOpenSSL has only the texts of OpenSSL, which do not tell these two apart.
@@ -79,11 +76,9 @@ async def connect(
     clock: IReactorTime,
 ) -> IProtocol:
     """
-    Connect to a node, and begin the TLS handshake; return the protocol that ``factory``
-    has built for the connection.
+    Connect, and begin a handshake; return the protocol of ``factory``.
 
-    Twisted's ``wrapClientTLS`` does the same, but always with the globally installed
-    reactor.
+    ``wrapClientTLS`` does the same, but always with the globally installed reactor.
     """
     secured = TLSMemoryBIOFactory(trust(ca, host), True, factory, clock)
     connected = await endpoint.connect(secured)

@@ -59,10 +59,7 @@ def update(
 
 
 def _look(session: Session, key: Text, until: float) -> Steps[tuple[Session, Versions]]:
-    """
-    Read all versions (siblings) of a key.  Also return a temporary session whose next
-    write of the key replaces exactly these versions.
-    """
+    """Read all versions; also return the session that can replace exactly these."""
     held = session.payload
     part = session.part(held, until)
     found = yield from calls.versions(part, key, None)

@@ -61,10 +61,7 @@ _T = TypeVar("_T")
 
 
 class Listen(NamedTuple):
-    """
-    An I/O step that tells the client to close the change feed's connection, connect to
-    a node and send a request.  Its result is None on success.
-    """
+    """Close the stream, connect to a node and send a request; the outcome is None."""
 
     node: NodeAddress
     request: bytes
@@ -72,10 +69,7 @@ class Listen(NamedTuple):
 
 
 class Receive(NamedTuple):
-    """
-    An I/O step that tells the client to wait for the next bytes of the change feed.
-    Its result is empty at the end of the stream.
-    """
+    """Wait for bytes of the stream; the outcome is empty at its end."""
 
     limit_s: float
 
@@ -99,8 +93,7 @@ class ChangeFeed:
         more: Mapping[str, str] | None = None,
     ) -> None:
         """
-        Prepare to read the change feed for a key prefix; the first call of ``next``
-        connects to a node.
+        Connect when the first changes are wanted.
 
         :param since: a checkpoint, or ``now``; None: begin with all keys.
         :param values: whether values are transferred, too.
@@ -122,25 +115,21 @@ class ChangeFeed:
         """Whether the feed has ever delivered a checkpoint.  From then on, failed
         connections are retried without a time limit."""
         self._failures = 0
-        """How many connections of the change feed have failed since it last delivered a
-        checkpoint; decides the backoff before the next try."""
+        """How many tries to connect failed since the last checkpoint; decides the
+        backoff."""
         self._node: NodeAddress | None = None
-        """The node from which the change feed is being received; None while the feed is
-        not connected."""
+        """The node that sends the current stream; None while there is no stream."""
         self._response = Response()
         self._rest = b""
-        """The received start of a line of the change feed whose end has not arrived."""
+        """The line that is not complete yet."""
         self._keys: dict[str, Found | None] = {}
         self._reset = False
         """Whether the node has restarted the feed since the last checkpoint, so that
         the next changes tell the caller to discard its copy."""
         self._groups: deque[tuple[Changes, str]] = deque()
-        """The batches that have arrived completely from the change feed, each with its
-        causal payload, and that ``next`` has not returned to the program yet."""
+        """Batches of changes that are ready to return, with their causal payloads."""
         self._payload = ""
-        """The last causal payload that the change feed's current connection has given
-        to the client's session.  The next one replaces it, so that they do not pile
-        up."""
+        """The last causal payload of this stream, which the next one replaces."""
 
     def next(self) -> StreamSteps[Changes]:
         """
@@ -181,10 +170,7 @@ class ChangeFeed:
         return changes
 
     def _listen(self, node: NodeAddress) -> StreamSteps[None]:
-        """
-        Connect to a node and request the change feed, resuming after the last position
-        (checkpoint) that was received.
-        """
+        """Begin a stream after the last checkpoint."""
         if not node.address:
             raise NoNodeReached("unknown host, or no answer from the name server")
         session = self._session
@@ -214,10 +200,7 @@ class ChangeFeed:
         self._node = node
 
     def _receive(self, limit_s: float) -> StreamSteps[bool]:
-        """
-        Receive and process the next bytes of the change feed's HTTP response.  Return
-        True if they complete a response that is no feed, such as an error.
-        """
+        """Read a piece; return whether it completes an answer that is no stream."""
         response = self._response
         piece = yield Receive(limit_s)
         if isinstance(piece, NoResponse):
