@@ -1,5 +1,5 @@
 """
-The child process of one group (shard): its start, signals and shared port.
+The child process of one group: its start, signals and shared port.
 
 A node without groups needs none of this (G2, G3).
 """
@@ -32,35 +32,29 @@ from .layout import GroupLayout, PortRange
 from .links import Link, Links, Procedure
 
 LINK_FD = 3
-"""The base of the file descriptors that the process of a group (shard) inherits: its
-socket to the process of group ``n`` is this number plus ``n``."""
+"""A child's socket to the process of group ``n`` has this file descriptor plus
+``n``."""
 HURRY = signal.SIGUSR2
 """The signal that stops a child without a drain.  A second SIGTERM does not: an init
 system may send one to all processes, and the launcher sends its own."""
 BLOCKED = signal.SIGINT, signal.SIGUSR1, signal.SIGHUP
-"""The signals that are blocked when a group's child process starts.  SIGINT and SIGUSR1
-stay blocked: they are for the launcher (the parent), though a terminal sends Ctrl-C to
-all processes."""
+"""A child starts with these signals blocked.  The first two stay so: they are for the
+launcher, though a terminal sends Ctrl-C to all processes."""
 
 _CLOSED: Procedure[None, None] = Procedure("closed", None, None, limit_s=ANSWER_S + 0.1)
 
 
 class GroupProcess(NamedTuple):
-    """
-    What a node needs in addition if it runs as one group (shard) of a machine: the
-    connections to the other groups' processes, and the shared public port.
-    """
+    """What a group's node needs beyond a usual one: its links and the public port."""
 
     links: Links
     listen: Callable[[Factory], IService]
-    """Given an HTTP server factory, returns the service that listens on the public
-    port, which the processes of all groups (shards) share."""
+    """Returns the service that listens on the public port."""
 
 
 class SharedPort(Service):
     """
-    Listens on the machine's public HTTP port, which the processes of all groups
-    (shards) share; the kernel divides the connections among them.
+    Listens on the public port; the kernel divides its connections among the groups.
     """
 
     def __init__(self, reactor: Any, http: PortRange, site: Factory) -> None:
@@ -68,11 +62,7 @@ class SharedPort(Service):
         self._port: Any = None
 
     def privilegedStartService(self) -> None:
-        """
-        Start to listen on the public HTTP port that all groups share.
-
-        :raises BadConfiguration: if the port cannot be opened.
-        """
+        """:raises BadConfiguration: if the port cannot be opened."""
         with self._http.listen(self._http.ports[0], shared=True) as listening:
             listening.setblocking(False)
             self._port = self._reactor.adoptStreamPort(
@@ -95,10 +85,7 @@ class _LinkFactory(Factory):
 
 
 def _connect_links(reactor: Any, links: Links) -> None:
-    """
-    Connect the RPC links to the processes of the other groups (shards), over the
-    sockets inherited from the parent process.
-    """
+    """Take over the sockets that the launcher has given to this process."""
     for group, link in links.by_group.items():
         with socket.socket(fileno=LINK_FD + group) as end:
             end.setblocking(False)
@@ -140,8 +127,7 @@ def run_child(
     reactor: Any, build: Callable[[Configuration, GroupProcess], KVSService]
 ) -> None:
     """
-    Run the child process of one group (shard): read its configuration, which the parent
-    process sends on standard input, and serve until it is stopped.
+    Run the node of the group that the launcher names on standard input.
 
     :raises SystemExit: with one line, if it cannot start.
     """
@@ -173,11 +159,10 @@ def _end_with_launcher() -> None:
 
 def _take_signals(service: KVSService, reactor: Any) -> None:
     """
-    Install the signal handlers by which the process of a group (shard) stops, and
-    reloads its certificates and auth file.
+    Install the handlers for stopping and for reloading files.
 
-    Before this call, SIGTERM and SIGUSR2 (``HURRY``) kill the process, which has not
-    answered any request yet.
+    Before this call, SIGTERM and ``HURRY`` kill the process, which has answered
+    nothing.
     """
 
     def stop() -> None:

@@ -1,7 +1,4 @@
-"""
-Checks and locks a machine's data directory at its start, and divides the stored data if
-the number of groups (shards) was raised (G8).
-"""
+"""Check, split and lock the data directory of a machine when it starts (G8)."""
 
 from __future__ import annotations
 
@@ -22,26 +19,20 @@ from .splitting import check, prepare
 
 class MachineDirectory(Service):
     """
-    Splits a machine's data directory into its groups (shards) if needed, and locks it;
-    start this service before the launcher.
+    Splits a machine's data directory if needed, and locks it; start this service before
+    the launcher.
 
     It splits before the reactor runs, so SIGTERM ends the process at once.
     """
 
     def __init__(self, machine: Configuration, *, given: str) -> None:
-        """
-        Prepare to lock a machine's data directory and to split it into groups (shards);
-        nothing is locked yet.
-
-        :param given: the setting that chose the directory, and its value.
-        """
+        """:param given: the setting that chose the directory, and its value."""
         self._machine, self._given = machine, given
         self._lock = ExitStack()
 
     def check(self) -> None:
         """
-        Refuse a data directory that this machine cannot use, before the daemon forks;
-        nothing stays open.
+        Report a bad directory before the daemon forks; nothing stays open.
 
         :raises KVSError: with one line.
         """
@@ -57,12 +48,7 @@ class MachineDirectory(Service):
                 check(root, machine.groups, name=machine.me, secrets=machine.secrets)
 
     def startService(self) -> None:
-        """
-        Lock the machine's data directory, and split its data if more groups (shards)
-        are configured than it has.
-
-        :raises StartFailed: with one line, if the directory cannot be split.
-        """
+        """:raises StartFailed: with one line, if the directory cannot be split."""
         super().startService()
         try:
             self._lock = self._prepare()
@@ -72,17 +58,13 @@ class MachineDirectory(Service):
             raise StartFailed("kvs: interrupted; nothing is lost") from None
 
     def stopService(self) -> None:
-        """
-        Release the lock of the machine's data directory.  The process of each group
-        (shard) holds the lock of its own subdirectory until it has ended.
-        """
+        """Release the lock; each group holds its own until it has ended."""
         super().stopService()
         self._lock.close()
 
     def _check_site(self) -> None:
         """
-        Refuse to start if the data directory belongs to another site than ``KVS_SITE``,
-        unless ``KVS_OLD_SITE`` confirms the move: each site has its own primary.
+        Refuse a new site unless ``KVS_OLD_SITE`` confirms it: it has its own primary.
         """
         machine, site = self._machine, self._machine.settings.site
         if machine.directory is None:

@@ -1,5 +1,5 @@
 """
-Merges the change feeds of all groups (shards) of a machine into one (G6).
+Merges the change feeds of all groups of a machine into one (G6).
 
 Invariants: pages are interleaved whole.  A checkpoint has a part for each group, and is
 live only if all of them are.  If one group resets, all do, and the reader sees one
@@ -33,29 +33,21 @@ from .links import CALL_S, Links, Procedure, gather
 from .parts import CHECKPOINT, GroupParts
 
 PAGE_S = CHECKPOINT_S + 2 * CATCH_UP_S + CALL_S
-"""The timeout, in seconds, for fetching the next page of the change feed from a group's
-process.  A group that is serving always answers within it."""
+"""The timeout for a group's next page; a serving group always answers within it."""
 
 
 class Opening(NamedTuple):
-    """
-    The RPC request that opens the change feed of one group (shard) for a client that
-    watches all groups.
-    """
+    """A request to open the change feed of one group for one reader."""
 
     reader: str
-    """A random id by which later calls name this subscription to the change feed;
-    chosen by the process to which the client is connected."""
+    """A random id of the reader, chosen by the process that has the client."""
     watch_options: WatchOptions
     token: str
     ends: bool
 
 
 class GroupPage(NamedTuple):
-    """
-    A page of the change feed of one group (shard), for merging with those of the
-    others: its encoded lines and the checkpoint after them.
-    """
+    """A page of one group's change feed: its encoded lines and its checkpoint."""
 
     reset: bool
     lines: bytes
@@ -72,16 +64,12 @@ CLOSE: Procedure[str, None] = Procedure("close feed", str, None)
 
 
 class GroupFeeds:
-    """
-    Serves the change feed of this group (shard) by RPC to all processes of the machine,
-    which merge the groups' feeds for their clients.
-    """
+    """Serves this group's change feed to all processes of the machine."""
 
     def __init__(self, links: Links, node: NodeApi) -> None:
         self._node, self._lines = node, FeedLines(node.tokens)
         self._watches: dict[str, Watch | None] = {}
-        """The open change feed of each watching client, by its reader id; None while
-        the feed is being opened."""
+        """The open feed of each reader; None while the feed is being opened."""
         self._awaited: dict[str, Deferred[GroupPage | None]] = {}
         links.serve(OPEN, self._open)
         links.serve(NEXT, self._next)
@@ -133,11 +121,7 @@ class MergedFeed:
         tokens: Sequence[str],
         ends: bool,
     ) -> None:
-        """
-        Prepare to merge the change feeds of all groups (shards) for one client.
-
-        :raises KVSError: if a causal payload is invalid, or has too many groups.
-        """
+        """:raises KVSError: if a causal payload is invalid, or has too many groups."""
         self._links, self._parts = links, parts
         self._watch_options, self._ends = watch_options, ends
         self._groups = range(links.slot_range.groups)
@@ -149,10 +133,7 @@ class MergedFeed:
         self._resets = False
 
     async def begin(self) -> None:
-        """
-        Open the change feed of each group (shard) and read its first page; raise a
-        ``KVSError`` if a group delivers none.
-        """
+        """Read the first page of each group; raise a ``KVSError`` if one has none."""
         since, prefix = self._watch_options.since, self._watch_options.prefix
         places = dict.fromkeys(self._groups, since)
         if since not in ("", NOW):

@@ -1,5 +1,5 @@
 """
-Starts a process for each group (shard), and passes on signals and log lines (G3).
+Starts a process for each group, and passes on signals and log lines (G3).
 
 Invariant: a machine lives and dies as a whole.  If a child ends, the launcher stops the
 others and exits with status 1.  If the launcher ends, so do the children.
@@ -38,19 +38,18 @@ from .child import BLOCKED, HURRY, LINK_FD
 from .layout import GroupLayout
 
 KILL_S = STOP_S + 0.3
-"""Seconds after the end of the shutdown's drain period at which the launcher kills a
-group's child process that still runs, because it seems to hang."""
+"""A child that still runs this long after its drain is taken to hang, and killed."""
 LINE_BYTES_MAX = MIB
-"""The most bytes of an unfinished output line of a child process that the launcher
-buffers; a longer line is logged in pieces."""
+"""A longer line of a child is logged in pieces."""
 _PROGRAM = "from twisted_kvs.tap import run_group; run_group()"
 _SPARE_FILES = 32
 
 
 def check_process(groups: int) -> None:
     """
-    Raise ``BadConfiguration`` unless this process can start a child process for each
-    group (shard): it needs enough file descriptors, and access to Python and this code.
+    Raise ``BadConfiguration`` unless this process can start so many children.
+
+    It needs enough file descriptors, and access to Python and this code.
     """
     # At once: the ends of all links, and three pipes to each child.
     needed = groups * (groups - 1) + 3 * groups + _SPARE_FILES
@@ -69,30 +68,19 @@ def check_process(groups: int) -> None:
 
 
 class GroupChild(ProcessProtocol):
-    """
-    Supervises the child process of one group (shard) from the parent: sends it its
-    configuration, logs its output and reports its end.
-    """
+    """The launcher's end of one child: configures it, logs for it, reports its end."""
 
     transport: Any
 
     def __init__(self, layout: GroupLayout, on_end: Callable[[int, int], None]) -> None:
-        """
-        Prepare to supervise the child process of one group (shard).
-
-        :param on_end: called when the process has ended, with the group's number and
-            the exit status or the negated signal number.
-        """
+        """:param on_end: takes the group, and the exit status or the negated signal."""
         self._layout, self._on_end = layout, on_end
         self._begun: dict[int, bytes] = {}
         self.group = layout.slot_range.number
         self.ended: Deferred[None] = Deferred()
 
     def connectionMade(self) -> None:
-        """
-        Send the child process its configuration on standard input; that pipe stays open
-        while the launcher runs.
-        """
+        """Hand over the configuration; the pipe stays open while the launcher runs."""
         self.transport.write(pickle.dumps(self._layout))
 
     def childDataReceived(self, childFD: int, data: bytes) -> None:
@@ -105,7 +93,7 @@ class GroupChild(ProcessProtocol):
             emit_json(line.decode(errors="replace"), self.group)
 
     def childConnectionLost(self, childFD: int) -> None:
-        """Log the last output line of a child process, if it had no line break."""
+        """Log a last line that has no line break."""
         self.childDataReceived(childFD, b"\n")
 
     def processEnded(self, reason: Failure) -> None:
@@ -131,11 +119,7 @@ class Launcher(Service):
         start_lines: Sequence[str],
         warnings: Sequence[str],
     ) -> None:
-        """
-        Prepare to run a child process for each group (shard); none starts yet.
-
-        :param start_lines: logged at the start, before the warnings.
-        """
+        """:param start_lines: logged at the start, before the warnings."""
         self._reactor, self._layouts = reactor, layouts
         self._start_lines, self._warnings = start_lines, warnings
         self._children: list[GroupChild] = []
@@ -198,17 +182,11 @@ class Launcher(Service):
             child.signal(number)
 
     def read_again(self) -> None:
-        """
-        Send SIGHUP to the process of each group (shard), so that it reloads its
-        certificates and auth file.
-        """
+        """Send SIGHUP to all groups, so that they reload certificates and auth file."""
         self._signal(signal.SIGHUP)
 
     def hurry(self) -> None:
-        """
-        Cut a graceful shutdown short: make the processes of all groups (shards) stop
-        now, instead of after their drain period.  Does nothing outside that period.
-        """
+        """End the drain of all groups now; does nothing if they are not draining."""
         if self._end_drain():
             self._log.info(HURRIED)
 
@@ -221,10 +199,7 @@ class Launcher(Service):
         return True
 
     def stopService(self) -> Deferred[None]:
-        """
-        Stop the child processes of all groups (shards); the result fires when they have
-        ended.
-        """
+        """Stop all groups; fires when their processes have ended."""
         super().stopService()
         # After a failure there is no drain: some keys are missing already.
         self._signal(HURRY if self._has_failed else signal.SIGTERM)
@@ -252,8 +227,7 @@ class Launcher(Service):
 @contextmanager
 def _blocking_signals() -> Iterator[None]:
     """
-    Block the signals in ``BLOCKED`` while the processes of the groups (shards) are
-    spawned, so that these inherit the mask and are protected from their first moment.
+    Block ``BLOCKED`` while children are spawned, so that they start with that mask.
     """
     before = signal.pthread_sigmask(signal.SIG_BLOCK, BLOCKED)
     try:

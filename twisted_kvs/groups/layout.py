@@ -1,5 +1,5 @@
 """
-The ports, directory, signing keys and first view of each group (shard) (G2).
+The ports, directory, signing keys and first view of each group (G2).
 
 Invariant: a machine whose ports overlap or are taken is refused before its data
 directory is touched.
@@ -46,10 +46,7 @@ BODY_BYTES_LEAST = 32 * MIB
 
 
 class PortRange(NamedTuple):
-    """
-    The consecutive TCP ports of one interface on which a machine's groups (shards)
-    serve HTTP or Redis, and the setting that chose them, for error messages.
-    """
+    """Consecutive TCP ports of one interface, and the setting that chose them."""
 
     setting: Variable
     interface: str
@@ -86,25 +83,17 @@ class PortRange(NamedTuple):
 
 
 class GroupLayout(NamedTuple):
-    """
-    What the child process of one group (shard) is started with: its configuration, its
-    hash slots and the machine's ports.
-    """
+    """The configuration, slots and ports with which a group's process is started."""
 
     configuration: Configuration
-    """The configuration of the process of one group (shard); its node name and VIEW are
-    those of the whole machine."""
+    """The group's configuration; its node name and VIEW are those of the machine."""
     slot_range: SlotRange
     http: PortRange
-    """The machine's HTTP ports: the public port, which all groups (shards) share, then
-    one for each group."""
+    """The machine's HTTP ports: the public port, then one for each group."""
     redis: PortRange | None
 
     def check_ports(self) -> None:
-        """
-        Raise ``BadConfiguration`` unless the HTTP and Redis ports of all groups
-        (shards) of the machine are free.
-        """
+        """Raise ``BadConfiguration`` unless all ports of the machine are free."""
         for needed in filter(None, (self.http, self.redis)):
             for port in needed.ports:
                 needed.listen(port).close()
@@ -112,8 +101,7 @@ class GroupLayout(NamedTuple):
 
 def lay_out(machine: Configuration, reactor: IReactorCore) -> list[GroupLayout]:
     """
-    Derive the configuration, hash slots and ports of the process of each group (shard)
-    from the configuration of the whole machine.
+    Derive each group's configuration, slots and ports from those of the machine.
 
     :raises BadConfiguration: with one line, if ports overlap or do not exist.
     """
@@ -171,10 +159,7 @@ def _check_last(setting: Variable, port: int) -> None:
 
 
 def check_names(names: Sequence[Name], groups: int) -> None:
-    """
-    Raise ``BadConfiguration`` unless the ports that each named node needs for its
-    groups (shards), directly above its own, exist and overlap no other node's.
-    """
+    """Raise ``BadConfiguration`` unless each machine has room for its groups' ports."""
     for name in names:
         if (last := split_name(name)[1] + groups) > PORT_MAX:
             raise BadConfiguration(
@@ -197,10 +182,7 @@ def _above(name: Name, offset: int) -> Name:
 
 
 def _divided(settings: Settings, groups: int) -> Settings:
-    """
-    Return the settings for one group (shard): the machine's limit for stored data, and
-    its default memory for request bodies, are divided among the groups.
-    """
+    """Let the groups share the cap, and the default memory for request bodies."""
     if settings.data_bytes_max:
         settings = replace(settings, data_bytes_max=settings.data_bytes_max // groups)
     usual = Settings().body_bytes_in_flight_max
@@ -211,11 +193,7 @@ def _divided(settings: Settings, groups: int) -> Settings:
 
 
 def first_view(names: Sequence[Name], slot_range: SlotRange, k: int | None) -> View:
-    """
-    Return the initial member list of a group (shard): VIEW, rotated by the group's
-    number.  The first K members are the replicas, so this spreads the groups' replicas
-    over the machines.
-    """
+    """Return a group's first view: VIEW, rotated to spread the groups' replicas."""
     if k is None or k >= len(names):
         return View.start(names)
     entries = View.start(names).entries

@@ -35,16 +35,13 @@ from twisted_kvs.core.settings import MIB
 from twisted_kvs.slots import SlotRange
 
 LATE_S = 1.0
-"""A group's process refuses a call from another group that has waited this many
-seconds: the client may have given up by then, and written at another node."""
+"""A call that has waited this long is refused: its client may have given up, and
+written at another node."""
 CALL_S = 2.5
-"""The default timeout, in seconds, of a call between group processes.  It covers the
-longest wait before the call begins (``LATE_S``), and the second in which a node
-answers."""
+"""The default timeout: ``LATE_S``, and the second in which a node answers."""
 SWEEP_S = 0.25
 UNSENT_BYTES_MAX = 64 * MIB
-"""Limit for the bytes queued for another group's process that is not reading them.
-Above it, calls to and from that process fail."""
+"""If the other process has left this much unread, calls in both directions fail."""
 
 _A = TypeVar("_A")
 _R = TypeVar("_R")
@@ -58,11 +55,7 @@ class Procedure(Generic[_A, _R]):
     def __init__(
         self, name: str, argument: Any, result: Any, *, limit_s: float = CALL_S
     ) -> None:
-        """
-        Define a remote procedure that one group's process can call in another.
-
-        :param limit_s: after this time the call fails with ``Unanswered``.
-        """
+        """:param limit_s: after this time the call fails with ``Unanswered``."""
         self.name, self.limit_s = name, limit_s
         self.decode_argument = msgspec.msgpack.Decoder(argument).decode
         self.decode_result = msgspec.msgpack.Decoder(result).decode
@@ -70,14 +63,12 @@ class Procedure(Generic[_A, _R]):
 
 class _Frame(msgspec.Struct, array_like=True, gc=False):
     number: int
-    """The id of a remote call between group processes; negated in its answer, and 0 if
-    the call needs no answer."""
+    """The number of the call; negated in its answer, and 0 if the call needs no
+    answer."""
     name: str
-    """In a call between group processes, the name of the procedure; in an answer, the
-    error code, or empty on success."""
+    """The name of the procedure; in an answer the code of an error, or empty."""
     sent: float
-    """When this call or answer was sent to the other group's process, to detect calls
-    that have waited too long.  All processes of a machine have the same clock."""
+    """When the frame was sent; all processes of a machine have the same clock."""
     content: msgspec.Raw
 
 
@@ -116,8 +107,7 @@ class Link(Protocol):
 
     def connectionMade(self) -> None:
         """
-        Send a first, possibly empty list of calls, which tells the other group's
-        process that this one is ready for calls.
+        Send a first list of frames, even an empty one, to show that this end serves.
         """
         self.transport.registerProducer(self, True)
         self._flush()
@@ -164,10 +154,7 @@ class Link(Protocol):
         self._is_full, self._unsent = False, 0
 
     def stopProducing(self) -> None:
-        """
-        Do nothing when Twisted stops this RPC connection as a producer:
-        ``connectionLost`` follows, and fails the open calls.
-        """
+        """Do nothing; Twisted calls ``connectionLost`` next."""
 
     def _clogged(self) -> KVSError:
         return Overloaded(f"overloaded: the process of group {self._group} is behind")
@@ -239,50 +226,36 @@ class Link(Protocol):
 
 
 class Links:
-    """
-    The RPC connections from the process of one group (shard) to those of all other
-    groups of its machine.
-    """
+    """The RPC connections of one group's process to all others of its machine."""
 
     def __init__(self, clock: IReactorTime, slot_range: SlotRange) -> None:
         self.slot_range = slot_range
         self._served: _Served = {}
         self.tickets = count(slot_range.number, slot_range.groups)
-        """Yields ids for requests with Redis commands that are relayed to another group
-        (shard); no other process of the machine yields the same ones."""
+        """Yields ids for relayed commands that no other process of the machine uses."""
         self.by_group = {
             group: Link(clock, group, self._served)
             for group in range(slot_range.groups)
             if group != slot_range.number
         }
-        """The RPC connection to each other group's process, by group number.  Connect
-        them only after all procedures are registered with ``serve``."""
+        """The link to each other group; connect them once all procedures are served."""
 
     def serve(
         self, procedure: Procedure[_A, _R], function: Callable[[_A], _R | Awaitable[_R]]
     ) -> None:
-        """
-        Register the function that answers a remote procedure for the processes of all
-        groups (shards); a ``KVSError`` from it is raised at the caller.
-        """
+        """Register a procedure's function; its ``KVSError`` is raised at the caller."""
         self._served[procedure.name] = procedure, function
 
     def call(
         self, group: int, procedure: Procedure[_A, _R], argument: _A
     ) -> Deferred[_R]:
-        """
-        Call a remote procedure in the process of a group (shard), which may be this
-        one.
-        """
+        """Call the process of a group, which may be this one."""
         if group == self.slot_range.number:
             return maybeDeferred(self._served[procedure.name][1], argument)
         return self.by_group[group].call(procedure, argument)
 
     def notify(self, group: int, procedure: Procedure[_A, None], argument: _A) -> None:
-        """
-        Call a remote procedure in the process of a group (shard) without awaiting an
-        answer; such a call is never refused for overload or delay.
-        """
+        """Send a one-way call to a group; it is never refused for overload or delay."""
         if group == self.slot_range.number:
             self._served[procedure.name][1](argument)
         else:
@@ -292,18 +265,14 @@ class Links:
         self, procedure: Procedure[_A, _R], argument: _A
     ) -> Deferred[list[_R]]:
         """
-        Call a remote procedure in the processes of all groups (shards), including this
-        one; return the results in the order of the groups.
+        Call all groups, this one too; return the results in the order of the groups.
         """
         groups = range(self.slot_range.groups)
         return gather([self.call(group, procedure, argument) for group in groups])
 
 
 def gather(calls: list[Deferred[_R]]) -> Deferred[list[_R]]:
-    """
-    Wait until all Deferreds have fired; return their results, or the failure of the
-    first in the list that has failed.
-    """
+    """Wait for all calls; return their results, or the first failure in the list."""
 
     def unpack(ended: list[tuple[bool, Any]]) -> Any:
         failures = (result for succeeded, result in ended if not succeeded)

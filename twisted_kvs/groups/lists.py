@@ -1,5 +1,5 @@
 """
-Key listings and bulk loads across all groups (shards) of a machine (G6).
+Key listings and bulk loads across all groups of a machine (G6).
 
 Invariant: a merged page leaves out no key up to its ``next``.  It shows each group at
 one moment, but not all at the same one.
@@ -35,10 +35,7 @@ _T = TypeVar("_T")
 
 
 class LoadedBatch(NamedTuple):
-    """
-    The writes of a bulk load that are sent to one group (shard) in one call, with that
-    group's part of the causal payload.
-    """
+    """One batch of a bulk load for one group, with that group's causal payload."""
 
     token: str
     writes: tuple[Write, ...]
@@ -55,10 +52,7 @@ LOAD: Procedure[LoadedBatch, tuple[BatchResult, str, bool]] = Procedure(
 
 
 def serve_lists(links: Links, node: NodeApi) -> None:
-    """
-    Register the remote procedures by which all processes of the machine list and
-    bulk-load the keys of this group (shard).
-    """
+    """Let all processes list and load the keys of this group."""
 
     async def look(asked: tuple[str, RequestOptions]) -> tuple[Listed, str]:
         token, options = asked
@@ -81,8 +75,7 @@ def serve_lists(links: Links, node: NodeApi) -> None:
 
 class AllGroups:
     """
-    Runs one client's key listing or bulk load across all groups (shards) of the
-    machine, and tracks the causal payload for its answer.
+    Runs one listing or bulk load across all groups, and tracks its causal payload.
     """
 
     def __init__(
@@ -92,12 +85,7 @@ class AllGroups:
         tokens: Sequence[str],
         client_left: Callable[[], bool] = bool,
     ) -> None:
-        """
-        Prepare one key listing or bulk load across all groups (shards): split the
-        client's causal payloads into a part for each group.
-
-        :raises KVSError: if a causal payload is invalid, or has too many groups.
-        """
+        """:raises KVSError: if a causal payload is invalid, or has too many groups."""
         self._links, self._parts, self._client_left = links, parts, client_left
         self._tokens = parts.cut(tokens)
         self.stale = False
@@ -113,10 +101,7 @@ class AllGroups:
         self._tokens[group] = received or held
 
     async def look(self, options: RequestOptions) -> Listed:
-        """
-        Return one page of a key listing, merged from the groups (shards).  Its causal
-        payload is not in the page; ``token`` returns it.
-        """
+        """Return a page of keys merged from the groups; ``token`` has the payload."""
         wanted, slot_range = options.selection, self._links.slot_range
         asked = dict.fromkeys(range(slot_range.groups), options)
         if wanted.keys:
@@ -165,10 +150,9 @@ def _by_group(
 
 def merge_pages(pages: Sequence[Listed], wanted: Selection) -> Listed:
     """
-    Merge the pages that several groups (shards) return for a key listing into one.
+    Merge the pages of several groups into one.
 
-    :raises TooLarge: if the client has asked for specific keys, and they do not fit
-        into one page.
+    :raises TooLarge: if the client has named the keys, and they do not fit into one.
     """
     entries = {entry.key: entry for page in pages for entry in page.entries}
     folders = {folder for page in pages for folder in page.folders}

@@ -1,6 +1,5 @@
 """
-The HTTP routes for operators (health, status, metrics, view changes) that ask all
-groups (shards) of a machine and combine their answers, at its public port (G3, G6).
+The operators' routes at the public port, which combine all groups (G3, G6).
 
 Invariant: a group that does not answer makes a check or a change fail.  In a report it
 is named, and does not hide the others.
@@ -32,17 +31,15 @@ from .router import OfMachine
 
 _OK = 200
 _BRIEF: Procedure[Relayed, Answer] = Procedure(HTTP.name, Relayed, Answer, limit_s=0.7)
-"""The remote procedure that relays a request for a report, such as the status, to
-another group's process.  Its timeout is short: clients give up on a node after a
-second, and would not learn which group is silent."""
+"""The HTTP relay with a short time limit, for reports.  Clients give up on a node after
+a second, and would not learn which group is silent."""
 _Merge: TypeAlias = Callable[[list[Answer]], Answer]
 _Operation: TypeAlias = Callable[[HttpRequest], Deferred[Answer]]
 
 
 def machine_operations(links: Links) -> OfMachine:
     """
-    Return, by path, the handlers of the operators' HTTP requests, such as status and
-    health checks, that ask all groups (shards) and merge the answers.
+    Return, by path, the HTTP operations that ask all groups and merge the answers.
     """
     ask_all, report = partial(_ask_all, links), partial(_report, links)
     # A view change that fails in some groups can be repeated in all.
@@ -83,11 +80,10 @@ def _report(
     request: HttpRequest,
 ) -> Deferred[Answer]:
     """
-    Relay an HTTP request for status, activity or metrics to all groups (shards), and
-    merge their answers.
+    Ask all groups for a report, and merge their answers.
 
-    :param merge: also gets the error answers of groups that have failed.  If all have
-        failed, this group's error is returned instead.
+    :param merge: also gets the errors of groups.  If all have failed, this group's
+        error is returned instead.
     """
 
     def silent(failure: Failure) -> Answer:
@@ -109,10 +105,7 @@ def _first(answers: list[Answer]) -> Answer:
 
 
 def _details(answers: list[Answer]) -> Answer:
-    """
-    Merge the answers of the groups (shards) to ``get_node_details``: the machine counts
-    as a replica if it is one in any group.
-    """
+    """Merge the groups' node details: a replica in any group counts as a replica."""
     found = [msgspec.json.decode(one.body, type=NodeDetails) for one in answers]
     return Answer(_OK, to_json(max(found, key=lambda one: one.replica == "Yes")))
 

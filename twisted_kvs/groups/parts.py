@@ -1,5 +1,5 @@
 """
-Causal payloads and change feed checkpoints with a part for each group (shard) (G5).
+Causal payloads and change feed checkpoints with a part for each group (G5).
 
 A token is an encoded payload or checkpoint.  A part is an ordinary token of its group,
 signed with the key of the group's label: the number of groups plus the group's number.
@@ -7,7 +7,7 @@ The whole is ``v2.`` or ``c2.``, and ``<label>.<packed>.<signature>`` for each p
 
 Invariants: no part is lost or goes back.  A part from before a split becomes one for
 each of the groups that were cut from it.  A part from a machine with more groups is
-never used: its dots (write ids) must not enter a store that is still to be split.
+never used: its dots must not enter a store that is still to be split.
 """
 
 from __future__ import annotations
@@ -33,19 +33,12 @@ _LABELS = {str(label): label for label in range(2, 2 * COUNTS[-1])}
 
 
 class GroupParts:
-    """
-    Splits a client's causal payloads and change feed checkpoints into a part per group
-    (shard), and joins such parts into one token.
-    """
+    """Splits causal payloads and checkpoints into a part per group, and joins them."""
 
     def __init__(
         self, slot_range: SlotRange, secrets: Secrets, own: PayloadCodec
     ) -> None:
-        """
-        Prepare to split and join causal payloads in the process of one group (shard).
-
-        :param own: the codec for this group's causal payloads.
-        """
+        """:param own: the codec of this group."""
         self._slot_range, self._own = slot_range, own
         self._label, self._around_own = (
             f".{slot_range.label}",
@@ -61,8 +54,7 @@ class GroupParts:
 
     def cut(self, tokens: Iterable[str]) -> dict[int, str]:
         """
-        Merge a client's encoded causal payloads, and return the encoded part of each
-        group (shard) by its number.
+        Join encoded causal payloads, and return the encoded part of each group in them.
 
         :raises KVSError: if one is invalid, or of a machine with more groups.
         """
@@ -83,10 +75,7 @@ class GroupParts:
         return self._codec(label).encode(join_payloads(payloads))
 
     def cut_checkpoint(self, token: str, *, prefix: str) -> dict[int, str]:
-        """
-        Split a client's position in the change feed of the keys under ``prefix`` into a
-        checkpoint for each group (shard).
-        """
+        """Split a checkpoint of the change feed of ``prefix`` into a part per group."""
         parts = {}
         for label, part in _labelled(token, CHECKPOINT):
             checkpoint = self._codec(label).decode_checkpoint(part, prefix=prefix)
@@ -108,9 +97,8 @@ class GroupParts:
 
     def open(self, tokens: Sequence[str]) -> tuple[Payload, Callable[[str], str]]:
         """
-        Return the part of a client's causal payloads that is for this group (shard),
-        and a function that adds the other groups' parts to the encoded payload of the
-        answer.
+        Return this group's part of a client's causal payloads, and a function that adds
+        the parts of the other groups to the encoded payload of the answer.
 
         :raises KVSError: if a payload is invalid, or of a machine with more groups.
         """
@@ -132,10 +120,7 @@ class GroupParts:
         return self._own.decode(f"{PAYLOAD}1{own}" if own else ""), complete
 
     def glue(self, parts: Mapping[int, str], letter: str = PAYLOAD) -> str:
-        """
-        Combine the causal payloads, or the change feed checkpoints, of the groups
-        (shards) into one token for the client; empty if all of them are empty.
-        """
+        """Combine the groups' parts into one token; empty if all are."""
         groups = self._slot_range.groups
         if groups == 1:
             return parts.get(0, "")
@@ -148,8 +133,7 @@ class GroupParts:
 
 def _pattern(slot_range: SlotRange) -> re.Pattern[str]:
     """
-    Return a regex that cuts an encoded causal payload in three: the parts of the groups
-    (shards) with lower numbers, this group's part, and those of the higher ones.
+    Return a regex that splits a payload into earlier, own and later groups' parts.
     """
     rest = r"\.[A-Za-z0-9_-]*+\.[A-Za-z0-9_-]{16}"
     each = [rf"(?:\.{one.label}{rest})?" for one in SlotRange.all_of(slot_range.groups)]
@@ -162,10 +146,7 @@ def _pattern(slot_range: SlotRange) -> re.Pattern[str]:
 
 
 def _labelled(token: str, letter: str) -> list[tuple[int, str]]:
-    """
-    Split an encoded causal payload or change feed checkpoint into its parts, each with
-    the number (label) that identifies its group (shard).  Verifies no signature.
-    """
+    """Split a token into (label, part) pairs, without verifying them."""
     words = token.split(".")
     if words[0] == f"{letter}2" and len(words) % 3 == 1:
         found = [
@@ -181,9 +162,6 @@ def _labelled(token: str, letter: str) -> list[tuple[int, str]]:
 
 
 def prefix_of(checkpoint: str) -> str:
-    """
-    Return the key prefix of the change feed to which an encoded checkpoint belongs,
-    without verifying its signature; empty if it is no checkpoint.
-    """
+    """Return a checkpoint's key prefix, unverified; empty if it is no checkpoint."""
     parts = _labelled(checkpoint, CHECKPOINT)
     return checkpoint_prefix(parts[0][1]) if parts else ""

@@ -1,7 +1,4 @@
-"""
-Builds the two HTTP servers of the process of a group (shard): for its own port, and for
-the public port that all groups of the machine share (G2).
-"""
+"""Builds the two HTTP ports of a group's process: its own and the public one (G2)."""
 
 from __future__ import annotations
 
@@ -34,10 +31,7 @@ group's own port, the number of that group."""
 
 
 class LinkedGroups(NamedTuple):
-    """
-    Gives the HTTP API of one group (shard) access to the keys and change feeds of the
-    machine's other groups.
-    """
+    """Gives the HTTP API access to the keys and feeds of the machine's other groups."""
 
     links: Links
     parts: GroupParts
@@ -75,12 +69,9 @@ class LinkedGroups(NamedTuple):
 
 def make_ports(node: NodeApi, site: Site, links: Links) -> tuple[Site, Site]:
     """
-    Return the HTTP server factories for the separate port of this group (shard) and for
-    the public port that all groups share, and register the procedures that the others
-    call.
+    Return the sites for the group's port and the public port; serve the other groups.
 
-    :param site: the HTTP server factory with this group's routes, built with
-        ``LinkedGroups``.
+    :param site: has the routes of this group, with ``LinkedGroups``.
     """
     serve_relayed(links, site)
     serve_lists(links, node)

@@ -1,5 +1,5 @@
 """
-Relays HTTP requests to the process of the group (shard) that has their key (G4).
+Relays HTTP requests to the process of the group that has their key (G4).
 
 Invariants: a request is passed on at most once.  The process that answers it checks its
 access token and its own limits again; the one that has the client counts it.
@@ -34,19 +34,12 @@ class Relayed(NamedTuple):
 
     @classmethod
     def of(cls, request: HttpRequest) -> Relayed:
-        """
-        Return the parts of an HTTP request that are sent to the process of another
-        group (shard), which is to answer it.
-        """
         return cls(
             request.method, request.path, request.query, request.headers, request.body
         )
 
     def request(self) -> HttpRequest:
-        """
-        Rebuild the HTTP request that the process of another group (shard) has relayed,
-        so that this process can route it.
-        """
+        """Return the request for the routes of this process."""
         method, path, query, headers, body = self
         return HttpRequest(method, path, query, headers, len(body), body)
 
@@ -55,17 +48,14 @@ HTTP: Procedure[Relayed, Answer] = Procedure("http", Relayed, Answer)
 LONG_HTTP: Procedure[Relayed, Answer] = Procedure(
     "long http", Relayed, Answer, limit_s=CALL_S + Settings().long_read_s
 )
-"""The remote procedure that relays an HTTP request with a large body to another group's
-process; it has a longer timeout than the usual one."""
+"""The HTTP relay with a longer time limit, for large values."""
 COMMANDS: Procedure[tuple[int, Relayed], tuple[Answer, bool]] = Procedure(
     "commands", tuple[int, Relayed], tuple[Answer, bool], limit_s=LONG_HTTP.limit_s
 )
-"""The remote procedure that relays an HTTP request with Redis commands to another
-group's process, with a unique number (ticket) for it.  It returns the answer, and
-whether the commands have popped list elements, which ``SENT`` must then confirm."""
+"""The HTTP relay for commands, with a ticket.  It also returns whether they have
+popped, which ``SENT`` must then confirm."""
 SENT: Procedure[tuple[int, bool], None] = Procedure("sent", tuple[int, bool], None)
-"""The one-way call that tells a group whether the answer to relayed Redis commands was
-sent to the client.  The group then confirms or undoes their list pops (R43)."""
+"""Says whether the answer for a ticket was sent, to confirm or undo its pops (R43)."""
 
 
 def relay(
@@ -75,8 +65,7 @@ def relay(
     procedure: Procedure[Relayed, Answer] = HTTP,
 ) -> Deferred[Answer]:
     """
-    Have the process of a group (shard) answer an HTTP request; fail with a ``KVSError``
-    if it cannot.
+    Relay an HTTP request to a group; fail with a ``KVSError`` if it cannot answer.
     """
     is_large = len(request.body) > LARGE_BYTES
     return links.call(group, LONG_HTTP if is_large else procedure, Relayed.of(request))
@@ -84,10 +73,10 @@ def relay(
 
 def relay_commands(links: Links, group: int, request: HttpRequest) -> Deferred[Answer]:
     """
-    Relay an HTTP request with Redis commands to the process of another group (shard).
+    Relay an HTTP request with Redis commands to another group.
 
-    If the commands pop list elements, this process reports whether it has sent the
-    response to the client.  The group then confirms or undoes the pops (R43).
+    If they pop, this process reports whether it has sent the response to the client.
+    The group then confirms or undoes the pops (R43).
     """
     ticket = next(links.tickets)
 
@@ -110,10 +99,7 @@ def relay_commands(links: Links, group: int, request: HttpRequest) -> Deferred[A
 
 
 def serve_relayed(links: Links, site: Connections) -> None:
-    """
-    Register the remote procedures by which this group (shard) answers, with its own
-    routes, the HTTP requests that the other groups' processes relay to it.
-    """
+    """Answer the HTTP requests that other groups relay, with this group's routes."""
     state = site.state
     unsent: dict[int, HttpRequest] = {}
 

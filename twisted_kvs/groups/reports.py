@@ -1,7 +1,5 @@
 """
-Merges the status and activity reports of all groups (shards) of a machine (G6).
-
-This module does no I/O.
+Merges the status and activity reports of all groups of a machine; no I/O (G6).
 
 Invariant: the status of a machine has every field of that of a node, with the same
 type.  Amounts are sums, and for everything else the worst group counts.
@@ -24,7 +22,7 @@ without a rule takes the first value."""
 
 def machine_status(groups: Sequence[Fields]) -> Fields:
     """
-    Merge the status reports of a machine's groups (shards) into one.
+    Merge the status reports of a machine's groups into one.
 
     :param groups: the status of each group, or only ``group`` and ``error`` if it has
         none; at least one has.
@@ -45,11 +43,10 @@ def machine_status(groups: Sequence[Fields]) -> Fields:
 
 def _peer(name: str, groups: Sequence[Fields]) -> Fields:
     """
-    Merge what the status reports of a machine's groups (shards) say about one peer.
+    Merge what the groups report about one peer.
 
-    A proxy always lags and has no data.  So for the peer's catch-up state, and for
-    whether its data equals this node's, groups in which it is a proxy count only if it
-    is one in all.
+    A proxy always lags and has no data.  So for catch-up state and equality, groups in
+    which the peer is a proxy count only if it is one in all.
     """
     groups = [one for one in groups if name in one["peers"]]
     held = [one for one in groups if name in one["replicas"]] or groups
@@ -61,10 +58,7 @@ def _peer(name: str, groups: Sequence[Fields]) -> Fields:
 
 
 def _combine(groups: Sequence[Fields], rules: _Rules) -> Fields:
-    """
-    Merge the status fields of the groups (shards), each with its function in ``rules``;
-    a field is null only if it is null in all groups.
-    """
+    """Merge the groups' fields by ``rules``; a field is null only if it is in all."""
     combined = {}
     for name in groups[0]:
         values = [one[name] for one in groups if one[name] is not None]
@@ -144,8 +138,7 @@ def machine_activity(
     groups: Sequence[RecentActivity], *, whole: bool
 ) -> RecentActivity:
     """
-    Merge the request rates and key counts of a machine's groups (shards) into one
-    report.
+    Merge the request rates and key counts of a machine's groups into one report.
 
     :param whole: whether all groups have answered; if not, ``counted_s_ago`` is None,
         which marks the key counts as incomplete.

@@ -1,5 +1,5 @@
 """
-Routes HTTP requests at a machine with several groups (shards) (G2).
+Routes HTTP requests at a machine with several groups (G2).
 
 Both HTTP ports of a group's process answer for all keys.  The routes for operators
 cover the whole machine at the public port, and one group at that group's own port.
@@ -22,22 +22,14 @@ from .links import Links
 from .relay import relay
 
 OfMachine: TypeAlias = Mapping[bytes, Callable[[HttpRequest], Deferred[Answer]]]
-"""The handlers of the HTTP requests, such as status and health checks, whose answers
-cover all groups (shards) of the machine, by path."""
+"""The HTTP operations that answer for the whole machine, by path."""
 
 
 class GroupRouter:
-    """
-    Routes an HTTP request at a sharded machine: to this process's group (shard), to the
-    group that has the request's key, or to all groups.
-    """
+    """Routes an HTTP request to this group, to the group of its key, or to all."""
 
     def __init__(self, links: Links, match: Match, of_machine: OfMachine) -> None:
-        """
-        Prepare to route HTTP requests among the groups (shards) of a machine.
-
-        :param match: finds the routes of this group.
-        """
+        """:param match: finds the routes of this group."""
         self._slot_range, self._match, self._of_machine = (
             links.slot_range,
             match,
@@ -48,10 +40,7 @@ class GroupRouter:
         ]
 
     def match_own(self, request: HttpRequest) -> Route:
-        """
-        Return the route of an HTTP request at the separate port of this group (shard):
-        relayed if another group has its key, else handled here.
-        """
+        """Return the route of a request at the group's own port."""
         route, key = self._match(request), request.key
         if key and key not in RESERVED:
             owner = self._slot_range.owner(slot_of_key(key))
@@ -60,10 +49,7 @@ class GroupRouter:
         return route
 
     def match_public(self, request: HttpRequest) -> Route:
-        """
-        Return the route of an HTTP request at the public port that all groups (shards)
-        share: as ``match_own``, but operators' requests cover all groups.
-        """
+        """Return the route of a request at the public port."""
         route = self.match_own(request)
         # A client may have escaped letters of a reserved name.
         path = request.path

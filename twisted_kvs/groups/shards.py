@@ -1,5 +1,5 @@
 """
-Cluster topology and pub/sub across all groups (shards), for the Redis port (G7).
+Cluster topology and pub/sub across all groups, for the Redis port (G7).
 
 Invariant: a silent process of another group delays a client once, briefly, and fails no
 command.
@@ -33,8 +33,7 @@ SUBSCRIBERS: Procedure[CountSubscribers, dict[bytes, int]] = Procedure(
     "subscribers", CountSubscribers, dict[bytes, int]
 )
 MARGIN_S = 0.2
-"""Seconds added to the timeout of a call to another group's process, beyond the time
-for which that process may itself wait for its peers on other machines."""
+"""How much longer a process waits for another group than that waits for its peers."""
 ADDRESSES_MAX = 16
 """Cache size for the shard list that Redis Cluster clients get: it is kept for each
 local address at which clients connect, up to this many."""
@@ -52,8 +51,8 @@ class LinkedShards(Shards):
         super().__init__(node, master, session)
         self._links, self.slot_range = links, links.slot_range
         self._skipped_until = dict.fromkeys(links.by_group, 0.0)
-        """For each group whose process has timed out, the time until which Redis
-        clients do not wait for it; an answer from that process ends this early."""
+        """For each silent group, until when no client waits for it, unless it
+        answers."""
         self._described: LruCache[Address, tuple[float, list[Shard]]] = LruCache(
             ADDRESSES_MAX, size=lambda *_: 1
         )
@@ -63,10 +62,7 @@ class LinkedShards(Shards):
         links.serve(SUBSCRIBERS, super().count)
 
     async def describe(self, reached: Address) -> list[Shard]:
-        """
-        Return the nodes of each group (shard) with their Redis addresses, for Redis
-        Cluster clients; the result is cached for ``PROBE_KEPT_S``.
-        """
+        """Return the nodes of each group; the result is cached for ``PROBE_KEPT_S``."""
         now, number = self._node.runtime.now, self.slot_range.number
         until, shards = self._described.get(reached) or (0.0, [])
         if now() < until:
@@ -88,8 +84,7 @@ class LinkedShards(Shards):
 
     def _guess(self, own: Shard, group: int) -> Shard:
         """
-        Guess the Redis addresses to give cluster clients for a group (shard) whose
-        process on this machine is silent or not ready.
+        Guess the nodes of a group whose process is silent or not ready.
 
         Every machine has a process of that group, and each of these takes its commands.
         """
@@ -98,10 +93,7 @@ class LinkedShards(Shards):
         return {name: _above(own[name], distance) for name in others or own}
 
     def publish(self, channel: bytes, text: bytes) -> Awaitable[int]:
-        """
-        Publish a pub/sub message in every group (shard), each of which delivers it to
-        its subscribers on all machines; return the total count of receivers.
-        """
+        """Let each group deliver to its subscribers; return the number of receivers."""
         # Publish in this group first, so that after an error no subscriber has the
         # message.
         here = super().publish(channel, text)
@@ -114,7 +106,7 @@ class LinkedShards(Shards):
         return add_up()
 
     async def count(self, question: CountSubscribers) -> Counter[bytes]:
-        """Count the pub/sub subscribers of all groups (shards) that answer."""
+        """Add up the subscribers of all groups that answer."""
         total = await super().count(question)
         wait_s = self._node.settings.read_try_s
         for told in await self._ask_all(SUBSCRIBERS, lambda _: question, wait_s=wait_s):
@@ -129,8 +121,7 @@ class LinkedShards(Shards):
         wait_s: float,
     ) -> Deferred[list[_R | None]]:
         """
-        Call a remote procedure in all other groups (shards) of this machine, and return
-        each result; None for a group that refuses or is silent.
+        Call all other groups and return each result; None if it refuses, or is silent.
 
         :param wait_s: how long a group may wait for its peers.
         :raises TooLarge: if a group raises it, since the client must then ask for less.
@@ -172,17 +163,10 @@ class LinkedShards(Shards):
 
 
 def shards_of(links: Links | None) -> Callable[[NodeApi, Master, RedisSession], Shards]:
-    """
-    Return the factory of the object that answers CLUSTER, PUBLISH and PUBSUB at the
-    Redis port: across all groups (shards), or for an unsharded node if ``links`` is
-    None.
-    """
+    """Return the factory of a Redis port's ``Shards``; without groups, pass None."""
     return partial(LinkedShards, links) if links else Shards
 
 
 def _above(address: Address, distance: int) -> Address:
-    """
-    Return the Redis address of the group (shard) of the same machine whose number is
-    ``distance`` higher: the groups have consecutive ports (G2).
-    """
+    """Return the Redis address of a higher group: their ports are consecutive (G2)."""
     return address[0], address[1] + distance

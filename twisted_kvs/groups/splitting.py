@@ -1,6 +1,5 @@
 """
-The data directory of a machine with groups (shards), and its split into more groups
-(G8).
+The data directory of a machine with groups, and its split into more groups (G8).
 
 The directory keeps ``kvs.lock``, which the launcher holds, and ``kvs.identity``, which
 says how many groups it has.  ``groups-4/2`` is the ordinary data directory of group 2
@@ -50,21 +49,19 @@ from twisted_kvs.storage.narrowing import narrow_database
 from twisted_kvs.storage.schema import FORMAT_MIN, look_over
 
 GROWTH = 1.25
-"""The free disk space needed to split a store among more groups (shards), as a multiple
-of its size.  Copies take about the space of their original, but pages may be filled
-less well."""
+"""Free space that a split needs, as a multiple of a store's size.  Copies take about
+the space of their original, but pages may be filled less well."""
 UPGRADE_GROWTH = 2.5
-"""The free disk space needed to split a store of the oldest format among more groups
-(shards), as a multiple of its size.  Such a store is first rewritten in place, through
-its write-ahead log."""
+"""Free space that the split of a store of the oldest format needs, as a multiple of its
+size.  Such a store is first rewritten in place, through its write-ahead log."""
 GROUP_BYTES = MIB
 """Extra space that a split needs for each group.  Each new store has all version
-vectors and actors (writer ids), and needs a log when it is opened."""
+vectors and actors, and needs a log when it is opened."""
 PROGRESS_S = 5.0
 
 
 def directory_of(root: Path, slot_range: SlotRange) -> Path:
-    """Return the data directory of a group (shard), given that of its machine."""
+    """Return the data directory of a group, given that of its machine."""
     if slot_range.groups == 1:
         return root
     return _finished(root, slot_range.groups) / str(slot_range.number)
@@ -72,8 +69,7 @@ def directory_of(root: Path, slot_range: SlotRange) -> Path:
 
 def check(root: Path, groups: int, *, name: Name, secrets: Secrets) -> None:
     """
-    Check that a data directory is this machine's, and has at most ``groups`` groups
-    (shards).
+    Check that a data directory is this machine's, and has at most ``groups`` groups.
 
     Nothing is changed, and nothing stays open: this is for use before a daemon forks.
 
@@ -125,10 +121,7 @@ def _remove_data(directory: Path) -> None:
 
 
 def _remove_groups(place: Path) -> None:
-    """
-    Delete the database files of all groups (shards) under a directory, and then the
-    directories that are empty.
-    """
+    """Remove the stores of all groups in a directory, and the directories if empty."""
     stores = [place / str(number) for number in range(COUNTS[-1])]
     for store in filter(Path.is_dir, stores):
         _remove_data(store)
@@ -141,10 +134,7 @@ def _remove_groups(place: Path) -> None:
 
 
 class _Original(NamedTuple):
-    """
-    An existing database whose keys are to be copied into several new ones, because the
-    number of groups (shards) was raised.
-    """
+    """A store that is to be split."""
 
     label: int
     database: Path
@@ -155,31 +145,20 @@ class _Original(NamedTuple):
     def checked(
         cls, slot_range: SlotRange, database: Path, identity: Identity
     ) -> _Original:
-        """
-        Inspect a database that is to be split among more groups (shards), and return
-        its format and number of versions along with its path.
-
-        :raises StoreRefused: if a node would not start with the store.
-        """
+        """:raises StoreRefused: if a node would not start with the store."""
         format_, record = look_over(database, identity.store)
         return cls(slot_range.label, database, format_, record.visible if record else 0)
 
     @property
     def room_bytes(self) -> int:
-        """
-        The free disk space needed to copy this database into those of the new groups
-        (shards).
-        """
+        """The free disk space that the split of this store needs."""
         files = database_files(self.database)
         growth = UPGRADE_GROWTH if self.format == FORMAT_MIN else GROWTH
         return int(growth * sum(file.stat().st_size for file in files))
 
 
 class _Machine:
-    """
-    Checks and locks a machine's data directory, and splits its stores into the
-    configured number of groups (shards).
-    """
+    """The data directory of a machine that starts with some number of groups."""
 
     _log = Logger()
 
@@ -210,12 +189,7 @@ class _Machine:
         return [place for place in places if place.exists()]
 
     def prepare(self, held: ExitStack) -> None:
-        """
-        Lock the machine's data directory, and split its stores if it has fewer groups
-        (shards) than are configured.
-
-        :param held: the exit stack that will release the directory's lock.
-        """
+        """:param held: gets the lock of the directory."""
         identity = self._own.acquire()
         held.callback(self._own.release)
         self._check_count(identity)
@@ -250,8 +224,7 @@ class _Machine:
 
     def _inspect(self, store: StoreDirectory, slot_range: SlotRange) -> Identity | None:
         """
-        Return the content of a store's ``kvs.identity``; None if it has none.  If the
-        store is that of another group (shard), raise ``StoreRefused`` and name it.
+        Return a store's identity, if any; refuse another group's store, naming it.
         """
         try:
             return store.inspect()
@@ -271,8 +244,7 @@ class _Machine:
         self, identity: Identity, locks: ExitStack
     ) -> list[tuple[SlotRange, Path, Identity]]:
         """
-        Lock the existing store of each group (shard) in the data directory; return for
-        each its hash slots, its database file and the content of its ``kvs.identity``.
+        Lock the existing stores; return each group with its database and identity.
         """
         if identity.parts == 1:
             return [(WHOLE, self._own.database, identity)]
@@ -350,11 +322,7 @@ class _Machine:
         )
 
     def _finish(self, groups: int) -> None:
-        """
-        Complete or undo a split into more groups (shards): rename the new stores into
-        place if they are for ``groups``, the number recorded in ``kvs.identity``;
-        remove those of any other unfinished split.
-        """
+        """Rename the copies of a recorded split into place; remove all other copies."""
         for place in self.unfinished():
             if place == _unfinished(self._root, groups):
                 # A process that was killed may not have synced its record.
@@ -375,10 +343,7 @@ class _Machine:
 
 
 class _Progress:
-    """
-    Logs the progress of splitting a data directory into more groups (shards); logs
-    nothing if there is no data.
-    """
+    """Logs how far a split is; nothing if there is no data."""
 
     _log = Logger()
 

@@ -37,8 +37,8 @@ LOADS_MAX = 16
 a few MiB, and more of them at once would not be faster."""
 TOO_LATE = "overloaded: this node gets more requests than it can answer in time"
 TURN_LEAST_S = 0.025
-"""The lower bound of the time budget for serving HTTP clients in one reactor turn.
-Lasting overload shrinks the budget down to this."""
+"""The least time for serving HTTP clients in one reactor turn, to which lasting
+overload shrinks it."""
 TURN_S = 0.2
 """The most time for serving HTTP clients in one reactor turn; later requests get 503.
 A request may wait for one turn, for the rest of the next, and for the disk.  With 0.5 s
@@ -50,18 +50,13 @@ class Limited:
     """Counts the use of a resource, and raises ``Overloaded`` above its limit."""
 
     def __init__(self, most: int, what: str) -> None:
-        """
-        Start counting the use of a resource whose limit is ``most``; ``what`` names its
-        unit in the overload error.
-        """
+        """:param what: names the unit in the error message."""
         self._most = most
         self._what = what
         self.used = 0
 
     def check(self, more: int) -> None:
-        """
-        Raise ``Overloaded`` if ``more`` units of the resource would exceed its limit.
-        """
+        """Raise ``Overloaded`` if ``more`` would exceed the limit."""
         if self.used + more > self._most:
             raise Overloaded(
                 f"overloaded: the limit of {self._most} {self._what} is reached"
@@ -87,10 +82,7 @@ class Turn:
 
     @property
     def spent(self) -> bool:
-        """
-        Whether this reactor turn has used up its time budget for HTTP clients, so that
-        further requests are refused.
-        """
+        """Whether this turn has taken so long that further requests are refused."""
         began = self._began
         return began is not None and self._clock.seconds() - began > self._budget_s
 
@@ -110,8 +102,7 @@ class Turn:
 
     def shorten_next(self) -> None:
         """
-        Halve the next reactor turn's time budget for HTTP clients, because too many
-        requests are in flight.
+        Halve the next turn's time, because too many requests are in flight.
 
         A write needs several turns until its answer, so long turns would make it late.
         """

@@ -25,24 +25,19 @@ class Activity(enum.Enum):
     """The state of an incoming connection, from idle to closing."""
 
     IDLE = "idle"
-    """The state of a connection on which no request is in progress."""
+    """No request is in progress."""
     RECEIVING = "receiving"
-    """The state of a connection from the first byte of a request to its last."""
+    """From the first byte of a request to its last."""
     ANSWERING = "answering"
-    """The state of a connection from the last byte of a request to its answer."""
+    """From the last byte of a request to its answer."""
     LINGERING = "lingering"
-    """The state of a connection that has sent its last answer, but stays open and drops
-    input, so that a TCP reset does not destroy that answer."""
+    """The last answer is sent.  Input is dropped, so that no TCP reset destroys it."""
     CLOSING = "closing"
-    """The state of a connection that drops input, and closes when its last answers are
-    sent."""
+    """Input is dropped; the last answers are being sent."""
 
 
 class CountedConnection(Protocol):
-    """
-    The interface of an HTTP or Redis connection through which its listening port
-    enforces time limits and the connection limit, and closes it.
-    """
+    """What a port calls on its HTTP or Redis connections to enforce its limits."""
 
     def check(self, now: float) -> None:
         """Close the connection if it exceeds a time limit."""
@@ -58,22 +53,16 @@ class CountedConnection(Protocol):
         """Send the answers buffered in this reactor turn, and resume reading."""
 
     def close(self) -> None:
-        """
-        Close the connection gracefully: now if it is idle, else after the answer to the
-        request in progress.
-        """
+        """Close now if idle, else after the answer to the request in progress."""
 
     def give_way(self) -> None:
         """Close this idle connection, to make room for a new one."""
 
     def turn_away(self) -> None:
-        """
-        Close this connection, which was accepted above the connection limit, with an
-        error; even during a request.
-        """
+        """Close this surplus connection with an error, even during a request."""
 
     def abort(self) -> None:
-        """Abort the connection now, without answering a request in progress."""
+        """Close now, without an answer."""
 
 
 class ConnectionLimit:
@@ -84,8 +73,7 @@ class ConnectionLimit:
         self._clients: dict[CountedConnection, None] = {}
         self._peers: dict[CountedConnection, None] = {}
         self.surplus: dict[CountedConnection, None] = {}
-        """The connections that were accepted although the connection limit was reached,
-        the oldest first.  They serve only peers and probes."""
+        """The surplus connections, the oldest first."""
         # The one that has been idle longest comes first.
         self._idle: dict[CountedConnection, None] = {}
 
@@ -95,10 +83,7 @@ class ConnectionLimit:
 
     @property
     def clients(self) -> int:
-        """
-        The number of client connections that count towards the connection limit; peers
-        and connections accepted above the limit do not.
-        """
+        """The number of connections that count: neither peers' nor surplus ones."""
         return len(self._clients)
 
     @property
@@ -139,9 +124,7 @@ class ConnectionLimit:
             self._peers[connection] = None
 
     def check(self, connection: CountedConnection) -> None:
-        """
-        Raise ``Overloaded`` if this client connection was accepted above the limit.
-        """
+        """Raise ``Overloaded`` if the connection is surplus."""
         if connection in self.surplus:
             raise Overloaded(
                 f"overloaded: the limit of {self._connections_max} connections is "

@@ -16,39 +16,27 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from .outbox import Outbox, reading_limit_s
 
 POLL_S = 0.05
-"""How often a connection checks whether the reply to a Redis pop command has left its
-send buffers, after which the pop is confirmed."""
+"""How often the send buffers are checked while they hold the reply to a pop."""
 RESET_S = 0.3
-"""How long to wait for a TCP reset after replying to a pop, if the client has ended its
-input.  A closed socket answers data with a reset within this time; nothing else
-distinguishes it from a half-closed one that still reads."""
+"""A closed socket answers data with a TCP reset within this time.  Nothing else tells
+it from a client that has only ended its input, and still reads."""
 
 
 class _Delivery(Struct):
-    """
-    A reply with popped elements that may not have left this machine yet; the pops are
-    undone if it never does.
-    """
+    """The unconfirmed pops of one reply."""
 
     outcome: object
     settle: Callable[[bool], None]
     end: int = 0
-    """The byte offset in the socket's output at which the reply to a Redis pop command
-    ends; the pop becomes final when the socket has sent that much.  Until the reply is
-    written, the offset counts back from the end of the replies that are written with
-    it."""
+    """The offset after the reply in the socket's output.  Until the reply is written,
+    it counts back from the end of the replies that are written with it."""
     not_before: float = 0.0
-    """The time before which a Redis pop does not become final, because its client had
-    closed its sending side before the reply, and a TCP reset may still show that the
-    client is gone; else 0."""
+    """Until when a reset may come, if the client's input had ended before the reply."""
     deadline: float = 0.0
 
 
 class Deliveries:
-    """
-    Tracks one connection's replies to Redis pop commands until they have left this
-    machine, so that the pops are undone if the connection breaks before.
-    """
+    """The pops of one connection whose replies have not left this machine."""
 
     def __init__(self, outbox: Outbox, clock: IReactorTime) -> None:
         self._outbox, self._clock = outbox, clock
@@ -58,20 +46,15 @@ class Deliveries:
         self._then: Callable[[], None] | None = None
 
     def add(self, outcome: object, settle: Callable[[bool], None]) -> None:
-        """
-        Track the reply to a Redis pop command, so that the pop can be undone if the
-        reply is never transmitted.  ``settle`` is called once, with whether the reply
-        has left this machine.
-        """
+        """Track a reply with pops; ``settle`` is told once whether it has left."""
         self.unwritten.append(_Delivery(outcome, settle))
 
     def place(self, outcomes: Sequence[object], sizes: Sequence[int]) -> None:
         """
-        Record where each reply to a pop command ends among the replies of a Redis
-        pipeline.
+        Record where each reply of a pipeline ends.
 
-        The connection may break between them; then only the pops whose replies were not
-        transmitted are undone.
+        If the connection breaks between them, only the pops of unsent replies are
+        undone.
         """
         ends, end = {}, -sum(sizes)
         for outcome, size in zip(outcomes, sizes, strict=True):
@@ -80,10 +63,7 @@ class Deliveries:
             one.end = ends.get(id(one.outcome), 0)
 
     def send(self, replies: bytes) -> None:
-        """
-        Send encoded replies to a client, and poll the socket until those to pop
-        commands have left this machine; only then are the pops final.
-        """
+        """Send replies, and poll the socket until those to pops have left."""
         outbox, now = self._outbox, self._clock.seconds()
         not_before = now + RESET_S if outbox.closed_by_peer() else 0.0
         outbox.put(replies, counted=len(replies))
@@ -98,10 +78,7 @@ class Deliveries:
             self._poll()
 
     def confirm_sent(self) -> None:
-        """
-        Make the Redis pops final whose replies have left this machine, so that a broken
-        connection no longer undoes them; the socket must still be open.
-        """
+        """Confirm the pops whose replies have left; the socket must still be open."""
         if not self._written:
             return
         socket, now = self._outbox.socket, self._clock.seconds()
@@ -125,27 +102,18 @@ class Deliveries:
             self._then()
 
     def when_settled(self, then: Callable[[], None]) -> None:
-        """
-        Call ``then`` as soon as no reply to a Redis pop command waits for confirmation
-        that it has left this machine.
-        """
+        """Call ``then`` as soon as no reply to a pop is on its way."""
         if self._written:
             self._then = then
         else:
             then()
 
     def is_overdue(self, now: float) -> bool:
-        """
-        Return whether the reply to a Redis pop command is still unsent after its time
-        limit, because the client reads too slowly.
-        """
+        """Return whether the client takes too long to read the reply to a pop."""
         return bool(self._written) and now > self._written[0].deadline
 
     def abandon(self) -> None:
-        """
-        Let the primary put back the elements of Redis pops whose replies may not have
-        reached the client, because the connection is gone.
-        """
+        """Let the primary undo the unconfirmed pops, because the connection is gone."""
         for one in (*self._written, *self.unwritten):
             one.settle(False)
         self._written, self.unwritten = deque(), []

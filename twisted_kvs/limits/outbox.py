@@ -22,15 +22,11 @@ CLOSE_S = 15.0
 """Time limit for a client to read its answers, plus one second per
 ``BYTES_PER_S_MIN`` of them; then the connection is aborted."""
 BYTES_PER_S_MIN = 64 * 1024
-"""The lowest rate at which a client must read its answers, after a grace period of
-``CLOSE_S``; a slower client is disconnected."""
+"""The lowest rate at which a client must read its answers; see ``CLOSE_S``."""
 
 
 def reading_limit_s(size: int) -> float:
-    """
-    Return the seconds in which a client must read answers of ``size`` bytes, or be
-    disconnected.
-    """
+    """Return the time limit for a client to read answers of so many bytes."""
     return CLOSE_S + size / BYTES_PER_S_MIN
 
 
@@ -41,16 +37,13 @@ class Outbox:
         self, transport: ITransport, unread: Limited, *, now: Callable[[], float]
     ) -> None:
         """
-        Create the empty output buffer of a client's connection.
-
-        :param unread: counts the bytes of unread answers on all connections.
-        :param now: returns monotonic seconds.
+        :param unread: counts the unread answers of all connections.
+        :param now: monotonic seconds.
         """
         sender = sender_of(transport)
         self._send, self.closed_by_peer = sender.send, sender.closed_by_peer
         self.socket = sender.sender if isinstance(sender, TlsConnection) else sender
-        """The connection's TCP-level sender, underneath any TLS layer; it knows how
-        many bytes have left this machine."""
+        """The sender below TLS, which knows how much has left this machine."""
         self._all, self._now = unread, now
         self._waiting: list[bytes] = []
         self._full_since = 0.0
@@ -87,21 +80,17 @@ class Outbox:
                 self._full_since = self._now()
 
     def forget(self) -> None:
-        """
-        Stop counting this connection's answers against the memory limit for unread
-        answers: the client has read them, or has disconnected.
-        """
+        """Release the unread bytes: the client has read them, or has disconnected."""
         if self.unread_bytes:
             self._all.used -= self.unread_bytes
             self.unread_bytes = 0
 
     def is_overdue(self, sent_bytes: int = 0) -> bool:
         """
-        Return whether the client reads its answers so slowly that it should be
-        disconnected.
+        Return whether the client reads its answers too slowly.
 
-        :param sent_bytes: the bytes of further requests that the client has sent
-            meanwhile; they extend the time limit.
+        :param sent_bytes: the bytes that the client has sent meanwhile; they extend its
+            time.
         """
         if not (self.full and self.unread_bytes):
             return False

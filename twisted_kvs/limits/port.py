@@ -14,8 +14,7 @@ from .admission import PortState
 from .connection_limit import CountedConnection
 
 SWEEP_S = 1.0
-"""How often the open connections of the HTTP and Redis ports are checked against their
-time limits."""
+"""How often connections are checked against their time limits."""
 SUSPENDED_S = SWEEP_S + 3.0
 """If the periodic check of connections has not run for this long, the process or its
 machine was suspended."""
@@ -29,7 +28,7 @@ class Port:
     def __init__(self, state: PortState, reactor: IReactorTime) -> None:
         self.state, self.reactor = state, reactor
         self.closing = False
-        """Whether the port is shutting down; each connection then closes after its next
+        """Whether the port stops, so that each connection closes after its next
         answer."""
         self._swept = reactor.seconds()
         self._open: dict[CountedConnection, None] = {}
@@ -78,10 +77,7 @@ class Port:
                 connection.outlive_pause()
 
     def sweep(self) -> None:
-        """
-        Close the port's connections that exceed a time limit, now and every
-        ``SWEEP_S``.
-        """
+        """Check all connections now, and again every ``SWEEP_S``."""
         self.notice_pause()
         self._sweep_call = self.reactor.callLater(SWEEP_S, self.sweep)
         for connection in list(self._open):

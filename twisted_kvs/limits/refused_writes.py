@@ -12,8 +12,8 @@ from twisted.logger import Logger
 from twisted_kvs.metrics import Kind
 
 CAUSES = {403: "forbidden", 413: "too_large", 503: "unavailable", 507: "full"}
-"""The metric label for the cause of a refused write, by HTTP status.  A failed
-condition or an invalid command is an ordinary answer, and is not counted."""
+"""The cause of a refusal, by its HTTP status.  A failed condition or an invalid command
+is an ordinary answer, and is not counted."""
 LOG_INTERVAL_S = 60.0
 _WRITES = frozenset({Kind.PUT, Kind.DELETE, Kind.BATCH, Kind.BULK})
 

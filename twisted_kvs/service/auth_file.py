@@ -96,8 +96,7 @@ class AuthFile(Service):
         self._path = path
         self._mark, self._wall_us = mark, wall_us
         self._warned: set[str] = set()
-        """The names of the access tokens whose approaching expiry was already logged
-        today, so that each gets one warning a day."""
+        """Names of tokens that expire soon, and that the log has named today."""
         self._day_ends = clock.seconds() + DAY_S
         self._is_quiet = is_quiet
         self._remember = remember

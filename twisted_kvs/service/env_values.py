@@ -75,8 +75,7 @@ def parse_path(text: str, directory: str = "") -> str:
 
 def is_unclear_secret(secret: bytes) -> bool:
     """
-    Whether a configured cluster secret seems to include quotes or a comment by mistake.
-    They count as a part of the secret, so the node warns about them.
+    Whether a secret seems to include quotes or a comment, which count as its part.
     """
     return _NOT_REMOVED.fullmatch(secret) is not None
 

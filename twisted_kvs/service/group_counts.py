@@ -1,11 +1,9 @@
 """
-Diagnose members that seem dead because they have another number of groups (G8).
+Diagnose members that seem dead because they have another ``KVS_GROUPS`` (G8).
 
-A group is a shard; all machines must have the same ``KVS_GROUPS``.
-
-Machines with different numbers cannot read each other's messages, which looks like a
-wrong secret or a closed port.  But the public port of each says in a header how many
-groups it has.
+Machines with different numbers of groups cannot read each other's messages, which looks
+like a wrong secret or a closed port.  But the public port of each says in a header how
+many groups it has.
 
 Invariants: only silent members, seeds, and a node that could not be added are asked.
 The answer is not signed, so it changes only what operators are told.
@@ -46,19 +44,17 @@ LIMIT_S = 3.0
 """Timeout for asking a machine for its number of groups.  The machine waits for each of
 its processes before it answers."""
 ADDING_LIMIT_S = 0.5
-"""Timeout for asking a node for its number of groups (shards), after adding it to the
-cluster has failed.  It is what the failed probe leaves of the one second in which
-``update_view`` must answer."""
+"""Timeout for asking a node that could not be added for its number of groups: what is
+left of the second of ``update_view`` after its probe."""
 ANSWER_BYTES_MAX = 4096
 
 _HEADER = re.compile(rb"\r\nKVS-Groups: ([0-9]{1,2});", re.IGNORECASE)
 AskCount: TypeAlias = Callable[[Name], Coroutine[Any, Any, int | None]]
-"""A function that asks another machine for its number of groups (shards); its result is
-None if no machine answers."""
+"""Returns how many groups a machine has; None if no machine answers."""
 
 
 class GroupCounts:
-    """Finds unreachable members whose number of groups (shards) differs from ours."""
+    """Finds unreachable members whose number of groups differs from ours."""
 
     _log = Logger()
 
@@ -67,8 +63,7 @@ class GroupCounts:
     ) -> None:
         self.slot_range, self._clock, self._ask = slot_range, clock, ask
         self.own = range(slot_range.number, slot_range.number + 1)
-        """The groups (shards) for which this process answers without asking another
-        process."""
+        """The groups for which this process answers without asking another."""
         self.others: dict[Name, int] = {}
         """The unreachable members and seeds that have another number of groups, with
         that number."""
@@ -206,10 +201,7 @@ class PublicPorts:
 
 
 class _LiveQuestion(Protocol):
-    """
-    A minimal HTTP client that sends ``GET /health/live`` to another machine and reads
-    the beginning of the answer, which tells its number of groups (shards).
-    """
+    """Sends ``GET /health/live``, and reads the beginning of the answer."""
 
     transport: Any
 

@@ -19,8 +19,7 @@ TIMEOUT_S = 1.2
 engine allows 3 s in all."""
 DEFAULT_PORT = 8080
 ANSWER_BYTES = 64
-"""How many bytes of the node's HTTP answer the container's health check reads: enough
-for the status line."""
+"""Bytes to read of the answer: enough for the status line."""
 
 _PARTS = re.compile(r"(?<!\\):")
 _AROUND = " \t\r\n\"'"
@@ -28,8 +27,8 @@ _AROUND = " \t\r\n\"'"
 _ALL = re.compile(r"[0.:]*")
 """Matches the addresses that stand for all interfaces."""
 _ADDRESS = re.compile(r"(?:(\w+)://|tcp:)?(\[.*\]|localhost|[\d.*]*)(?::(\d+))?/?")
-"""Matches a value of ``KVS_LISTEN``, so that the health check finds the node's port.
-It repeats the forms of ``addresses.py``, which is too slow to import."""
+"""Matches a listen address.  It repeats the forms of ``addresses.py``, which is too
+slow to import."""
 
 
 def where(environment: Mapping[str, str]) -> tuple[str, int]:

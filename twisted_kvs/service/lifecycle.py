@@ -72,10 +72,7 @@ HURRIED = "second signal to stop: the drain ends early"
 
 
 class NodeLife(Protocol):
-    """
-    The methods of a node by which Twisted services start it, make it gossip, and shut
-    it down.
-    """
+    """The methods of a node that the services here call."""
 
     def start(self) -> None:
         """Start the node."""
@@ -126,19 +123,11 @@ class StartCheck(Service):
     """
 
     def __init__(self, check: Callable[[], object]) -> None:
-        """
-        Prepare a service that tests a precondition of the node's start when it is
-        started.
-
-        :param check: raises ``KVSError`` if the services after it cannot start.
-        """
+        """:param check: raises ``KVSError`` if the services after it cannot start."""
         self._check = check
 
     def startService(self) -> None:
-        """
-        Test the precondition of the node's start; if it fails, end the process with a
-        one-line message (``StartFailed``).
-        """
+        """Run the check; raise ``StartFailed`` with one line if it fails."""
         super().startService()
         try:
             self._check()
@@ -159,8 +148,6 @@ class NodeService(Service):
         warnings: Sequence[str] = (),
     ) -> None:
         """
-        Wrap a node in a Twisted service that starts and stops it.
-
         :param start_lines: logged at the start, before the warnings.
         :param warnings: log lines about doubtful settings.
         """
@@ -209,8 +196,6 @@ class GossipService(Service):
         jitter: float,
     ) -> None:
         """
-        Prepare the timer for periodic gossip rounds; it starts with the service.
-
         :param gossip_round: starts exchanges and does not wait for them.
         :param jitter: the largest deviation from ``interval_s`` between two rounds, as
             a fraction of it.
@@ -225,7 +210,6 @@ class GossipService(Service):
         self._pending: IDelayedCall | None = None
 
     def startService(self) -> None:
-        """Start the periodic gossip rounds, after a random part of their interval."""
         super().startService()
         self._loop = LoopingCall(self._beat)
         self._loop.clock = self._clock

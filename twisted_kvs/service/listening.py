@@ -45,11 +45,7 @@ class PortService(MultiService):
     """Opens a port; if that fails, the error names the setting that chose it."""
 
     def __init__(self, port: IService, *, given: str) -> None:
-        """
-        Wrap the service that listens on a port, to explain a failure to open it.
-
-        :param given: the setting that chose the port, and its value, for errors.
-        """
+        """:param given: the setting that chose the port, and its value, for errors."""
         super().__init__()
         port.setServiceParent(self)
         self._given = given

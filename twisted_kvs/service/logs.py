@@ -105,10 +105,7 @@ class LogStyle:
         return FileLogObserver(out, line)
 
     def filtered(self, observer: ILogObserver) -> ILogObserver:
-        """
-        Wrap a log observer so that it gets only the events at or above the configured
-        log level, and everything that the process prints to standard error.
-        """
+        """Return an observer that drops events below the level, except for stderr."""
         level = LogLevel.levelWithName(self.level)
         predicate = _FromLevel(level)
         # At level info Twisted's HTTP client logs every unexpected 1xx response.  With
@@ -263,19 +260,12 @@ class LoggedService(MultiService):
     """A service that sets the log observer of the application that it is added to."""
 
     def __init__(self, observer: ILogObserver | None) -> None:
-        """
-        Keep an observer until the service is added to an application.
-
-        :param observer: None: Twisted's own observer stays in place.
-        """
+        """:param observer: None: Twisted's own observer stays in place."""
         super().__init__()
         self._observer = observer
 
     def setServiceParent(self, parent: object) -> None:
-        """
-        Add this service to a parent.  If that is a Twisted application, first install
-        our log observer in it, if there is one, so that the log has the node's format.
-        """
+        """Set the parent; if it is an application, set its observer first."""
         if self._observer is not None and isinstance(parent, Componentized):
             parent.setComponent(ILogObserver, self._observer)
         super().setServiceParent(parent)
@@ -381,10 +371,7 @@ class _WithTraceback:
 
 @implementer(ILogObserver)
 class _JsonInside:
-    """
-    A log observer that makes syslog get JSON: it formats each log event as a JSON line,
-    and passes that on as the message of a new event.
-    """
+    """Formats each event as JSON and passes that on as the message of a new event."""
 
     def __init__(self, observer: ILogObserver) -> None:
         self._observer = observer

@@ -32,8 +32,8 @@ from twisted_kvs.text import decode
 from .text_files import read_bytes
 
 LINES_MAX = 100
-"""How many lines of the secret file are searched for the secret that the node used at
-its last start, of which the data directory records a fingerprint."""
+"""How many lines of the secret file are compared with the fingerprint in the data
+directory."""
 _ACCEPTS = (
     "this node has signed with line {number}, a comment, which anyone may guess; it "
     "now signs with the first secret, and accepts that line until its next start; "
@@ -102,8 +102,7 @@ def _as_read_earlier(content: bytes) -> dict[bytes, int]:
 
 def _find_bound(secrets: dict[bytes, int], directory: Path) -> bytes | None:
     """
-    Return the cluster secret that the node used at its last start: the first of
-    ``secrets`` whose fingerprint a store in the data directory records; else None.
+    Return the first of ``secrets`` whose fingerprint a store in ``directory`` has.
     """
     stored = set()
     # A start with groups may end after only some of the stores have a new secret.

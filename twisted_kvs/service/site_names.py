@@ -7,17 +7,14 @@ from collections.abc import Mapping
 from itertools import permutations
 
 _NUMBERING = re.compile(r"[0-9]|(?<![A-Za-z])[A-Za-z]$|(?<=[a-z])[A-Z]$")
-"""Matches the digits or final letter that number a site, as in dc1, eu-west-1a and
-zoneB.  Site names that differ only in these are not reported as typos."""
+"""Matches what tells sites apart on purpose, as in dc1, eu-west-1a and zoneB."""
 _LETTERS_MIN = 4
-"""The minimum length of a site name for a one-letter difference to count as a typo.
-Shorter names, such as us and uk, differ by one letter on purpose."""
+"""Shorter names, such as us and uk, differ by one letter on purpose."""
 
 
 def similar_sites(sizes: Mapping[str, int]) -> dict[str, str]:
     """
-    Find likely typos in the names of sites (data centers or zones): map each site that
-    has only one node to another site with a similar name, if there is one.
+    Map each site with one node to a site whose name it resembles, if there is one.
 
     :param sizes: the number of nodes of each site.
     """

@@ -33,7 +33,7 @@ def parse_size(variable: Variable, text: str, least: float, most: float) -> int:
 
 
 def check_cap(settings: Settings, groups: int) -> None:
-    """Raise ``BadConfiguration`` unless each group (shard) has room for one value."""
+    """Raise ``BadConfiguration`` unless each group has room for one value."""
     cap, least = settings.data_bytes_max, settings.value_bytes_max * groups
     if cap is not None and cap < least:
         each = f" in each of {groups} groups ({GROUPS.name})" if groups > 1 else ""

@@ -51,11 +51,6 @@ class TurnProbe(Service):
     def __init__(
         self, clock: IReactorTime, *, cpu_s: Callable[[], float] = time.process_time
     ) -> None:
-        """
-        Prepare to measure the lag of the event loop.
-
-        :param cpu_s: returns the CPU time of this process in seconds.
-        """
         self._clock = clock
         self._cpu_s, self._used_s = cpu_s, cpu_s()
         self._slices: deque[float] = deque([0.0], maxlen=self.SLICES)
@@ -65,9 +60,7 @@ class TurnProbe(Service):
 
     @property
     def longest_s(self) -> float:
-        """
-        The duration of the longest event loop turn in the last minute, in seconds.
-        """
+        """The duration of the longest turn in the last minute."""
         return max(self._slices)
 
     def startService(self) -> None:

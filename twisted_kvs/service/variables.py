@@ -25,15 +25,12 @@ ENV_FILE_DOC = (
 
 @dataclass(frozen=True, slots=True)
 class Variable:
-    """
-    A setting of a node, given as a command-line option or an environment variable; the
-    option takes precedence.
-    """
+    """A setting: the option takes precedence over the environment variable."""
 
     option: str
-    """The setting's command-line option, without the leading dashes."""
+    """The command-line option, without the leading dashes."""
     name: str
-    """The name of the setting's environment variable."""
+    """The environment variable."""
     doc: str
 
     @property
