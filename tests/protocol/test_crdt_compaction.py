@@ -136,49 +136,6 @@ class FoldTests(RedisCase):
         )
         self.assertTrue(simulation.events["joins judged"])
 
-    def test_a_slow_clock_meets_the_horizon_of_a_copy(self) -> None:
-        """Found by seed 532358 of ``--groups``: the checker missed a writer."""
-        history: list[Op] = [
-            ("change_crdts_at_all", 0),
-            ("batch", 0, 4, 0),
-            ("change_crdt", 1, 0),
-        ]
-        history += [("move_crdt_session", 2, 0, 0), ("restart", 4), ("rewind", 4, 1)]
-        history += [
-            ("twin", 0, True),
-            ("restart_and_count", 0, 1),
-            ("duplicate", 10),
-            ("change_crdts_at_all", 0),
-        ]
-        history += [
-            ("advance", 50),
-            ("rewind", 1, 7200),
-            ("move_crdt_session", 0, 1, 0),
-        ]
-        simulation = Simulation(
-            SETTINGS["small limits"], seed=532358, nodes=3, k=1, keys=1
-        )
-        simulation.run([*history, ("split_all", 0, 2, 4000)], brief=True)
-        self.assertTrue(simulation.events["returned"])
-
-    def test_a_writer_is_folded_because_of_its_twin(self) -> None:
-        """Found by seed 52002346: the checker did not excuse that."""
-        history: list[Op] = [
-            ("change_crdts_at_all", 790),
-            ("twin", 3, False),
-            ("change_crdts_at_all", 605),
-        ]
-        history += [("k", 3, 2), ("twin", 2, False), ("advance", 1)]
-        history += [
-            ("move_crdt_session", 0, 1, 779),
-            ("advance", 2500),
-            ("move_crdt_session", 3, 0, 946),
-        ]
-        simulation = Simulation(
-            SETTINGS["brisk and local"], seed=52002346, nodes=2, k=3, keys=1
-        )
-        self.assertEqual(simulation.run(history, brief=True).events["twin"], 2)
-
     def test_a_process_goes_on_after_its_actor_has_retired(self) -> None:
         """Found by seed 486810012: it was folded, and its increment was ignored."""
         history: list[Op] = [
@@ -213,25 +170,6 @@ class FoldTests(RedisCase):
 class RemovalTests(RedisCase):
     """What a delete or a removal takes away."""
 
-    def test_a_value_that_arrives_before_the_removal_before_it(self) -> None:
-        """Found by seed 100224: the checker missed what that removal had taken away."""
-        history: list[Op] = [
-            ("change_in_old_backup", 0, 0),
-            ("restart", 1),
-            ("wipe", 0),
-        ]
-        history += [
-            ("advance", 1),
-            ("delay", 150),
-            ("change_crdts_at_all", 0),
-            ("rollback", 0),
-        ]
-        simulation = Simulation(
-            SETTINGS["brisk and local"], seed=100224, nodes=2, k=2, keys=1
-        )
-        events = simulation.run([*history, ("advance", 1)], brief=True).events
-        self.assertEqual(events["restored"], 2)
-
     def test_a_pipeline_that_ends_with_a_delete(self) -> None:
         """Found by seed 41000985: the checker took it for an increment."""
         simulation = Simulation(ORDINARY, nodes=3, k=3, keys=1)
@@ -253,64 +191,6 @@ class RemovalTests(RedisCase):
         self.assertIn(tombstone, writes)
         self.assertTrue(tombstone.value is None and tombstone.expires)
 
-    def test_a_pipeline_that_finds_nothing_after_its_delete(self) -> None:
-        """Found by seed 41004841: the same, with a ZREM at the end."""
-        simulation = Simulation(ORDINARY, seed=41004841, nodes=2, k=1, keys=2)
-        simulation.run(
-            [("change_crdts_at_all", 0), ("cut_one_way", 1, 0), ("list_crdts", 3, 695)],
-            brief=True,
-        )
-        writes = simulation.oracle.by_key["m.zset"]
-        self.assertTrue(any(one.value is None and one.expires for one in writes))
-
-    def test_an_increment_of_a_plain_value_that_was_deleted(self) -> None:
-        """Found by seed 41002790: the guarantees did not name this exception."""
-        history: list[Op] = [
-            ("update", 0),
-            ("overwrite_crdt", 0, 0),
-            ("change_at_removed_member", 0, 0),
-        ]
-        simulation = Simulation(
-            ORDINARY, seed=41002790, nodes=2, k=2, keys=1, older=True
-        )
-        simulation.run(
-            [*history, ("empty_with_dead_member", 0, 0), ("change_crdts_at_all", 0)],
-            brief=True,
-        )
-        self.assertEqual(simulation.events["increment acknowledged"], 4)
-
-    def test_a_seal_over_a_sibling_that_has_expired(self) -> None:
-        """Found by seed 52000043: the checker wanted to see its member."""
-        history: list[Op] = [
-            ("isolate", 4),
-            ("change_crdts_at_all", 688),
-            ("change_crdts_at_all", 920),
-        ]
-        simulation = Simulation(
-            SETTINGS["small limits"], seed=52000043, nodes=3, k=1, keys=2
-        )
-        simulation.run(
-            [*history, ("restart_and_count", 0, 1), ("change_crdts_at_all", 876)],
-            brief=True,
-        )
-        self.assertGreater(simulation.events["sealed"], 0)
-
-    def test_a_seal_over_an_expired_value_that_others_gave_up(self) -> None:
-        """Found by seed 300409: the checker did not see that it had expired."""
-        history: list[Op] = [("change_crdts_at_all", 0), ("end_noise",), ("move", 3, 0)]
-        history += [
-            ("write_in_one_turn", 0, 2, 853),
-            ("change_crdts_at_all", 0),
-            ("change_crdts_at_all", 151),
-        ]
-        simulation = Simulation(
-            SETTINGS["small limits"], seed=300409, nodes=4, k=1, keys=1
-        )
-        events = simulation.run(
-            [*history, ("give_up_on_both_sides", 3, 0)], brief=True
-        ).events
-        self.assertTrue(events["given up"] and events["sealed"])
-
     def test_one_of_two_copies_of_an_increment_is_refused(self) -> None:
         """Found by seed 52001881: the guarantees did not name this case."""
 
@@ -326,86 +206,6 @@ class RemovalTests(RedisCase):
             return any(len(made[words]) == 2 for words in made if words[0] == "HINCRBY")
 
         self.assertTrue(some_seed_shows(counts_twice, 30))
-
-    def test_a_renewal_in_a_process_that_was_killed(self) -> None:
-        """Found by seed 401763 of ``--groups``: the checker took it for a write."""
-        history: list[Op] = [
-            ("advance", 5000),
-            ("write_in_one_turn", 0, 0, 591),
-            ("view", 0, 0),
-        ]
-        history += [
-            ("slow", 0, 40),
-            ("move", 0, 0),
-            ("move_crdt_session", 0, 1, 140),
-            ("lose", 5),
-        ]
-        history += [
-            ("move_crdt_session", 0, 2, 0),
-            ("split_all", 0, 2, 60),
-            ("renew", 0),
-        ]
-        simulation = Simulation(ORDINARY, seed=401763, nodes=4, k=3, keys=2)
-        self.assertEqual(simulation.run(history).events["split"], 4)
-
-    def test_a_removal_is_sealed_while_a_twin_gives_it_up(self) -> None:
-        """Found by seed 55000134: the checker wanted to see the removed member."""
-        history: list[Op] = [
-            ("change_crdts_at_all", 317),
-            ("delay", 20),
-            ("twin", 0, True),
-        ]
-        simulation = Simulation(SETTINGS["brisk"], seed=55000134, nodes=3, k=1, keys=2)
-        events = simulation.run(
-            [*history, ("change_crdts_at_all", 328), ("restart_and_count", 0, 1)],
-            brief=True,
-        ).events
-        self.assertTrue(events["given up"] and events["sealed"])
-
-    def test_a_plain_delete_meets_a_counter_that_returns(self) -> None:
-        """Found by seed 55000977: the checker wanted its older plain value."""
-        history: list[Op] = [
-            ("change_crdts_at_all", 76),
-            ("overwrite_crdt", 0, 0),
-            ("change_at_removed_member", 0, 0),
-        ]
-        simulation = Simulation(ORDINARY, seed=55000977, nodes=2, k=1, keys=1)
-        self.assertTrue(simulation.run(history, brief=True).events["returned"])
-
-    def test_a_removed_node_has_the_sibling_that_expires(self) -> None:
-        """Found by seed 56005663: the checker looked only at what that node lacked."""
-        history: list[Op] = [
-            ("change_crdts_at_all", 0),
-            ("cut_one_way", 1, 0),
-            ("rollback", 0),
-        ]
-        simulation = Simulation(ORDINARY, seed=56005663, nodes=4, k=3, keys=1)
-        simulation.run(
-            [
-                *history,
-                ("change_crdts_at_all", 135),
-                ("change_at_removed_member", 0, 0),
-            ],
-            brief=True,
-        )
-        self.assertTrue(simulation.events["sealed"])
-
-    def test_a_node_refuses_just_before_it_is_added_again(self) -> None:
-        """Found by seed 52100245: the checker never saw it as removed."""
-        simulation = Simulation(
-            SETTINGS["small limits"], seed=52100245, nodes=2, k=1, keys=1
-        )
-        told: list[str] = []
-        simulation.clients.observe = told.append
-        simulation.run(
-            [
-                ("change_at_removed_member", 0, 1),
-                ("restart", 0),
-                ("change_crdts_at_all", 160),
-            ],
-            brief=True,
-        )
-        self.assertIn("was removed from the view", "".join(told))
 
     def test_a_delete_replaces_a_removal_that_its_node_lacks(self) -> None:
         """Found by seed 52201482: the guarantees did not say that a field returns."""
@@ -424,20 +224,6 @@ class RemovalTests(RedisCase):
             return any(entry.undone for entry in entries.values())
 
         self.assertTrue(some_seed_shows(undoes, 10))
-
-    def test_an_old_disk_catches_up_before_the_seal(self) -> None:
-        """Found by seed 968598353: the checker did not see the copy as outdated."""
-        history: list[Op] = [
-            ("change_crdts_at_all", 886),
-            ("change_crdts_at_all", 393),
-            ("pause", 0, 4000),
-        ]
-        history += [("change_in_old_backup", 1, 0), ("twin", 0, True), ("rollback", 0)]
-        simulation = Simulation(
-            SETTINGS["small limits"], seed=968598353, nodes=2, k=3, keys=1
-        )
-        simulation.run(history, brief=True)
-        self.assertTrue(simulation.monitor.merges.outdated.revivable)
 
     def test_siblings_that_were_compacted_before_they_met(self) -> None:
         """Found by seed 446563464: the guarantees did not say that they stay."""

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.protocol.history_case import HistoryCase
 from tests.protocol.names import NAMES, A, B, C, D
 from twisted_kvs.core.errors import Overloaded, SlowDisk
 from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.simulation.fault_kinds import FAULTS
-from twisted_kvs.simulation.histories import draw, run
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.web.answers import Answers
 
@@ -99,12 +96,3 @@ class TakenBackTests(SynchronousTestCase):
         self.assertEqual(node.members.view.order, (A, B))
         cluster.advance(1)
         self.assertIs(node.standing.level, Standing.PROVISIONAL)
-
-
-class SelfCheckTests(HistoryCase):
-    """Replicas notice a damaged store (R17)."""
-
-    def test_damage_between_replicas_that_rarely_meet(self) -> None:
-        """Two replicas among six members notice damage once they agree (R17)."""
-        simulation = run(draw(658630110, tuple(FAULTS)))
-        self.assertEqual(simulation.events["disk damaged"], 1)

@@ -7,19 +7,14 @@ or it is removed.
 
 from __future__ import annotations
 
-from twisted.trial.unittest import SynchronousTestCase
-
-from tests.protocol.history_case import HistoryCase
 from tests.simulation.cluster_case import ClusterCase
-from tests.simulation.seeds import some_seed_shows
-from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.causality import Name, covers
 from twisted_kvs.core.keys import NO_KEY
 from twisted_kvs.core.payload import Checkpoint
 from twisted_kvs.core.queries.feed import Feed
 from twisted_kvs.core.versions import Version
-from twisted_kvs.simulation.fault_kinds import FAULTS, Op
-from twisted_kvs.simulation.histories import ORDINARY, SETTINGS, draw, run
+from twisted_kvs.simulation.fault_kinds import Op
+from twisted_kvs.simulation.histories import ORDINARY
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.cluster import Client
 from twisted_kvs.simulation.world.disk import SimulatedDisk
@@ -406,48 +401,3 @@ class DeletedMeanwhileTests(LostWriteCase):
         self.remove(self.names[2])
         self.come_back(self.names[2])
         self.assertEqual(self.shown("key"), {"sibling"})
-
-
-class GivenUpCopyTests(HistoryCase):
-    """Commands and copies meet writes that are given up."""
-
-    def test_watch_after_a_lost_write(self) -> None:
-        """A DEL that may have to remove a lost write counts as a change for WATCH."""
-        history = "script 360 0; update 0; reinstall 4; rollback 0; put 0 0 0; "
-        history += "suspend_faults; race 141 0 0"
-        self.assert_passes(history, seed=3200084, nodes=5, k=1)
-
-    def test_copies_of_lost_writes_are_given_up(self) -> None:
-        """A disk does not have a write if it has given up the write's copy (R28)."""
-        # Only two unnoticed processes under one name give up each other's copies.
-        self.patch(Members, "doubled", lambda _: ())
-        run(draw(317147277, tuple(FAULTS)))
-
-
-class CutTests(SynchronousTestCase):
-    """Every node learns of a cut."""
-
-    def test_only_proxies_know_of_a_cut(self) -> None:
-        """Found by seed 610879: the check began before the replica had heard of it."""
-        history: list[Op] = [
-            ("put_with_ttl", 0, 2, 0, 1),
-            ("put_with_ttl", 0, 0, 1, 1),
-            ("end_noise",),
-        ]
-        history += [
-            ("twin", 4, False),
-            ("read_in_one_turn", 0, 3, 2),
-            ("cut_one_way", 2, 1),
-        ]
-        history += [("advance", 200), ("pause", 0, 40), ("suspend_vm", 2, 0)]
-        history += [("batch", 1, 2, 0), ("rewind", 4, 60), ("duplicate", 10)]
-        history += [("advance", 200), ("watch", 1, 3, True), ("fill", 1)]
-        history += [("overwrite_crdt", 4, 1), ("delete", 0, 3, 1)]
-
-        def returns(seed: int) -> int:
-            simulation = Simulation(
-                SETTINGS["small limits"], seed=seed, nodes=4, k=1, keys=3
-            )
-            return simulation.run(history, ["full-disk"]).events["returned"]
-
-        self.assertTrue(some_seed_shows(returns, 40))

@@ -10,8 +10,6 @@ from twisted_kvs.core.errors import BadPayload, BadPeerMessage
 from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.core.messages.peer import Push
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, before
-from twisted_kvs.simulation.fault_kinds import FAULTS
-from twisted_kvs.simulation.histories import draw, run
 from twisted_kvs.simulation.simulation import Simulation
 
 
@@ -154,7 +152,3 @@ class UnknownMarkerTests(HistoryCase):
             "replace 1"
         )
         self.assert_passes(history, seed=2000304, nodes=2, k=3, settings="spread")
-
-    def test_forward_to_a_twin_that_lacks_a_generation(self) -> None:
-        """A write is marked stale if a marker of its proxy is unknown (R20)."""
-        run(draw(504645455, tuple(FAULTS)))

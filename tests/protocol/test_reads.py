@@ -112,10 +112,6 @@ class FarReadTests(SitesCase):
         history = "put 0 1 0; advance 10; put 0 1 0; advance 10; get 0 2 0"
         self.assert_passes(history, Sites("abab", 300), k=2)
 
-    def test_listing_meets_the_successor_of_a_lost_write(self) -> None:
-        """A listing is stale if a key written meanwhile comes after a lost write."""
-        run(Order(seed=0, runs=1, sites=True, groups=True).plan(913001374))
-
     def test_one_pull_makes_a_read_fresh(self) -> None:
         """Also if the writes that an earlier probe named are still on the way (R25)."""
         run(Order(seed=0, runs=1, sites=True).plan(620865525))

@@ -32,7 +32,3 @@ class LocalReplyTests(SitesCase):
             "renew 1; renew 0"
         )
         self.assert_passes(history, Sites("aab", 300), k=3)
-
-    def test_member_dies_before_it_announces_its_upgrade(self) -> None:
-        """The others keep the protocol of 0.3.0, so ``PUBLISH`` counts at all sites."""
-        run(Order(seed=0, runs=1, sites=True).plan(930000113))

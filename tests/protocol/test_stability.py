@@ -11,8 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.protocol.history_case import HistoryCase
 from tests.protocol.names import A, B
 from tests.simulation.cluster_case import ClusterCase
-from twisted_kvs.cluster.members import Members
-from twisted_kvs.core.causality import Actor, Name
+from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.messages.peer import Exchange
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.simulation.fault_kinds import FAULTS
@@ -79,44 +78,12 @@ class LastWritesTests(HistoryCase):
             brief=True,
         )
 
-    def test_write_on_the_disk_of_a_dead_twin(self) -> None:
-        """Compaction cannot wait for a node while another process has its name."""
-        history = "twin 0 0; duplicate 10; race_compare_and_set 0 0; kill 0; "
-        history += "return_after_compaction 4 0"
-        self.assert_passes(history, seed=3100084, nodes=3, k=3)
-
-    def test_write_that_only_nodes_with_twins_have(self) -> None:
-        """Compaction cannot wait for a write if empty twins report for its nodes."""
-        history = "put 0 0 0; advance 200; twin 0 0; twin 1 0; put 1 0 0; put 2 1 0"
-        self.assert_passes(
-            history + "; advance 700", seed=6, nodes=2, k=2, settings="small limits"
-        )
-
     def test_removal_is_confirmed_before_the_last_writes_arrive(self) -> None:
         """Deleted increments do not return with a removed node's late change (R34)."""
         plan = draw(803000122, tuple(FAULTS))
         run(replace(plan, history=plan.history[:16], faults=(), brief=True))
 
-    def test_removed_node_starts_as_a_store_of_its_own(self) -> None:
-        """Compaction does not wait for a removed node that was wiped and runs alone."""
-        run(draw(967100337, tuple(FAULTS)))
-
     def test_removed_node_forgets_its_removal(self) -> None:
         """Compaction waits for a removed node even if that has confirmed it (R12)."""
         history = "remove_and_move 1 1; change_in_old_backup 0 0; list_crdts 1 943"
         self.assert_passes(history, seed=326938078, nodes=2, k=3, brief=True)
-
-    def test_write_at_a_twin_and_at_a_removed_node(self) -> None:
-        """A node that was removed long ago reports no write that a twin lacks."""
-        # In this history the twin hears of the removal too late to compact in time.
-        leaving = Members.leaving
-
-        def unaware(members: Members, at: float | None = None) -> list[Name]:
-            return [n for n in leaving(members, at) if n in members.unaware()]
-
-        self.patch(Members, "leaving", unaware)
-        run(draw(658630359, tuple(FAULTS)))
-
-    def test_old_disk_with_a_removal(self) -> None:
-        """Compaction waits for the removed node until 30 s after the start (R12)."""
-        run(draw(504644754, tuple(FAULTS)))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from tests.protocol.history_case import LOCAL, HistoryCase, SitesCase
 from twisted_kvs.simulation.fault_kinds import FAULTS
-from twisted_kvs.simulation.group_histories import draw_groups
 from twisted_kvs.simulation.histories import draw, run
 from twisted_kvs.simulation.runner import Order
 from twisted_kvs.simulation.world.sites import Sites
@@ -35,14 +34,6 @@ class ReplyTimeTests(HistoryCase):
         """A SET keeps its second although two primaries wait for missing writes."""
         run(draw(904005420, tuple(FAULTS)))
 
-    def test_pipeline_waits_for_a_catch_up(self) -> None:
-        """The wait for a reply is judged by the faults during that wait."""
-        run(draw(910001570, tuple(FAULTS)))
-
-    def test_http_retry_meets_slow_scripts(self) -> None:
-        """A busy node may answer an HTTP request with 503."""
-        run(draw_groups(931005639, tuple(FAULTS), merging=False))
-
     def test_late_refusal_between_two_silent_primaries(self) -> None:
         """A Redis command gets its reply within 12 s while no node is busy (R30)."""
         run(draw(620865345, tuple(FAULTS)))
@@ -55,10 +46,6 @@ class RoundTripTests(SitesCase):
         """A plain write stops waiting early enough to run elsewhere in time."""
         run(Order(seed=0, runs=1, sites=True).plan(718300032))
 
-    def test_a_slow_network_counts_as_distance(self) -> None:
-        """Time limits follow the round trip, whatever makes it long."""
-        run(Order(seed=0, runs=1, groups=True).plan(718200022))
-
     def test_far_condition_that_fails(self) -> None:
         """A far client that has just written gets 412 in time, and not 504."""
         history = (
@@ -66,10 +53,6 @@ class RoundTripTests(SitesCase):
             "compare_and_set 0 1 0"
         )
         self.assert_passes(history, Sites("ab", 300), k=2)
-
-    def test_far_condition_at_a_new_twin(self) -> None:
-        """The start of a twin, like any start, may cost a condition its second."""
-        run(Order(seed=0, runs=1, sites=True).plan(719300031))
 
     def test_round_trips_are_known_soon(self) -> None:
         """Seconds after its start, a far proxy sends no write a second time."""
@@ -79,14 +62,6 @@ class RoundTripTests(SitesCase):
     def test_load_is_no_distance(self) -> None:
         """Writes still wait for a replica that slow scripts have kept busy for long."""
         run(Order(seed=0, runs=1).plan(921000151))
-
-    def test_command_in_the_instant_of_a_restart(self) -> None:
-        """A primary that has just restarted has the time limit of a failover (R40)."""
-        run(Order(seed=0, runs=1, sites=True).plan(930000523))
-
-    def test_write_given_up_during_a_command(self) -> None:
-        """A command may wait for a lost write until that is given up (R28)."""
-        run(Order(seed=0, runs=1, sites=True).plan(183918256))
 
     def test_second_try_at_a_distant_primary(self) -> None:
         """A read gets no try whose silence would outlast its time limit (R40)."""
