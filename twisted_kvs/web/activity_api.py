@@ -25,9 +25,8 @@ from .port.request import HttpRequest
 STEP_S = 2.0
 SAMPLES_KEPT = 150
 REST = 200
-"""After counting its keys for the web UI, the node waits this many times as long as the
-count took before it counts again.  The web UI stays open for days, so counting gets
-half a percent of the time."""
+"""After a count of keys, the node rests this many times as long as the count took. The
+web UI stays open for days, so counting gets half a percent of the time."""
 _WRITES = (Kind.PUT, Kind.DELETE, Kind.BATCH, Kind.BULK)
 _SERVER_ERROR = 500
 
@@ -66,8 +65,7 @@ class RecentActivity(Success, frozen=True, kw_only=True):
     """Key counts of the non-empty databases; null unless the token may read all
     keys."""
     counted_s_ago: float | None
-    """Seconds since the node counted the keys of its databases; null until the first
-    count has ended."""
+    """Age of the key counts; null until the first count has ended."""
 
 
 class _Totals(NamedTuple):

@@ -73,10 +73,10 @@ def error_answer(
     error: KVSError, *, detailed: bool = False, more: Mapping[str, object] = NO_FIELDS
 ) -> Answer:
     """
-    Return the HTTP answer for an error: its status, headers and JSON body.
+    Return the answer for an error.
 
     :param detailed: whether to add the error's code, as paths under ``/v1/`` do.
-    :param more: further fields for the body.
+    :param more: fields to add.
     """
     fields: dict[str, object] = {"result": "error", "msg": str(error)}
     if detailed:
@@ -112,14 +112,10 @@ class Answers:
         self._lines = FeedLines(node.tokens)
         self._first = self
         self.stale = 0
-        """How many HTTP answers this process has marked with ``KVS-Stale``, as they may
-        lack writes that the client should see; for ``/metrics``."""
+        """How many answers were marked with ``KVS-Stale``."""
 
     def completing(self, complete: Callable[[str], str]) -> Answers:
-        """
-        Return a copy of this answer builder for a cluster with groups (shards): its
-        causal payloads also keep what the client has seen of the other groups (G5).
-        """
+        """Return a copy whose causal payloads keep the parts of other groups (G5)."""
         # Runs for each request.  A copy made with ``vars`` has slow attributes.
         answers, encode = object.__new__(Answers), self._encode
         answers._node, answers._lines = self._node, self._lines
@@ -132,10 +128,7 @@ class Answers:
     def get(
         self, key: str, payload: Payload, options: RequestOptions = NO_OPTIONS
     ) -> Answer | Deferred[Answer]:
-        """
-        Answer an HTTP GET of a key: status 200, or 404 if it is absent; 304 if its ETag
-        is in ``If-None-Match`` (``options.unless``).
-        """
+        """Read a key: 200 or 404; 304 if ``options.unless`` names its ETag."""
         found = self._node.reads.get(key, payload, options)
         if isinstance(found, Deferred):
             return found.addCallback(self._got, key, payload, options)
@@ -150,10 +143,7 @@ class Answers:
         return self.write(found, Operation.GET, (Write(key),), options)
 
     def _fits(self, token: str) -> bool:
-        """
-        Whether an encoded causal payload is short enough for a request header, so that
-        a client that gets it in a header can send it back.
-        """
+        """Whether a client can send back a payload that it gets in a header."""
         return len(token) <= self._header_bytes_accepted
 
     def watch(
@@ -166,21 +156,18 @@ class Answers:
     def look(
         self, operation: Operation, key: str, payload: Payload, options: RequestOptions
     ) -> Deferred[Answer]:
-        """Answer an HTTP request that lists keys, or the versions of one key."""
+        """List keys, or the versions of a key: 200."""
         looking = self._node.reads.look(operation, key, payload, options)
         return looking.addCallback(self.write, operation, (), options)
 
     async def list_database(self, payload: Payload, options: RequestOptions) -> Answer:
-        """
-        Answer an HTTP request for one page of the keys of a numbered Redis database
-        (the parameter ``db``).
-        """
+        """List one page of keys for a request with ``db``: 200."""
         look = partial(self._node.reads.look, Operation.KEYS, "")
         found = await list_database(look, payload, options)
         return self.write(found, Operation.KEYS, (), options)
 
     async def list_groups(self, keys: LoadTarget, options: RequestOptions) -> Answer:
-        """Answer an HTTP request for a page of keys from all groups (shards)."""
+        """List the keys of all groups: 200."""
         found: Result
         if is_marked(options.selection.prefix):
             found = await list_database(
@@ -200,10 +187,9 @@ class Answers:
         client_left: Callable[[], bool] | None = None,
     ) -> Deferred[Answer]:
         """
-        Execute an HTTP write request, and return its answer.
+        Write: PUT answers 201 or 200, DELETE 200 or 404, a batch 200.
 
-        The status is 201 or 200 for PUT, 200 or 404 for DELETE, and 200 for a batch.
-        It is 412 if a condition fails.
+        The status is 412 if a condition fails.
         """
         changing = self._node.writes.change(
             operation, writes, payload, options, client_left=client_left
@@ -218,12 +204,10 @@ class Answers:
         when_sent: Callable[[Callable[[bool], None]], None],
     ) -> Answer:
         """
-        Run the Redis commands of ``POST /v1/commands``, and return the HTTP answer.
-
-        The status is 200; 412 if a condition fails, 400 if a command does.
+        Run commands: 200; 412 if a condition fails, 400 if a command does.
 
         :param when_sent: registers a callback that must learn whether the answer has
-            left this machine; if it has not, the commands' pops are undone.
+            left this machine; if it has not, the pops are undone.
         """
         step, conditions = planned
         result, settle = await self._node.steps.run_one(
@@ -250,11 +234,11 @@ class Answers:
         return Answer(200, to_json(ran), tuple(headers))
 
     def put(self, key: str, value: bytes, payload: Payload) -> Deferred[Answer]:
-        """Answer an HTTP PUT of a key: status 201 if it is new, else 200."""
+        """Write a key: 201 if it is new, else 200."""
         return self.change(Operation.PUT, (Write(key, value),), payload)
 
     def delete(self, key: str, payload: Payload) -> Deferred[Answer]:
-        """Answer an HTTP DELETE of a key: status 200, or 404 if it is absent."""
+        """Delete a key: 200, or 404 if it is absent."""
         return self.change(Operation.DELETE, (Write(key),), payload)
 
     def write(
@@ -384,11 +368,10 @@ class Answers:
         self, result: Result, token: str, *, alone: bool = False
     ) -> list[tuple[str, str]]:
         """
-        Return the HTTP response headers that carry the client's causal payload and say
-        whether, and by how much, the answer is stale.
+        Return the headers for the causal payload and the staleness of a result.
 
         :param token: the encoded payload; it goes into a header unless it is long.
-        :param alone: whether the body lacks the payload; then the header may be longer.
+        :param alone: whether the body does not contain it; then it may be longer.
         """
         limit = self._header_bytes_accepted if alone else self._header_bytes_max
         headers = [("KVS-Causal-Payload", token)] if 0 < len(token) <= limit else []
@@ -401,18 +384,12 @@ class Answers:
 
 
 def _staleness(seconds: float) -> str:
-    """
-    Format a read's staleness in seconds for the header ``KVS-Staleness``: rounded up,
-    or ``inf`` if it is unknown.
-    """
+    """Format ``KVS-Staleness``: rounded up; ``inf`` if it is unknown."""
     return f"{math.ceil(seconds * 1000) / 1000}" if seconds < math.inf else "inf"
 
 
 def _results(change: Changed, writes: tuple[Write, ...]) -> str:
-    """
-    Return the outcome of each write of an HTTP batch (status, ETag, dot) as
-    comma-separated JSON objects, for the list ``writes`` in the answer.
-    """
+    """Return the items of the list ``writes`` in the answer to a batch."""
     done, items = change.executed, []
     actor, counter = done.first if done else (Actor(""), 0)
     statuses = done.statuses if done else ()

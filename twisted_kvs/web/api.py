@@ -1,4 +1,4 @@
-"""The types that HTTP endpoints return: a complete response, or a streamed one."""
+"""The answers that HTTP operations return: complete, or as a stream."""
 
 from __future__ import annotations
 
@@ -8,14 +8,13 @@ from twisted_kvs.core.values import JSON
 
 
 class Answer(NamedTuple):
-    """A complete HTTP response: its status, body and headers."""
+    """A complete HTTP response."""
 
     status: int
     body: bytes
     headers: tuple[tuple[str, str], ...] = ()
-    """The headers of an HTTP answer besides the standard ones: ``KVS-*``, ``ETag``,
-    ``Allow``, ``Retry-After``, ``WWW-Authenticate``, and those that keep a browser from
-    running a stored file (``INERT``)."""
+    """Further headers: ``KVS-*``, ``ETag``, ``Allow``, ``Retry-After``,
+    ``WWW-Authenticate``, and for browsers those of ``INERT``."""
     content_type: str = JSON
 
 
@@ -35,8 +34,7 @@ class Chunks(Protocol):
 
     def close(self) -> None:
         """
-        Release the resources of a streamed HTTP body.  The port calls this once,
-        however the stream has ended.
+        Release everything; the port calls this once, however the stream has ended.
 
         Before this, the port cancels a ``next`` that is still waiting.
         """
@@ -44,8 +42,7 @@ class Chunks(Protocol):
 
 class Stream(NamedTuple):
     """
-    A streamed HTTP response of any length, such as the change feed; it may stay open
-    for days.
+    An answer of any length, such as the change feed; it may stay open for days.
 
     When it starts, the port drops the body of the request.
     """

@@ -21,17 +21,15 @@ from .kinds import KindName, kind_named, parse_content, parse_excerpt
 from .names import Database, key_of
 
 BODY_BYTES_MAX = 22 * 2**20
-"""Size limit for the body of ``POST /v1/batch``, independent of the configured limit
-for values.  The largest possible value fits into it in base64."""
+"""Limit for the body of a batch, whatever the limit of values; the largest value fits
+in base64."""
 DEPTH_MAX = parsing.JSON_DEPTH_MAX + 2
-"""Limit for JSON nesting in the body of ``POST /v1/batch``, where a value lies two
-levels deeper than in a write of one key."""
+"""Limit for JSON nesting in a batch, whose values are two levels deeper."""
 _ELEMENT_ITEMS = ITEMS_MAX // ELEMENTS_MAX
 _ETAG = re.compile("[!#-~]+")
 _PLACE = re.compile(r"\$\[([0-9]+)\]")
 STAMP = r"[0-9]{1,13}(?:\.[0-9]{1,6})?"
-"""The regular expression for an expiry time that a client sends, in seconds since the
-epoch.  It has enough digits for any time that a version can hold."""
+"""Pattern of a time in seconds since the epoch; it fits every time of a version."""
 
 
 class KeyWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -42,47 +40,40 @@ class KeyWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     key: str | msgspec.UnsetType = msgspec.UNSET
     key_base64: bytes | msgspec.UnsetType = msgspec.UNSET
-    """The key to write, in base64, for a name of any bytes; sent in place of
-    ``key``."""
+    """In place of ``key``: a name of any bytes."""
     db: Database | msgspec.UnsetType = msgspec.UNSET
-    """The number of the Redis database to write to, 0 by default.  If a client sends
-    it, ``key`` may be any text."""
+    """The database, 0 by default.  With it, ``key`` may be any text."""
     value: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
     """The value to write: any JSON value, also null."""
     kind: KindName | msgspec.UnsetType = msgspec.UNSET
-    """The data type as which the JSON in ``value`` is stored: a counter, hash, set,
-    sorted set, list or stream.  Without it, the value is a plain one."""
+    """Makes ``value`` a counter, a hash, a set, a sorted set, a list or a stream."""
     length: int | msgspec.UnsetType = msgspec.UNSET
-    """The full length of the list or stream that a client writes, as a read reported
-    it.  The write is refused if it has another number of elements, so that writing back
-    a truncated read does not lose the rest."""
+    """The full length of a list or stream.  The write is refused if it has another
+    number of elements, so that writing back a truncated read does not lose the rest."""
     last_id: str | msgspec.UnsetType = msgspec.UNSET
-    """The greatest entry id that the written Redis stream has ever had; needed only if
-    that entry was deleted."""
+    """The greatest id that a stream has had, if that entry was deleted."""
     base64: bytes | msgspec.UnsetType = msgspec.UNSET
-    """A binary value to write, in base64; sent in place of the JSON field ``value``."""
+    """In place of ``value``: a binary value."""
     content_type: str | msgspec.UnsetType = msgspec.UNSET
-    """The media type to store with the binary value in ``base64``."""
+    """The media type of a binary value."""
     ttl: Annotated[int, msgspec.Meta(ge=1, le=TTL_S_MAX)] | msgspec.UnsetType = (
         msgspec.UNSET
     )
     """After how many seconds the value expires."""
     expires: str | msgspec.UnsetType = msgspec.UNSET
-    """When the written value expires, in seconds since the epoch; sent in place of
-    ``ttl``."""
+    """In place of ``ttl``: when it expires, in seconds since the epoch."""
     deleted: bool = False
-    """Whether the write deletes its key; it must not have a value then."""
+    """Delete the key; the write must have no value then."""
 
 
 class BatchWrite(KeyWrite, frozen=True):
     """One write of a batch: ``value``, ``base64``, ``deleted`` or only a condition."""
 
     if_match: str | msgspec.UnsetType = msgspec.UNSET
-    """A condition of a batch write: the key must have this ETag, or for ``*`` any
-    value.  Null is refused: a client that has no ETag must not write without a
-    condition by accident."""
+    """Only if the key has this ETag; ``*``: any value.  Null is refused: a client that
+    has no ETag must not write without a condition by accident."""
     if_none_match: str | msgspec.UnsetType = msgspec.UNSET
-    """A condition of a batch write: if it is ``*``, the key must have no value."""
+    """``*``: only if the key has no value."""
 
 
 OPTIONS = frozenset(BatchWrite.__struct_fields__) - {
@@ -93,9 +84,8 @@ OPTIONS = frozenset(BatchWrite.__struct_fields__) - {
     "length",
     "last_id",
 }
-"""The JSON fields of a batch write, such as ``ttl`` and ``if_match``, that are an error
-in the body of a single-key request.  Any other extra field is ignored there, as in
-release 0.2.0."""
+"""Fields of a batch write that a request about one key refuses.  It ignores the other
+fields, as 0.2.0 did."""
 _OBJECTS = msgspec.json.Decoder(list[dict[str, msgspec.Raw]])
 _LIST = msgspec.json.Decoder(list[msgspec.Raw])
 _WRITE = msgspec.json.Decoder(BatchWrite)
@@ -186,11 +176,9 @@ def _parse_write(text: bytes, value_bytes_max: int) -> Write:
 
 def expiring(write: Write, item: KeyWrite) -> Write:
     """
-    Return ``write`` with the expiry that the client has given in the JSON field ``ttl``
-    or ``expires``, if any.
+    Return a write with the ``ttl`` or ``expires`` that the client has given, if any.
 
-    :raises BadRequest: if ``write`` has no value, both fields are given, or ``expires``
-        is invalid.
+    :raises BadRequest: if it has no value, both fields, or an invalid ``expires``.
     """
     if item.ttl is msgspec.UNSET and item.expires is msgspec.UNSET:
         return write
@@ -212,13 +200,10 @@ def parse_value(
     item: KeyWrite, value_bytes_max: int | None, *, offset: int = 0
 ) -> bytes | msgspec.UnsetType | None:
     """
-    Convert the value in a client's JSON write (of a batch or a bulk load) to the bytes
-    that are stored.
+    Return the value of a write as it is stored.
 
-    :param value_bytes_max: the size limit; None for a value that a cluster has stored
-        before, such as one from a backup.
-    :param offset: how many elements of this list or stream were in earlier lines of the
-        bulk load.
+    :param value_bytes_max: None for a value that a cluster has stored, as in a backup.
+    :param offset: how many elements of a list or stream were in earlier lines.
     :returns: None if the write deletes; ``UNSET`` if it says nothing about the value.
     :raises KVSError: if it is invalid or too large.
     """
@@ -258,9 +243,10 @@ def parse_value(
 
 def _complete(excerpt: Excerpt, item: KeyWrite) -> Excerpt:
     """
-    Raise ``BadRequest`` if a written list or stream does not have its stated
-    ``length``, or if a list is empty.  A read shows only the beginning of a long list,
-    and writing that back would lose the rest.
+    Refuse an empty list, and a list or stream that lacks its stated ``length``.
+
+    A read shows only the beginning of a long one; writing that back would lose the
+    rest.
     """
     count = excerpt.before + len(excerpt.contents)
     if item.length not in (msgspec.UNSET, count):

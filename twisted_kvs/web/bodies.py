@@ -22,7 +22,7 @@ from .names import Database, fields_of
 
 _T = TypeVar("_T")
 Optional: TypeAlias = _T | UnsetType
-"""The type of a JSON field that is left out of an answer where it does not apply."""
+"""A field that is there only where it applies."""
 OnlyTrue: TypeAlias = Annotated[bool, msgspec.Meta(extra_json_schema={"const": True})]
 
 
@@ -30,10 +30,7 @@ Reason: TypeAlias = Literal["timestamp", "address", "merge"]
 
 
 def to_json(body: object) -> bytes:
-    """
-    Encode an HTTP response body as JSON, with a final line break for clients in a
-    terminal.
-    """
+    """Return a body as it is sent: with a line break, for clients in a terminal."""
     return msgspec.json.encode(body) + b"\n"
 
 
@@ -55,15 +52,11 @@ class DetailedError(Error, frozen=True):
 
     code: str
     at: Optional[int] = UNSET
-    """Which item of the request caused the error, if it has several: the index of a
-    write or command, or the line number in a bulk load."""
+    """The index of the write or command that failed, or the line in a bulk load."""
 
 
 class ValueFields(TypedDict, total=False):
-    """
-    The JSON fields that describe a stored value; shared by several kinds of HTTP
-    response.
-    """
+    """The fields of a value, which several bodies have."""
 
     kind: KindName
     length: int
@@ -79,32 +72,31 @@ class KeyState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A key with its value and metadata, as listings and the change feed show it."""
 
     db: Optional[Database] = UNSET
-    """The number of the key's Redis database; absent for database 0."""
+    """The database, unless it is 0."""
     key: Optional[str] = UNSET
     key_base64: Optional[bytes] = UNSET
-    """The key in base64, sent in place of ``key`` if it is not printable text.  Only in
-    answers to requests with ``db`` or ``all=true``."""
+    """In place of ``key``: a name that is no printable text.  Only in answers to
+    requests with ``db`` or ``all=true``."""
     etag: Optional[str] = UNSET
     timestamp: Optional[str] = UNSET
-    """When the key's value was written, in seconds since the epoch with six
-    decimals."""
+    """When the value was written, in seconds since the epoch with six decimals."""
     node_id: Optional[int] = UNSET
     kind: Optional[KindName] = UNSET
     """The CRDT type of the value; absent for a plain value."""
     length: Optional[int] = UNSET
     """The length of a list or stream; ``value`` may have fewer elements, or none."""
     last_id: Optional[str] = UNSET
-    """The greatest entry id that the key's Redis stream has ever had."""
+    """The greatest id that a stream has had."""
     value: Optional[msgspec.Raw] = UNSET
-    """The key's value as JSON; absent if the value is binary."""
+    """Absent if the value is binary."""
     base64: Optional[bytes] = UNSET
-    """The key's binary value in base64, sent in place of the JSON field ``value``."""
+    """In place of ``value``: a binary value."""
     content_type: Optional[str] = UNSET
     """The media type of a binary value."""
     deleted: Optional[OnlyTrue] = UNSET
-    """True if the key is deleted or does not exist; it has no value then."""
+    """True if the key has no value."""
     expires: Optional[str] = UNSET
-    """When the value expires, in seconds since the epoch with six decimals."""
+    """When the value expires; like ``timestamp``."""
     siblings: Optional[int] = UNSET
     """The number of concurrent versions, if there are several."""
 
@@ -113,11 +105,9 @@ class KeyLine(KeyState, frozen=True, kw_only=True, tag_field="type", tag="key"):
     """A line of the change feed (``GET /v1/watch``): the current state of one key."""
 
     hidden: Optional[list[ValueFields]] = UNSET
-    """The key's concurrent versions that have lost against the shown one, the highest
-    ranked first.  Only in a change feed that was opened with ``all=true``."""
+    """With ``all=true``: the siblings that have lost, the highest ranked first."""
     omitted: Optional[int] = UNSET
-    """How many of the key's losing concurrent versions this line of the change feed
-    leaves out of its list ``hidden``, because the line would be too long."""
+    """How many losing siblings ``hidden`` lacks, because the line would be too long."""
 
 
 class ResetLine(msgspec.Struct, frozen=True, tag_field="type", tag="reset"):
@@ -136,12 +126,11 @@ class CheckpointLine(
 
     checkpoint: str
     live: bool
-    """Whether the reader of the change feed has caught up with the node at this
-    checkpoint; otherwise more lines follow at once."""
+    """Whether the reader has caught up with the node; otherwise more follows at
+    once."""
     causal_payload: str
     stale: Optional[bool] = UNSET
-    """True while the node that sends the change feed may lack writes that the client
-    has already seen, according to its causal payload."""
+    """True while the node may lack writes that the request's causal payload names."""
 
 
 class Listing(Success, frozen=True, kw_only=True):
@@ -151,11 +140,9 @@ class Listing(Success, frozen=True, kw_only=True):
     prefixes: list[str]
     """The folders: common prefixes of keys, up to the delimiter."""
     prefixes_base64: Optional[list[bytes]] = UNSET
-    """In a key listing with ``db``: the folders (common key prefixes) that are not
-    printable text, in base64."""
+    """With ``db``: the folders whose names are no printable text."""
     next: str | None
-    """The cursor for the next page of a key listing, which the client sends as the
-    parameter ``after``; null on the last page."""
+    """``after`` of the next page; null on the last one."""
     causal_payload: str
 
 
@@ -170,18 +157,17 @@ class VersionState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     length: Optional[int] = UNSET
     """The length of a list or stream; ``value`` may have fewer elements, or none."""
     last_id: Optional[str] = UNSET
-    """The greatest entry id that the Redis stream in this version has ever had."""
+    """The greatest id that a stream has had."""
     value: Optional[msgspec.Raw] = UNSET
-    """The value of this version as JSON; absent if the value is binary."""
+    """Absent if the value is binary."""
     base64: Optional[bytes] = UNSET
-    """This version's binary value in base64, sent in place of the JSON field
-    ``value``."""
+    """In place of ``value``: a binary value."""
     content_type: Optional[str] = UNSET
     """The media type of a binary value."""
     deleted: Optional[OnlyTrue] = UNSET
     """True if this version is a tombstone."""
     expires: Optional[str] = UNSET
-    """When this version expires, in seconds since the epoch with six decimals."""
+    """When the value expires; like ``timestamp``."""
     shown: bool
     """Whether reads show this version, alone or as a part of ``merged``."""
 
@@ -195,17 +181,15 @@ class Fate(msgspec.Struct, frozen=True, kw_only=True):
     dot: str
     fate: FateName
     held_by: list[int]
-    """The node numbers of the replicas that are known to have the write that the client
-    asks about, or a later write that has replaced it."""
+    """Numbers of the replicas known to have the write, or its replacement."""
 
 
 class Versions(Success, frozen=True, kw_only=True):
     """The answer of ``GET /v1/versions/KEY``."""
 
     decided_by: Reason | None
-    """How the conflict between a key's concurrent versions was resolved: by
-    ``timestamp``, by the writer's ``address`` if those are equal, or by a CRDT
-    ``merge``.  Null if there are not several versions."""
+    """``timestamp``, the writer's ``address`` in a tie, or ``merge`` for a CRDT; null
+    unless there are several versions."""
     etag: str | None
     """The ETag of the key; null if the key has no value."""
     causal_payload: str
@@ -236,7 +220,7 @@ class Found(Stored, frozen=True, kw_only=True):
     length: Optional[int] = UNSET
     """The length of a list or stream; ``value`` may have fewer elements, or none."""
     last_id: Optional[str] = UNSET
-    """The greatest entry id that the key's Redis stream has ever had."""
+    """The greatest id that a stream has had."""
 
 
 class WriteResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -251,8 +235,8 @@ class BatchStored(Success, frozen=True, kw_only=True):
     """The answer of ``POST /v1/batch``."""
 
     node_id: int | None
-    """Number of the node that first stored the batch; null, like the batch's timestamp,
-    if nothing had to be written."""
+    """Number of the node that first stored the batch; null, like the timestamp, if
+    nothing had to be written."""
     causal_payload: str
     timestamp: str | None
     writes: list[WriteResult]
@@ -273,7 +257,7 @@ class Loaded(Success, frozen=True, kw_only=True):
     lines: int
     written: int
     skipped: int
-    """How many lines of a bulk load changed nothing; they are included in ``lines``."""
+    """Lines that changed nothing; ``lines`` contains them."""
     omitted: Optional[int] = UNSET
     """How many losing concurrent versions in a bulk load were not written, because some
     members still ran an older release.  This release never sets the field."""
@@ -306,13 +290,13 @@ class ViewUpdated(Success, frozen=True, kw_only=True):
 
     msg: Literal["success"] = "success"
     node_id: Optional[int] = UNSET
-    """The number of the node that the request has added to the cluster."""
+    """Number of the node that was added."""
     number_of_nodes: int
     """How many members of the cluster are alive."""
 
 
 def line_of(entry: Entry) -> KeyState:
-    """Convert a key's entry to the JSON object that the change feed sends for it."""
+    """Return the state of a key as a line of the feed."""
     line = state_of(entry, KeyLine)
     if not (entry.hidden or entry.omitted):
         return line
@@ -321,7 +305,7 @@ def line_of(entry: Entry) -> KeyState:
 
 
 def state_of(entry: Entry, body: type[KeyState] = KeyState) -> KeyState:
-    """Convert a listed key to its JSON object, with its value and metadata."""
+    """Return the state of a listed key."""
     if entry.value is None:
         return body(**fields_of(entry.key), deleted=True)
     return body(
@@ -335,7 +319,7 @@ def state_of(entry: Entry, body: type[KeyState] = KeyState) -> KeyState:
 
 
 def listing_of(page: Listed, token: str) -> Listing:
-    """Convert one page of listed keys to the JSON body of ``GET /v1/keys``."""
+    """Return the body of ``GET /v1/keys`` for a page."""
     folders = [fields_of(folder) for folder in page.folders]
     odd = [one["key_base64"] for one in folders if "key_base64" in one]
     return Listing(
@@ -349,10 +333,7 @@ def listing_of(page: Listed, token: str) -> Listing:
 
 
 def versions_of(found: Examined, token: str, dot: Dot | None) -> Versions:
-    """
-    Build the JSON body of ``GET /v1/versions/KEY``: a key's concurrent versions and, if
-    the client has given the id of a write (``dot``), whether that write has won.
-    """
+    """Return the versions of a key, and what has become of the write ``dot``."""
     siblings = found.siblings
     decided_by: Reason | None = None
     merged: Optional[ValueFields] = UNSET
@@ -408,7 +389,7 @@ def _of_value(value: bytes | None, expires: int) -> ValueFields:
 
 
 def name_of(dot: Dot) -> str:
-    """Return a dot, the unique id of a write, as the text ``actor:counter``."""
+    """Return a dot as the text ``actor:counter``."""
     return f"{dot[0]}:{dot[1]}"
 
 

@@ -35,8 +35,8 @@ class BulkLine(KeyWrite, frozen=True):
     """A line of a bulk load that writes or deletes one key."""
 
     offset: Annotated[int, msgspec.Meta(ge=0)] = 0
-    """For a long list or stream that a bulk load sends in several lines: how many
-    elements the earlier lines had.  Above 0, this line appends to them."""
+    """How many elements of a list or stream were in earlier lines; above 0, this line
+    appends to them."""
     type: str = ""
     etag: msgspec.Raw = msgspec.Raw()
     timestamp: msgspec.Raw = msgspec.Raw()
@@ -83,10 +83,7 @@ def check_type(headers: Mapping[bytes, bytes]) -> None:
 
 
 def check_line_nesting(text: bytes) -> Iterator[None]:
-    """
-    Raise ``BadRequest`` if a JSON value in a line of a bulk load is nested too deeply.
-    Yields between steps, like ``parsing.check_nesting``.
-    """
+    """Check that no value is nested too deeply; like ``parsing.check_nesting``."""
     try:
         yield from parsing.check_nesting(text)
     except BadRequest as too_deep:
@@ -166,14 +163,10 @@ class LineSplitter:
     def __init__(self) -> None:
         self._begun: list[bytes] = []
         self.begun_bytes = 0
-        """Bytes received so far of the bulk load's current line, which has not ended
-        yet."""
+        """Length of the last line, whose end has not arrived."""
 
     def feed(self, data: bytes) -> list[bytes]:
-        """
-        Take the next bytes of a bulk load's body; return the lines that they complete,
-        without line breaks.
-        """
+        """Return the lines that end in ``data``, without their ends."""
         start, newline, rest = data.partition(b"\n")
         self._begun.append(start)
         self.begun_bytes += len(start)
@@ -185,8 +178,5 @@ class LineSplitter:
         return lines
 
     def end(self) -> list[bytes]:
-        """
-        At the end of a bulk load's body, return its last line if that has no line
-        break.
-        """
+        """Return the last line, if the body does not end with a line break."""
         return [b"".join(self._begun)] if self.begun_bytes else []

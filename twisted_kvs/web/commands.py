@@ -51,17 +51,15 @@ class Commands(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         list[Annotated[list[Word], msgspec.Meta(min_length=1)]],
         msgspec.Meta(min_length=1, max_length=COMMANDS_MAX),
     ]
-    """The Redis commands, each as a list of its name and its arguments."""
+    """Each command is a list of its name and its arguments."""
     if_match: Annotated[dict[str, str], msgspec.Meta(max_length=WRITES_MAX)] = {}
-    """A condition for running the commands: each of these keys must have the given
-    ETag, or for ``*`` any value."""
+    """Only if these keys have these ETags; ``*``: any value."""
     if_none_match: Annotated[
         dict[str, Literal["*"]], msgspec.Meta(max_length=WRITES_MAX)
     ] = {}
-    """A condition for running the commands: none of these keys may have a value."""
+    """Only if these keys have no value."""
     db: Database | msgspec.UnsetType = msgspec.UNSET
-    """The number of the Redis database that the commands use, 0 by default.  If a
-    client sends it, keys may be any bytes."""
+    """The database, 0 by default.  With it, keys may be any bytes."""
     causal_payload: str | None = None
 
 
@@ -151,10 +149,9 @@ def _of_command(at: int, error: KVSError) -> KVSError:
 
 def results_of(packed: bytes) -> list[object] | KVSError | None:
     """
-    Decode the packed outcome of ``POST /v1/commands``: the Redis replies as JSON
-    values, or the error that aborted the transaction.
+    Return the replies of a transaction as JSON values, or the error that aborted it.
 
-    :returns: None for a retried request whose outcome was too long to be kept (R22).
+    :returns: None for a retry whose outcome was too long to be kept (R22).
     """
     if not packed:
         return None
@@ -168,10 +165,7 @@ def results_of(packed: bytes) -> list[object] | KVSError | None:
 
 
 def _result(reply: Reply) -> object:
-    """
-    Convert a Redis reply to JSON in its RESP2 shape: maps become flat lists, so a JSON
-    object in the result always stands for binary data (``Bytes``).
-    """
+    """Return a reply in the shape that RESP2 has, so an object is always ``Bytes``."""
     match reply:
         case bytes():
             return reply.decode() if is_readable(reply) else Bytes(reply)

@@ -22,7 +22,7 @@ COPIES_MAX = 1000
 _OPTIONS = frozenset({b"kvs-acks", b"idempotency-key"})
 _CONDITIONS = frozenset({b"if-match", b"if-none-match"})
 READ_HEADERS = _CONDITIONS | {b"kvs-max-staleness"}
-"""The HTTP headers that make a read of a key conditional, or limit its staleness."""
+"""The headers that change what a GET does, besides the causal payload."""
 _ETAG = r'(?:W/)?"([!#-~]*)"'
 _ETAGS = re.compile(rf"{_ETAG}(?:[ \t]*,[ \t]*{_ETAG})*")
 # Programs print what they have computed as 0.30000000000000004, or as 1e-05.
@@ -54,8 +54,7 @@ def parse_options(headers: Mapping[bytes, bytes]) -> RequestOptions:
 
 def parse_ttl(operation: Operation, headers: Mapping[bytes, bytes]) -> int:
     """
-    Parse the header ``KVS-TTL``: after how many seconds the written value expires; 0
-    (never) without the header.
+    Return the seconds in ``KVS-TTL``; 0, for never, without the header.
 
     :raises BadRequest: if it is invalid, or the operation writes no value.
     """
@@ -73,8 +72,7 @@ def parse_ttl(operation: Operation, headers: Mapping[bytes, bytes]) -> int:
 
 def parse_staleness(headers: Mapping[bytes, bytes]) -> float | None:
     """
-    Parse the header ``KVS-Max-Staleness``: by how many seconds a read may be out of
-    date; None without the header.
+    Return the seconds in ``KVS-Max-Staleness``; None without the header.
 
     :raises BadRequest: if it is no such number.
     """

@@ -34,9 +34,7 @@ class FeedLines:
         return Stream(_Pages(watch, self.of), LINES)
 
     def of(self, page: Watched) -> bytes:
-        """
-        Encode a page of the change feed as JSON lines; the last is its checkpoint.
-        """
+        """Return the lines of a page; the last one is its checkpoint."""
         text = self._texts.get(page)
         if text is None:
             keys, end = self._write(page)
@@ -44,10 +42,7 @@ class FeedLines:
         return text
 
     def parts_of(self, page: Watched) -> tuple[bytes, CheckpointLine]:
-        """
-        Return a page of the change feed in two parts: the JSON lines of its keys, and
-        its checkpoint.
-        """
+        """Return the lines about the keys of a page, and its checkpoint."""
         parts = self._parts.get(page)
         if parts is None:
             parts = self._parts[page] = self._write(page)
@@ -69,10 +64,7 @@ class FeedLines:
 
 
 class _Pages(NamedTuple):
-    """
-    The streamed HTTP body of one client's change feed: waits for each page of changes
-    and encodes it.
-    """
+    """The body of one reader's change feed: encoded pages, as ``Chunks``."""
 
     watch: Watch
     write: Callable[[Watched], bytes]

@@ -31,10 +31,7 @@ class HealthApi:
     """Answers liveness and readiness probes."""
 
     def __init__(self, obstacle: Callable[[], str | None]) -> None:
-        """
-        Set up a node's health checks; ``obstacle`` returns why the node is not ready
-        for clients, or None.
-        """
+        """:param obstacle: returns why the node is not ready, or None."""
         self._obstacle = obstacle
 
     def live(self, request: HttpRequest) -> Answer:

@@ -46,8 +46,7 @@ KindName: TypeAlias = Literal[
 ]
 _BASE64 = "+base64"
 _EXCERPT_MAX = VALUE_BYTES_MAX - 2**20
-"""Limit in bytes for all elements of a list or stream in one HTTP write.  It is 1 MiB
-below the limit of a stored value, to leave room for the elements' positions."""
+"""Limit for the elements of one write together; the rest is left for positions."""
 _INFINITE = {math.inf: "inf", -math.inf: "-inf"}
 _EXPECTED = {
     ValueKind.COUNTER: "a number of at most 5,000 digits",
@@ -65,16 +64,15 @@ _RANKED = msgspec.json.Decoder(dict[str, float | Literal["inf", "-inf"]]).decode
 
 
 class Shown(NamedTuple):
-    """A stored value converted for an HTTP response, with its data type and length."""
+    """A value as HTTP clients get it."""
 
     value: bytes
-    """The value to show to an HTTP client, as JSON text or binary; a CRDT is converted
-    to the encoding of a plain value."""
+    """The content, encoded like a plain value: JSON text, or binary."""
     kind: KindName | None = None
     length: int | None = None
     """The length of a list or stream, of which ``value`` may be only the beginning."""
     last_id: str | None = None
-    """The greatest entry id that a Redis stream has ever had; None for other types."""
+    """The greatest id that a stream has had; None for other kinds."""
 
 
 def show(value: bytes) -> Shown:
@@ -124,7 +122,7 @@ def _show_excerpt(excerpt: Excerpt) -> Shown:
 
 
 def kind_named(name: KindName) -> ValueKind:
-    """Return the data type, such as hash or set, that the JSON field ``kind`` names."""
+    """Return the kind that the JSON field ``kind`` names."""
     return ValueKind[name.removesuffix(_BASE64).upper()]
 
 
@@ -179,10 +177,7 @@ def _of_entries(
 
 
 def _strings(text: bytes) -> int:
-    """
-    Count the strings in a client's JSON text without decoding it, to check size limits
-    first: decoding millions would block the reactor.
-    """
+    """Count the strings of a JSON text; to decode millions would block the reactor."""
     return text.replace(b"\\\\", b"").replace(b'\\"', b"").count(b'"') // 2
 
 

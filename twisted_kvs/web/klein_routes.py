@@ -29,19 +29,14 @@ from .port.request import HttpRequest, Reply, Right, Route
 
 
 class _AnyPath(PathConverter):
-    """
-    A URL converter that matches the whole rest of a path, so that a key may contain any
-    slashes.
-    """
+    """The rest of a path, so that a key may contain any slashes."""
 
     regex = ".*"
     part_isolating = False
 
 
 def make_app() -> Klein:
-    """
-    Return a Klein web app without routes that keeps the slashes in keys as they are.
-    """
+    """Return an app without routes that keeps the slashes in keys as they are."""
     app = Klein()
     # A key may contain any slashes.  Klein would merge them and redirect the client.
     app.url_map.merge_slashes = False

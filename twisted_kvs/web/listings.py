@@ -77,10 +77,7 @@ def parse_selection(query: bytes) -> tuple[Selection, str]:
 
 
 def _delimiters(fields: Mapping[str, str], *, ascii_only: bool) -> str:
-    """
-    Return the delimiters in a listing's query: the characters, such as ``/``, at which
-    keys are grouped into folders.
-    """
+    """Return the characters that end a folder."""
     one, several = fields.get("delimiter"), fields.get("delimiters")
     if one is not None and several is not None:
         raise BadRequest("delimiter and delimiters exclude each other")
@@ -143,10 +140,7 @@ def listed_names(query: bytes) -> list[str]:
 
 
 def _pairs(query: bytes) -> tuple[int | None, list[tuple[str, str]]]:
-    """
-    Parse the URL query of a key listing or change feed: return its Redis database
-    (``db``), if any, and all parameters as name-value pairs.
-    """
+    """Return the database that a query names, and all of its parameters."""
     if not query:
         return None, []
     database, fields_max = database_of(query), KEYS_MAX + len(_PARAMETERS)
@@ -172,7 +166,7 @@ def _stored(
 
 def parse_dot(name: str) -> Dot:
     """
-    Parse a dot, the unique id of a write, from the text that a client sends.
+    Parse a dot from the text that a client sends.
 
     :raises BadRequest: if it cannot be the dot of a write.
     """

@@ -24,8 +24,7 @@ class BatchResult(NamedTuple):
 
     versions: int
     origin: tuple[int, int] | None
-    """Node number and timestamp of the versions that this batch of a bulk load has
-    written; None if it wrote none."""
+    """Node number and timestamp of the batch's versions; None if it wrote none."""
 
 
 class LoadTarget(Protocol):
@@ -34,22 +33,16 @@ class LoadTarget(Protocol):
     """
 
     stale: bool
-    """Whether any read or write of this bulk load or listing was marked as stale."""
+    """Whether any result so far was marked as stale."""
 
     def token(self) -> str:
-        """
-        Return the encoded causal payload for the answer: it covers the one that the
-        client has sent, and all writes of the bulk load so far.
-        """
+        """Return a payload that covers the client's, and all that was written."""
 
     def divide(self, writes: tuple[Write, ...]) -> Iterable[tuple[Write, ...]]:
-        """
-        Split a bulk load's writes by group (shard), so that ``change`` can write each
-        part atomically.
-        """
+        """Split writes by group, so that ``change`` can write each part atomically."""
 
     async def look(self, options: RequestOptions) -> Listed:
-        """Read one page of a key listing, as ``options.selection`` specifies it."""
+        """Return a page of keys."""
 
     async def change(
         self,
@@ -58,16 +51,12 @@ class LoadTarget(Protocol):
         name: str,
     ) -> BatchResult:
         """
-        Write one batch of a bulk load atomically, with ``name`` as its idempotency key;
-        raise ``KVSError`` on failure.
+        Write a batch with ``name`` as idempotency key; raise ``KVSError`` on failure.
         """
 
 
 class NodeTarget:
-    """
-    Executes the reads and writes of a bulk load through one node, without routing them
-    to other shards.
-    """
+    """The ``LoadTarget`` for the keys of one node."""
 
     def __init__(
         self,

@@ -22,18 +22,15 @@ from twisted_kvs.core.messages.requests import WRITES_MAX, Hidden, Write
 from .batches import count_items
 
 BATCH_BYTES = 2**20
-"""Size limit for one batch of a bulk load; a larger line gets a batch of its own."""
+"""A batch ends at this size; a larger value has one of its own."""
 WINDOW_BATCHES_MAX, WINDOW_BYTES_MAX = 100, 8 * 2**20
 WINDOW_SHARE = 8
-"""A bulk load buffers lines to sort them by key.  This buffer (the window) may hold one
-line for this many lines loaded before, because sorting pays more as the store's index
+"""A window may hold one line for this many earlier ones: sorting pays more as the index
 grows."""
 PAUSE_S = 0.05
-"""How long a bulk load waits for more lines before it writes those that it has
-buffered: if the input is a live change feed, the next may come in an hour."""
+"""How long a window waits for more lines; those of a feed may come in an hour."""
 LINE_S = 0.0002
-"""Each line that a bulk load buffers for sorting extends the wait for more lines by
-this many seconds.  So only fast clients fill the buffer."""
+"""Each line keeps its window open this much longer, so only fast clients fill one."""
 
 
 @dataclass(slots=True)
@@ -43,9 +40,7 @@ class LoadedSequence:
     key: str
     length: int = 0
     is_written: bool = False
-    """Whether the bulk load has stored the first line of this list or stream.  A load
-    that writes only new keys may have skipped it, and then skips the later lines,
-    too."""
+    """Whether its first line is stored; if ``only_new`` skips it, it skips the rest."""
 
 
 class LoadLine(Struct, gc=False):
@@ -57,8 +52,7 @@ class LoadLine(Struct, gc=False):
     hidden: tuple[Hidden, ...]
     sequence: LoadedSequence | None
     appends: bool
-    """Whether this line of a bulk load appends to the list or stream of the line
-    before."""
+    """Whether the line continues the list or stream of the line before."""
 
 
 class LoadBatch:
@@ -66,19 +60,16 @@ class LoadBatch:
 
     def __init__(self, first: int) -> None:
         self.first = first
-        """The lowest input line number in this batch of a bulk load and in all later
-        ones.  If the batch fails, the error names it as the first line that is not
-        stored."""
+        """The lowest line number of this batch and all later ones, for errors."""
         self.writes: dict[str, Write] = {}
         self.hidden: dict[str, tuple[Hidden, ...]] = {}
         self.sequences: dict[str, LoadedSequence] = {}
         self.appended: set[str] = set()
-        """The keys of the lists and streams to which this batch of a bulk load appends,
-        because their first lines were in earlier batches."""
+        """The lists and streams whose first lines were in earlier batches."""
         self._versions = self._size = self._items = 0
 
     def add(self, line: LoadLine) -> bool:
-        """Add a bulk load's line to this batch; return False if the batch is full."""
+        """Add a line; return False if the batch is full."""
         key = line.write.key
         self._versions += 1 + len(line.hidden)
         self._size += line.size
@@ -113,10 +104,7 @@ class LoadWindow:
         return len(self._lines)
 
     def takes(self, key: str, size: int) -> bool:
-        """
-        Whether a bulk load's sort buffer can take a line of ``size`` bytes: it has
-        room, and no line for the same key.
-        """
+        """Whether the window has room for ``size`` bytes, and no line for this key."""
         has_room = len(self._lines) < self._lines_max and size <= self._bytes_left
         return has_room and key not in self._lines
 
@@ -127,20 +115,14 @@ class LoadWindow:
         self._bytes_left -= line.size
 
     def wait_s(self, now: float) -> float | None:
-        """
-        Return how long a bulk load may wait for more lines before it writes the
-        buffered ones; None if none is buffered.
-        """
+        """Return how long to wait for more lines; None if there is nothing to write."""
         if not self._lines:
             return None
         late_s = now - self._began - LINE_S * len(self._lines)
         return max(0.0, PAUSE_S - max(0.0, late_s))
 
     def batches(self) -> Iterator[LoadBatch]:
-        """
-        Yield a bulk load's buffered lines in batches; they are sorted by key if they
-        are too many for one batch.
-        """
+        """Yield the lines in batches; sorted by key if they are too many for one."""
         keys = list(self._lines)
         if len(keys) > WRITES_MAX:
             # Both ends may be parts of long lists, which should be incomplete briefly.

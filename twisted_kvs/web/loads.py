@@ -56,8 +56,7 @@ from .load_window import LoadBatch, LoadedSequence, LoadLine, LoadWindow
 from .port.incoming import IncomingBody
 
 LONG_BYTES = 4 * 2**20
-"""A line of a bulk load with more bytes than this counts as long.  Only one load of a
-node at a time may hold a long line, which bounds memory."""
+"""Only one bulk load at a time may hold a longer line, which bounds memory."""
 IN_FLIGHT = 2
 """How many batches of a bulk load are written at once, so that the node works while one
 waits for the disk or for another node."""
@@ -66,8 +65,8 @@ RETRY_S = 30.0
 RETRY_FIRST_S = 0.05
 RETRY_WAIT_MAX_S = 1.0
 _AGAIN = frozenset({503, 504})
-"""The HTTP error statuses after which a bulk load retries a batch.  That is safe:
-nothing was written, or a replica recognizes the batch by its idempotency key."""
+"""Statuses after which a batch is retried: nothing was written, or a replica recognizes
+the batch by its idempotency key."""
 
 _log = Logger()
 
@@ -106,22 +105,16 @@ class Load:
         self._number = self._written = self._skipped = 0
         self._window = LoadWindow(0)
         self._sequence: LoadedSequence | None = None
-        """The list or stream that the bulk load's last line about a key has written,
-        and that the next line may continue; None if that line had another type of
-        value."""
+        """What the last line about a key has written, if a list or stream."""
         self._in_flight: deque[tuple[LoadBatch, Deferred[list[None]]]] = deque()
         self._failed: KVSError | None = None
         """The error of the earliest failed batch; it names that batch's first line."""
         self._own: set[tuple[int, int]] = set()
-        """For a bulk load that skips existing keys (``only_new``): node number and
-        timestamp of each batch that it has written, by which it recognizes its own
-        writes.  The set grows by some bytes per batch."""
+        """With ``only_new``: node number and timestamp of each written batch, by which
+        the load recognizes its own writes.  It grows by some bytes per batch."""
 
     async def run(self) -> Answer:
-        """
-        Run the bulk load: write all lines of the request body, or those before the
-        first error; return the HTTP answer.
-        """
+        """Write all lines, or those before the first error; return the HTTP answer."""
         error: KVSError | None = None
         try:
             await self._read()
@@ -159,7 +152,7 @@ class Load:
     # Lines.
 
     async def _read(self) -> None:
-        """Read and process all lines of a bulk load; an error names the failed line."""
+        """Read to the end, or raise an error that names a line."""
         splitter, usual = LineSplitter(), self._settings.small_body_bytes_max
         bytes_max = max(usual, LINE_BYTES_MAX)
         while True:
@@ -185,10 +178,7 @@ class Load:
                 await self._begin_long_line()
 
     async def _begin_long_line(self) -> None:
-        """
-        Take the node's lock for holding a bulk load line of more than ``LONG_BYTES`` in
-        memory; wait while another load has it.
-        """
+        """Wait until no other load has a long line."""
         try:
             await self._long_line.acquire().addTimeout(RETRY_S, self._clock)
         except LockTimeoutError:
@@ -197,10 +187,7 @@ class Load:
         self._has_long_line = True
 
     async def _end_long_line(self) -> None:
-        """
-        Wait for a bulk load's batches in flight, then release the lock that lets only
-        one load at a time hold a very long line in memory.
-        """
+        """Wait for all batches in flight, then release the lock for long lines."""
         await self._wait(0)
         if self._has_long_line:
             self._has_long_line = False
@@ -237,10 +224,7 @@ class Load:
         self._number = number
 
     def _follow(self, write: Write) -> bool:
-        """
-        Return whether a bulk load's line appends to the list or stream of the line
-        before; raise ``BadRequest`` if its offset does not match that line.
-        """
+        """Whether a line continues a list or stream; raise if its offset is wrong."""
         begun, self._sequence = self._sequence, None
         if not (write.value and is_sequence(write.value)):
             return False
@@ -300,7 +284,7 @@ class Load:
             self._failed = _at(batch.first, error, batch.appended)
 
     async def _try(self, batch: LoadBatch, writes: tuple[Write, ...]) -> None:
-        """Execute writes of a bulk load's batch; retry while the node is overloaded."""
+        """Execute writes of a batch; retry while the node is overloaded."""
         until, wait_s = self._clock.seconds() + RETRY_S, RETRY_FIRST_S
         chosen: tuple[Write, ...] | None = None
         while True:
@@ -347,11 +331,9 @@ class Load:
         self, batch: LoadBatch, writes: tuple[Write, ...]
     ) -> tuple[Write, ...]:
         """
-        Return the writes of a batch that a bulk load executes.  A load of new keys only
-        (``only_new``) leaves out the keys that have a value of another writer.
+        With ``only_new``, leave out the keys that have a value of another writer.
 
-        Its writes then get a condition, so that this still holds when they are
-        executed.
+        Each write has a condition, so that this is still true when it is made.
         """
         if not self._only_new:
             return writes
@@ -381,7 +363,7 @@ def _too_long(bytes_max: int) -> KVSError:
 
 def _at(number: int, error: KVSError, begun: Iterable[str] = ()) -> KVSError:
     """
-    Return a bulk load's error with the number of the first line that is not stored.
+    Return an error that names the first line which is not stored.
 
     :param begun: the lists and streams that this line may continue.
     """

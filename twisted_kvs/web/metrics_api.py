@@ -46,9 +46,7 @@ _END = b"# EOF\n"
 
 
 class NodeCollector(Collector):
-    """
-    The Prometheus collector that turns a node's counters into metrics at each scrape.
-    """
+    """Collects the metrics of one node."""
 
     def __init__(
         self,
@@ -67,10 +65,7 @@ class NodeCollector(Collector):
         self._counts, self._certificates = counts, certificates
 
     def describe(self) -> Iterable[Metric]:
-        """
-        Declare no metrics in advance: Prometheus' registry calls this before the node
-        has started, when they cannot be collected yet.
-        """
+        """Return nothing: the registry calls this before the node has started."""
         return ()
 
     def collect(self) -> Iterator[Metric]:
@@ -437,10 +432,7 @@ class NodeCollector(Collector):
 
 
 class _OfGroup(Collector):
-    """
-    Wraps Prometheus collectors, and labels all their samples with this process's
-    ``group`` (shard number).
-    """
+    """Adds the label ``group`` to the metrics of other collectors."""
 
     def __init__(self, collectors: Sequence[Collector], group: int) -> None:
         self._collectors, self._label = collectors, {"group": str(group)}
@@ -459,11 +451,7 @@ class MetricsApi:
     """Answers with the metrics of a node and its process."""
 
     def __init__(self, collector: Collector, slot_range: SlotRange = WHOLE) -> None:
-        """
-        Register the node's and the process's metrics for ``GET /metrics``.
-
-        :param slot_range: with groups (shards), every sample has the label ``group``.
-        """
+        """:param slot_range: with groups, every sample has the label ``group``."""
         self._registry = CollectorRegistry()
         collectors = [collector, ProcessCollector(registry=None)]
         if slot_range.groups > 1:
@@ -480,7 +468,7 @@ class MetricsApi:
 
 def join_metrics(groups: Sequence[bytes | None]) -> bytes:
     """
-    Merge the metrics texts of all groups (shards), keeping each metric together.
+    Merge the metrics texts of all groups, keeping each metric together.
 
     :param groups: all in the same format; None for a group that has not answered.
     """

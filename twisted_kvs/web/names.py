@@ -34,7 +34,7 @@ _NUMBERS = {b"%d" % number: number for number in range(DATABASES)}
 
 
 class NameFields(TypedDict, total=False):
-    """The JSON fields that identify a key: its database, and its text or base64."""
+    """The JSON fields that name a key."""
 
     db: int
     key: str
@@ -42,9 +42,7 @@ class NameFields(TypedDict, total=False):
 
 
 class Named(Protocol):
-    """
-    A parsed JSON object that identifies a key by ``db``, ``key`` or ``key_base64``.
-    """
+    """A parsed JSON object with ``NameFields``."""
 
     @property
     def db(self) -> int | UnsetType: ...
@@ -55,7 +53,7 @@ class Named(Protocol):
 
 
 def fields_of(key: str) -> NameFields:
-    """Return the JSON fields ``db``, ``key`` or ``key_base64`` for a stored key."""
+    """Return how an answer names a stored key."""
     if not is_marked(key):
         return {"key": key}
     database, name = database_and_name(key)
@@ -68,8 +66,7 @@ def fields_of(key: str) -> NameFields:
 
 def key_of(item: Named, *, any_name: bool = False) -> str:
     """
-    Return the stored form of the key in a client's JSON object, from its fields ``db``
-    and ``key`` or ``key_base64``.
+    Return the stored key that an object names.
 
     :param any_name: whether ``key`` may be any text even without ``db``.
     :raises KVSError: if it names none, or an invalid one.
@@ -87,9 +84,7 @@ def key_of(item: Named, *, any_name: bool = False) -> str:
 
 def database_of(query: bytes) -> int | None:
     """
-    Return the Redis database number in a query's parameter ``db``; None without one.
-
-    It decides how the keys in the rest of the request are read.
+    Return the parameter ``db``, which decides how keys are read; None without one.
 
     :raises BadRequest: if it is no valid database number.
     """
@@ -104,12 +99,9 @@ def database_of(query: bytes) -> int | None:
 
 def key_in(database: int | None, name: str) -> str:
     """
-    Return the stored form of a client's key in a Redis database.
+    Return the stored key for a name in a database; lone surrogates stand for bytes.
 
-    Lone surrogates in the name stand for bytes that are not UTF-8.
-
-    :raises KVSError: if the name is too long, or if no database is given and the name
-        is not valid as a key of the HTTP API.
+    :raises KVSError: if it is too long or, without a database, no valid HTTP key.
     """
     if database is None:
         return check_not_reserved(check_key(name))

@@ -44,8 +44,7 @@ Schema: TypeAlias = Mapping[str, object]
 JSON = "application/json"
 LINES = "application/x-ndjson"
 BINARY = "application/octet-stream"
-"""The media type that the OpenAPI document gives binary bodies; clients generated from
-it cannot send bytes under any other type."""
+"""The media type of binary bodies; generated clients cannot send bytes as another."""
 FORM = parsing.FORM.decode()
 TEXT: Schema = {"type": "string"}
 BYTES: Schema = {"type": "string", "format": "binary"}
@@ -166,8 +165,7 @@ PARAMETERS: Mapping[str, tuple[str, Schema, str]] = {
         "A request that is repeated with it is not executed twice.",
     ),
 }
-"""For the OpenAPI document: each request parameter's location (such as query or
-header), its schema and its description."""
+"""Where each parameter is, its schema and its meaning."""
 
 HEADERS: Mapping[str, tuple[Schema, str]] = {
     "KVS-Causal-Payload": (TOKEN, "To send with the next request; absent if long."),
@@ -193,19 +191,15 @@ HEADERS: Mapping[str, tuple[Schema, str]] = {
     "KVS-Repeated": (FLAG, "The request was executed before; this is its answer."),
     "Retry-After": ({"type": "integer"}, "Seconds to wait."),
 }
-"""For the OpenAPI document: the schema and description of each response header."""
+"""The schema and description of each response header."""
 
 
 class KindFacts(NamedTuple):
-    """
-    The OpenAPI parameters, headers and errors shared by all routes for one kind of
-    request, such as GET of a key or bulk load.
-    """
+    """The OpenAPI parameters, headers and errors that all routes of one kind share."""
 
     parameters: tuple[str, ...] = ()
     headers: tuple[str, ...] = ()
-    """The response headers that the OpenAPI document lists for a route's successful
-    answers, and for its 404 and 412."""
+    """The headers of successful answers, and of 404 and 412."""
     errors: tuple[type[KVSError], ...] = ()
 
 
@@ -325,12 +319,10 @@ class RouteFacts(NamedTuple):
     """The OpenAPI answers, parameters and request bodies of one method of one path."""
 
     answers: Mapping[int, type[msgspec.Struct] | str]
-    """For each HTTP status of a route: the type of its JSON body, or else the body's
-    media types."""
+    """By status: the type of the JSON body, or else the body's media types."""
     parameters: tuple[str, ...] = ()
     bodies: Mapping[str, type[msgspec.Struct] | None] = {}
-    """For the OpenAPI document: each media type that a route accepts, with the class of
-    that request body; None: any bytes."""
+    """The type of the request body by media type; None: any bytes."""
 
 
 _UPDATE_VIEW = RouteFacts(
@@ -498,7 +490,7 @@ def _content(types: Mapping[str, type[msgspec.Struct] | None]) -> Schema:
 def _failures(
     common: KindFacts, *, detailed: bool, is_open: bool
 ) -> Iterator[tuple[str, Schema]]:
-    """Yield each HTTP error status of a route, with its OpenAPI response object."""
+    """Yield each error status of a route, with its OpenAPI response object."""
     for_tokens = () if is_open else (errors.Unauthorized, errors.Forbidden)
     possible: Sequence[type[KVSError]] = sorted(
         {*common.errors, *for_tokens, errors.InternalError},
@@ -519,9 +511,6 @@ def _failures(
 
 
 def _explain(error: type[KVSError]) -> str:
-    """
-    Return an error's code and description for the OpenAPI document, without references
-    to protocol rules such as R22.
-    """
+    """Return an error's code and description, without rule numbers such as R22."""
     text = " ".join((error.__doc__ or "").split())
     return f"`{error.code}`: {re.sub(r' [(]R[0-9]+[)]', '', text)}"

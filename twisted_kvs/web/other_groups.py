@@ -1,4 +1,4 @@
-"""What the HTTP endpoints need of the other groups (shards) of a machine (G4 to G6)."""
+"""What the HTTP endpoints need of the other groups of a machine (G4 to G6)."""
 
 from __future__ import annotations
 
@@ -17,15 +17,13 @@ from .port.request import HttpRequest
 
 class TokenParts(Protocol):
     """
-    Splits the causal payloads and change feed checkpoints of a sharded cluster, which
-    have one part for each group (shard); see ``groups/parts.py``.
+    Reads causal payloads and checkpoints with a part per group (``groups/parts.py``).
     """
 
     def open(self, tokens: Sequence[str]) -> tuple[Payload, Callable[[str], str]]:
         """
-        Extract this shard's part from a client's causal payloads (session tokens).
-        Also return a function that adds the other shards' parts to the response's
-        payload.
+        Return this group's part of causal payloads, and a function that adds the other
+        groups' parts to the payload of the answer.
         """
 
     def cut_checkpoint(self, token: str, *, prefix: str) -> dict[int, str]:
@@ -33,28 +31,21 @@ class TokenParts(Protocol):
 
 
 class OtherGroups(Protocol):
-    """
-    Serves HTTP requests whose keys may belong to other groups (shards) of this machine;
-    see ``groups/ports.py``.
-    """
+    """Serves requests that may concern other groups; see ``groups/ports.py``."""
 
     def pass_on(
         self, request: HttpRequest, keys: Iterable[str]
     ) -> Deferred[Answer] | None:
         """
-        Forward an HTTP request to the group (shard) that stores its keys; return None
-        if this group stores them.
+        Forward a request to the group that stores its keys; None if this group does.
 
-        :raises BadRequest: if the keys have several hash slots.
+        :raises BadRequest: if the keys have several slots.
         """
 
     def all_keys(
         self, tokens: Sequence[str], client_left: Callable[[], bool] = bool
     ) -> LoadTarget:
-        """
-        Return the object by which a bulk load or listing reaches the keys of all groups
-        (shards).
-        """
+        """Return a ``LoadTarget`` that reads and writes the keys of all groups."""
 
     async def watch(
         self, watch_options: WatchOptions, tokens: Sequence[str], *, ends: bool

@@ -36,20 +36,16 @@ from twisted_kvs.core.values import (
 FIELDS_MAX = 100
 """Limit for the number of fields in a form, a query or the JSON object of a body."""
 JSON_ENDS_MAX = 2_000_000
-"""Limit for the brackets and braces in a JSON request body, not counting those of the
-innermost arrays and objects.  It bounds the check of the nesting depth, which takes 0.1
-s for this many."""
+"""Limit for the brackets and braces of a body, without the innermost ones.  Checking
+the depth of so many takes 0.1 s."""
 JSON_DEPTH_MAX = 100
-"""Limit for the nesting depth of arrays and objects in a JSON request body, not
-counting the outermost object."""
+"""Limit for nested arrays and objects, not counting the body's own object."""
 
 Fields: TypeAlias = Mapping[str, str | msgspec.Raw]
-"""The fields of an HTTP request body by name: text from a form, or JSON text as
-received."""
+"""The fields of a body by name: text from a form, or JSON text as received."""
 
 KEYS = b"/kv-store/"
-"""The start of the URL path ``/kv-store/KEY``, at which clients read and write a
-key."""
+"""Prefix of the paths of keys."""
 FORM = b"application/x-www-form-urlencoded"
 _PERCENT = ord("%")
 """``%`` as an integer, for fast ``in`` tests: to look for bytes in bytes, Python first
@@ -227,8 +223,7 @@ def parse_json(
 
 def _unreadable(text: bytes, why: str) -> BadRequest:
     """
-    Return the ``BadRequest`` for input that is not valid JSON; it adds a hint if the
-    input looks like gzip or UTF-16.
+    Return the error for invalid JSON, with a hint if it looks like gzip or UTF-16.
     """
     if text.startswith(b"\x1f\x8b"):
         why += "; it is compressed, so unpack it"
@@ -277,8 +272,7 @@ def parse_body(
 @lru_cache(maxsize=100)
 def parse_type(content_type: bytes, content_encoding: bytes | None) -> bytes:
     """
-    Return the media type in the ``Content-Type`` header of a text body, in lower case
-    and without parameters.
+    Return the media type of a text body, in lower case and without parameters.
 
     :raises UnsupportedBody: if the charset or the encoding is not supported.
     """
@@ -294,7 +288,7 @@ def parse_type(content_type: bytes, content_encoding: bytes | None) -> bytes:
 
 def text_field(fields: Fields, name: str) -> str:
     """
-    Return a string field of a parsed request body; empty if it is missing or null.
+    Return a text field; empty if it is missing or null.
 
     :raises BadRequest: if it is any other JSON than a string.
     """
@@ -325,7 +319,7 @@ def value_field(fields: Fields, *, bytes_max: int) -> bytes:
 
 def check_value(text: bytes, name: str, *, bytes_max: int) -> bytes:
     """
-    Return a value's JSON text unchanged, after checking it against the size limit.
+    Return a value, which is JSON text, if it is not too large.
 
     :param name: of the field, for the error message.
     :raises TooLarge: as ``value_field`` does.

@@ -32,18 +32,14 @@ from .port.request import HttpRequest
 
 
 class PeerApi:
-    """The HTTP endpoint for the signed messages that other nodes send to this one."""
+    """Answers the messages of peers."""
 
     def __init__(self, node: NodeApi, *, gate: PeerGate) -> None:
-        """
-        Serve other nodes' messages to ``node``.  ``gate`` verifies their signatures; it
-        is the one that the HTTP port uses, too.
-        """
+        """:param gate: the one that the port uses, too."""
         self._node = node
         self._gate = gate
         self.answering = 0
-        """How many requests of other nodes are being answered, including those whose
-        sender has disconnected."""
+        """Requests being answered, including those of peers that have disconnected."""
 
     def answer(self, request: HttpRequest) -> Answer | Deferred[Answer]:
         """

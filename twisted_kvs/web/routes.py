@@ -29,10 +29,7 @@ _KEY = "<path:key>"
 
 
 class Operators(NamedTuple):
-    """
-    The HTTP endpoints for operators and monitoring: health, metrics, status and
-    activity.
-    """
+    """The operations for operators and monitoring."""
 
     live: Operation
     ready: Operation
@@ -146,10 +143,7 @@ class Routes:
 
 
 def _is_browser(request: HttpRequest) -> bool:
-    """
-    Whether the client asks for HTML, as a browser does; for other clients the path
-    ``/`` does not exist.
-    """
+    """Whether the client asks for HTML; for other clients ``/`` does not exist."""
     return b"text/html" in request.headers.get(b"accept", b"").lower()
 
 

@@ -15,7 +15,7 @@ from twisted_kvs.service.site_names import similar_sites
 
 def describe_groups(counts: GroupCounts) -> dict[str, object]:
     """
-    Return the fields of ``GET /kvs/status`` that are about groups (shards).
+    Return the fields of the status that are about groups.
 
     Only the process of a group has ``group``, its number.  ``other_group_counts`` maps
     unreachable members and seeds to their ``group_count``, if it differs from ours.

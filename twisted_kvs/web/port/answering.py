@@ -26,8 +26,7 @@ from twisted_kvs.web.api import Answer, Stream
 from .request import HttpRequest, Reply, Right
 
 DETAILED = b"/v1/"
-"""The path prefix under which HTTP error answers also have the JSON fields ``code``
-and, if it is known, ``at`` (the item of the request that failed)."""
+"""Errors of these paths have the fields ``code`` and, if it is known, ``at``."""
 NOT_MODIFIED = 304
 # Attributes of an enum are slow before Python 3.12.
 _WRITE = Right.WRITE
@@ -37,8 +36,7 @@ _log = Logger()
 
 def respond(request: HttpRequest) -> Reply | Deferred[Reply]:
     """
-    Call the endpoint of a routed HTTP request and return its response; errors become
-    responses, too.
+    Return the answer of a request's route; errors become answers, too.
 
     The Deferred never fails.  Do not cancel it: a write must finish even if its client
     has disconnected.
@@ -74,10 +72,7 @@ def _failed(failure: Failure, request: HttpRequest) -> Answer:
 
 
 def refusal(request: HttpRequest, error: KVSError) -> Answer:
-    """
-    Build the HTTP response that reports an error: JSON for a client, a signed message
-    for another node whose request was verified.
-    """
+    """Return the answer for an error, signed if the request is a verified peer's."""
     if request.envelope is None:
         return error_answer(error, detailed=request.path.startswith(DETAILED))
     return signed_answer(request, Refused(error.status, str(error)))
@@ -132,7 +127,7 @@ def head_of(
 
 @lru_cache(maxsize=100)
 def _first_lines(status: int) -> str:
-    """Return the status line and ``Cache-Control`` header that begin an HTTP answer."""
+    """Return the status line and the ``Cache-Control`` header."""
     reason = RESPONSES.get(status, b"Unknown").decode()
     # A cache between client and node would return old payloads and values.
     return f"HTTP/1.1 {status} {reason}\r\nCache-Control: no-store\r\n"

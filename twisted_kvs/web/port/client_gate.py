@@ -30,8 +30,6 @@ class ClientGate:
         wall_us: Callable[[], int],
     ) -> None:
         """
-        Set up the check of clients' access tokens.
-
         :param decode: returns the token in a header ``Authorization``, which may have
             expired, or raises ``Unauthorized``.  None: clients need no token.
         :param wall_us: wall clock in microseconds since the epoch.
@@ -72,10 +70,9 @@ class ClientGate:
 
 def check_writes(token: AccessToken, writes: Sequence[Write]) -> None:
     """
-    Check that a client's access token allows the keys of its writes, and allows reading
-    if a write has a condition.
+    Check that a token allows the keys of writes, and reading if one has a condition.
 
-    :raises Forbidden: if the token does not allow one of them.
+    :raises Forbidden: if it does not.
     """
     for at, write in enumerate(writes):
         try:

@@ -84,26 +84,26 @@ class Connection(Protocol):
     outbox: Outbox
     stage = _IDLE
     request: HttpRequest | None = None
-    """The HTTP request being served, from the end of its headers until its answer."""
+    """The current request, from the end of its headers to its answer."""
     stream: OpenStream | None = None
     """The streamed HTTP response being sent, such as a change feed; else None."""
     _token_due = 0.0
-    """The time at which the access token of a stream or bulk load is checked again."""
+    """When the access token of a stream or bulk load is checked again."""
     _outlived_pause = False
-    """Whether this HTTP connection predates the last suspension of the process or VM;
-    it then takes no writes, because its client may have given up."""
+    """Whether the connection predates the last suspension of the process or VM.  It
+    then takes no writes, because its client may have given up."""
     _input = b""
-    """The bytes that have arrived on this HTTP connection and are not parsed yet."""
+    """The bytes that have arrived and are not parsed yet."""
     _reads = False
-    """Whether the loop that parses buffered requests is running; prevents reentry."""
+    """Whether ``_read_on`` is running; guards against reentry."""
     _received = 0
     """Bytes that have arrived of the request being received."""
     _head_bytes = 0
     """Bytes of the port's memory limit reserved for incomplete HTTP request headers."""
     _input_ends = True
-    """Whether the socket can close without draining a refused HTTP request first."""
+    """False while the rest of a refused request may still arrive."""
     _ended = False
-    """Whether this HTTP connection has sent its last response, and drops all input."""
+    """Whether the last answer is sent; further input is dropped."""
     _since = 0.0
     """When the connection entered its current state, such as idle or receiving."""
     _heard = 0.0
@@ -115,7 +115,6 @@ class Connection(Protocol):
         self._body: list[bytes] = []
 
     def connectionMade(self) -> None:
-        """Set up a new HTTP connection's buffers, and start its time limits."""
         unread, now = self.site.state.answers, self.site.reactor.seconds
         self.outbox = Outbox(self.transport, unread, now=now)
         self._deliveries = Deliveries(self.outbox, self.site.reactor)
@@ -124,7 +123,7 @@ class Connection(Protocol):
         self.site.made(self)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Release the closed HTTP connection's request, stream and reserved memory."""
+        """Release everything that the connection has reserved."""
         if self.stream is not None:
             self._leave_stream(self.stream)
         self._enter(_CLOSING)
@@ -146,10 +145,7 @@ class Connection(Protocol):
         return str(getattr(self.transport.getPeer(), "host", "unknown address"))
 
     def asker_left(self) -> bool:
-        """
-        Return whether the HTTP client has disconnected, or may have given up while this
-        process was suspended.
-        """
+        """Whether the client has disconnected, or may have given up in a suspension."""
         self.site.notice_pause()
         return (
             self._outlived_pause
@@ -170,7 +166,7 @@ class Connection(Protocol):
     # Input.
 
     def dataReceived(self, data: bytes) -> None:
-        """Parse bytes from the socket as HTTP; drop them after the last response."""
+        """Read requests; after the last answer, drop the input."""
         if self._ended:
             self._heard = self.site.reactor.seconds()
         else:
@@ -293,7 +289,7 @@ class Connection(Protocol):
 
     @property
     def incoming(self) -> IncomingBody | None:
-        """The current HTTP request's body if its endpoint streams it (a bulk load)."""
+        """The body that an operation reads while it arrives."""
         return None if self.request is None else self.request.incoming
 
     def _leave_request(self) -> None:
@@ -308,7 +304,7 @@ class Connection(Protocol):
     # Answers.
 
     def _respond(self, request: HttpRequest) -> None:
-        """Call an HTTP request's endpoint, and send the response when it is ready."""
+        """Call the operation of a request, and answer at once or later."""
         answer = respond(request)
         if isinstance(answer, Answer):
             self._say(answer, request)
@@ -343,7 +339,7 @@ class Connection(Protocol):
         self._say(refusal(request, error), request)
 
     def _say(self, answer: Answer, request: HttpRequest) -> None:
-        """Send a complete HTTP response, then serve the next request or close."""
+        """Send an answer in this reactor turn, then read on or close."""
         site, of_peer = self.site, request.envelope is not None
         state = site.state
         body = b"" if request.method == b"HEAD" else answer.body
@@ -382,7 +378,7 @@ class Connection(Protocol):
             self.site.send_soon(self)
 
     def _finish(self, *, keeps: bool) -> None:
-        """After an HTTP response: read the next request, or close the connection."""
+        """End a request: read the next one, or close the connection."""
         if keeps:
             self._enter(_IDLE)
             self._go_on()
@@ -403,7 +399,7 @@ class Connection(Protocol):
             log_request(request, status, seconds)
 
     def end_turn(self) -> None:
-        """Flush the HTTP responses queued in this reactor turn; parse more requests."""
+        """Send the answers of this turn of the reactor, and read on."""
         self._send()
         if self.stream is not None and not self.outbox.full:
             # The client has taken the last piece.
@@ -429,10 +425,7 @@ class Connection(Protocol):
         self.end_turn()
 
     def stopProducing(self) -> None:
-        """
-        Confirm the Redis pops whose replies were sent, so that they are not undone;
-        Twisted closes the socket next.
-        """
+        """Confirm the pops whose replies have left; Twisted closes the socket next."""
         self._deliveries.confirm_sent()
 
     # Streams.
@@ -490,10 +483,7 @@ class Connection(Protocol):
         stream.close()
 
     def _reason_to_end(self, now: float) -> KVSError | None:
-        """
-        Return the error that ends a streamed answer or a bulk load now: the node will
-        stop, or the access token is no longer valid.  None if it may go on.
-        """
+        """Return why a stream or load must end, if so: a stop, or an invalid token."""
         gate, request = self.site.client_gate, self.request
         assert request is not None
         if self.site.state.draining or self.site.closing:

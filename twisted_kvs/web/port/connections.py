@@ -42,8 +42,6 @@ class Connections(Port):
         line: str = "",
     ) -> None:
         """
-        Set up what all HTTP connections of one listening port share.
-
         :param match: finds the route of a request.
         :param gate: verifies peers.
         :param client_gate: checks the tokens of clients; None: they need none.
@@ -61,13 +59,12 @@ class Connections(Port):
         self.gate, self.client_gate = gate, client_gate
         self.certificates, self.logs_requests = certificates, logs_requests
         self.date = ""
-        """The header lines that every HTTP answer of this port gets: ``Date``, updated
-        each second, and the fixed line that was passed to the constructor, if any."""
+        """The header lines for every answer: ``Date``, updated each second, and
+        ``line``."""
 
     def beside(self, match: Match, line: str) -> Self:
         """
-        Return a listener for a further HTTP port that shares this one's limits and
-        authentication, but has its own router and fixed response header ``line``.
+        Return a listener with other routes that shares this one's limits and gates.
         """
         return type(self)(
             match,
@@ -85,8 +82,7 @@ class Connections(Port):
         self, request: HttpRequest, connection: CountedConnection, *, unread: bool
     ) -> None:
         """
-        Route and authenticate an HTTP request, and check the limits on requests in
-        flight and on their bytes.
+        Route and authenticate a request, and check the budget that will count it.
 
         :param unread: whether the client has not read all of its answers.
         :raises KVSError: if the request is refused.
@@ -131,15 +127,12 @@ class Connections(Port):
             raise TooLarge(f"the body is too large; the limit is {limit} bytes")
 
     def lines(self, request: HttpRequest) -> str:
-        """
-        Return the header lines that the port adds to any HTTP response: ``Date``, its
-        fixed line if any, and the request's CORS headers.
-        """
+        """Return the header lines for any answer: ``date``, and those for CORS."""
         if self._origins is None:
             return self.date
         return self.date + self._origins.lines(request)
 
     def sweep(self) -> None:
-        """Check all connections' time limits, and update the cached ``Date`` header."""
+        """Check the time limits of all connections, and update ``date``."""
         self.date = f"Date: {datetimeToString().decode()}\r\n{self._line}"
         super().sweep()

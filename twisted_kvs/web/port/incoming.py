@@ -20,8 +20,6 @@ class IncomingBody:
 
     def __init__(self, client: IPushProducer, clock: IReactorTime) -> None:
         """
-        Start with an empty buffer for a request body.
-
         :param client: the connection's transport; paused while the buffer is full.
         """
         self._client, self._clock = client, clock
@@ -32,8 +30,7 @@ class IncomingBody:
         self._since = clock.seconds()
         self.complete = False
         self.error: KVSError | None = None
-        """The error that has stopped the reading of this streamed HTTP request body;
-        None if there is none."""
+        """The error that has ended the reading of the body; None if there is none."""
 
     async def next(self, *, limit_s: float | None = None) -> bytes | None:
         """
@@ -59,9 +56,7 @@ class IncomingBody:
         return data
 
     def waited_s(self) -> float:
-        """
-        Return how long the endpoint has been waiting for more of the request body.
-        """
+        """Return for how long the operation has waited for the client."""
         return 0.0 if self._awaited is None else self._clock.seconds() - self._since
 
     def feed(self, data: bytes) -> None:
@@ -79,10 +74,7 @@ class IncomingBody:
         self._wake()
 
     def fail(self, error: KVSError) -> None:
-        """
-        Abort a streamed HTTP request body; the endpoint that reads it gets ``error``
-        from ``next``.
-        """
+        """Stop reading the body; the endpoint gets the error from ``next``."""
         if self.error is None:
             self.error = error
             self._wake()

@@ -21,8 +21,7 @@ from twisted_kvs.core.errors import KVSError
 from twisted_kvs.web.api import Stream
 
 TOKEN_CHECK_S = 5.0
-"""How often the client's access token is checked again during a streamed HTTP response
-or a bulk load, because it may expire meanwhile."""
+"""How often the access token of a stream or bulk load is checked, as it may expire."""
 
 
 class OpenStream:
@@ -39,10 +38,8 @@ class OpenStream:
         end: Callable[[bool], None],
     ) -> None:
         """
-        Prepare to send a streamed HTTP response; ``ask`` fetches its first piece.
-
-        :param chunked: whether to use chunked transfer encoding.
-        :param send: sends bytes; the caller calls ``ask`` when there is room for more.
+        :param send: sends bytes; the caller calls ``ask`` for the first piece, and when
+            there is room for more.
         :param end: called when there are no more pieces; False: because of an error.
         """
         self.status = stream.status
@@ -52,7 +49,7 @@ class OpenStream:
         self._closed = False
 
     def ask(self) -> None:
-        """Fetch and send the next piece of a streamed answer, unless one is awaited."""
+        """Fetch and send the next piece, unless one is awaited already."""
         if self._awaited is None and not self._closed:
             self._awaited = ensureDeferred(self._pieces.next())
             self._awaited.addCallbacks(self._take, self._fail)
@@ -83,9 +80,7 @@ class OpenStream:
         self._end(True)
 
     def close(self) -> None:
-        """
-        Close the source of a streamed answer, and cancel the wait for its next piece.
-        """
+        """Close the ``Chunks``, and cancel the wait for the next piece."""
         self._closed = True
         if self._awaited is not None:
             self._awaited.cancel()

@@ -17,7 +17,7 @@ from twisted_kvs.web.bodies import to_json
 from .request import HttpRequest, Match, Right, Route
 
 PREFLIGHT_S = 600
-"""How many seconds a browser may cache the answer to a CORS preflight request."""
+"""How long a browser may remember the answer to a preflight."""
 _LINES = "Access-Control-Allow-Origin: %s\r\nAccess-Control-Expose-Headers: *\r\n"
 _ALLOWED = Answer(
     200,
@@ -33,12 +33,10 @@ _PREFLIGHT = Route(lambda request: _ALLOWED, Kind.OTHER, Right.NONE)
 
 
 class Origins:
-    """The CORS policy: the web origins whose pages may call a node from a browser."""
+    """The origins whose pages may use a node."""
 
     def __init__(self, allowed: Iterable[str]) -> None:
-        """
-        Allow cross-origin (CORS) requests from these web origins; ``*``: from all.
-        """
+        """:param allowed: ``*`` allows all."""
         self._lines = {origin.encode(): _LINES % origin for origin in allowed}
 
     def lines(self, request: HttpRequest) -> str:

@@ -23,8 +23,7 @@ from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge
 from .request import HttpRequest
 
 HEAD_BYTES_MAX = 64 * 1024
-"""Size limit for an HTTP request line and its headers together.  It leaves room for a
-causal payload both in the query and in a header."""
+"""Limit for a request line and its headers; a causal payload fits into each."""
 _FIRST_LINE = re.compile(
     rb"(GET|HEAD|PUT|DELETE|POST) (/[!->@-~]*)(?:\?([!-~]*))? HTTP/1\.1\r\n"
 )
@@ -42,8 +41,7 @@ class Bad(Struct, gc=False):
 
 
 Event: TypeAlias = HttpRequest | bytes | Bad
-"""What the HTTP parser reports: the head of a request (``HttpRequest``), a piece of its
-body (bytes), or invalid input (``Bad``)."""
+"""The head of a request, a piece of its body, or invalid input."""
 
 Events: TypeAlias = tuple[list[Event], bytes | None]
 """The events parsed from input up to the end of one request, and the input left over
@@ -59,13 +57,10 @@ class SimpleReader:
     """
 
     _missing = 0
-    """Bytes of the current HTTP request's body that the parser has yet to receive."""
+    """Bytes of the body that have not arrived yet."""
 
     def feed(self, data: bytes) -> Events | None:
-        """
-        Parse received bytes into an HTTP request's head and body pieces; return None if
-        the request is unusual and needs the full parser, ``WebReader``.
-        """
+        """Parse input into events; return None if the request needs ``WebReader``."""
         if self._missing:
             body = data[: self._missing]
             self._missing -= len(body)
@@ -150,10 +145,7 @@ class WebReader(HTTPChannel):
             super().lineReceived(line)
 
     def headerReceived(self, line: bytes) -> bool:
-        """
-        Parse an HTTP header line; cap a ``Content-Length`` of more than 18 digits,
-        because ``int`` refuses very long numbers.
-        """
+        """Read a header; shorten a huge length, which ``int`` would refuse."""
         name, _, value = line.partition(b":")
         digits = value.strip(b" \t")
         if name.lower() == b"content-length" and digits.isdigit() and len(digits) > 18:
@@ -185,9 +177,6 @@ class WebReader(HTTPChannel):
         self.events.append(Bad(error))
 
     def getPeer(self) -> None:
-        """
-        Return None as the client's address: twisted.web's request class calls this
-        method, but this parser has no socket.
-        """
+        """Return None: twisted.web's request asks, but this parser has no socket."""
 
     getHost = getPeer

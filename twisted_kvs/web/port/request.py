@@ -34,21 +34,17 @@ class Right(enum.StrEnum):
     """
 
     NONE = "none"
-    """The permission level of routes that need no token: probes and monitoring.  They
-    are answered at once, even by an overloaded node."""
+    """Open to probes and monitoring.  Answered at once, even by an overloaded node."""
     KNOWN = "known"
-    """The permission level of routes that any client with a valid token may use."""
+    """Any client with a valid token."""
     READ = "read"
-    """The permission level of routes that need a token with the right "read", which
-    must also allow all keys of the request."""
+    """Clients whose token has the right "read", and allows all keys of the request."""
     WRITE = "write"
-    """The permission level of routes that need a token with the right "write", which
-    must also allow all keys of the request."""
+    """Clients whose token has the right "write", and allows all keys of the request."""
     ADMIN = "admin"
-    """The permission level of routes that need a token with the right "admin".  That
-    right gives no access to keys."""
+    """Clients whose token has the right "admin", which allows no keys."""
     PEER = "peer"
-    """The permission level of routes for other nodes, which sign their requests."""
+    """Nodes of the cluster, which sign their requests."""
 
 
 Reply: TypeAlias = Answer | Stream
@@ -67,20 +63,17 @@ class Route(NamedTuple):
     kind: Kind
     right: Right
     body_bytes_max: int | None = None
-    """Size limit for this route's request body; None: the limit for writing one key."""
+    """Limit for the body; None: that of a single write."""
     names: Callable[[bytes], Iterable[str]] | None = None
-    """A function that returns the keys or key prefixes in a request's query, all of
-    which the client's access token must allow.  None: the key in the path is
-    checked."""
+    """Returns the keys that a query names, or the prefix of them; None: the key in the
+    path.  A token must allow all of them."""
     in_pieces: bool = False
-    """Whether the endpoint is called before the request body has arrived, and reads it
-    as a stream from ``HttpRequest.incoming``.  Such a body has no size limit, and may
-    take hours."""
+    """Whether the operation starts before the body, and reads it from
+    ``HttpRequest.incoming``.  Such a body has no limit, and may take hours."""
 
 
 Match: TypeAlias = "Callable[[HttpRequest], Route]"
-"""A router function: returns the route of an HTTP request, even of an invalid one, and
-sets ``request.key`` from the URL path."""
+"""Returns the route of a request, even of an invalid one; sets the request's key."""
 
 
 class Asker(Protocol):
@@ -95,10 +88,9 @@ class Asker(Protocol):
 
 class HttpRequest(Struct, eq=False):
     """
-    A parsed HTTP request; its body is complete when the endpoint is called.
+    A parsed request; its body is complete when the operation is called.
 
-    Only an endpoint that streams the body (``Route.in_pieces``) reads it from
-    ``incoming`` instead.
+    Only a route with ``in_pieces`` gets ``incoming`` instead.
     """
 
     method: bytes
@@ -120,7 +112,7 @@ class HttpRequest(Struct, eq=False):
     route: Route | None = None
     """The route that answers the request; None until the request was matched."""
     key: str = ""
-    """The store's key that the URL path names, if any; the router sets it."""
+    """The key in the path, if there is one; set with the route."""
     connection: Asker | None = None
     """The client's connection; None if the request did not come through a node's
     port."""
@@ -134,21 +126,17 @@ class HttpRequest(Struct, eq=False):
     """The limit on requests in flight that counts this request until it is answered or
     its stream begins; None if the request is exempt."""
     counted: int | None = None
-    """Bytes of this request's body charged to the port's limit on requests in flight
-    (``budget``); None while the request is not counted there."""
+    """Bytes of the body charged to ``budget``; None while the request is not
+    counted."""
     on_sent: Callable[[bool], None] | None = None
-    """A callback, set if the request's Redis commands have popped elements.  The port
-    calls it once, with whether the answer has left this machine; if it has not, the
-    pops are undone (R43)."""
+    """Set if the request has popped elements.  The port calls it once, with whether the
+    answer has left this machine; if not, the pops are undone (R43)."""
 
     @classmethod
     def of(
         cls, method: bytes, uri: bytes, headers: Headers, length: int | None
     ) -> HttpRequest:
-        """
-        Build an ``HttpRequest``, still without its body, from the request line and
-        headers that twisted.web has parsed.
-        """
+        """Convert what twisted.web has read of a request, without its body."""
         # Clients of HTTP proxies send the whole URL; servers must accept it (RFC 9112).
         scheme, found, _ = uri.partition(b"://")
         if found and scheme.lower() in {b"http", b"https"}:
@@ -166,17 +154,11 @@ class HttpRequest(Struct, eq=False):
         return b"%b?%b" % (self.path, self.query) if self.query else self.path
 
     def when_sent(self, settle: Callable[[bool], None]) -> None:
-        """
-        Register a callback that learns whether the HTTP answer has left this machine,
-        so that Redis pops are undone if it has not.
-        """
+        """Have the port tell ``settle`` whether the answer has left this machine."""
         self.on_sent = settle
 
     def settle(self, sent: bool) -> None:
-        """
-        Confirm the Redis pops of this request, if any, when its answer was ``sent``;
-        otherwise let the popped elements be put back.
-        """
+        """Confirm the pops in the answer, if it has any, or let them be undone."""
         on_sent, self.on_sent = self.on_sent, None
         if on_sent is not None:
             on_sent(sent)
@@ -187,10 +169,7 @@ class HttpRequest(Struct, eq=False):
             self.budget.enter(self.counted)
 
     def count(self, more: int) -> None:
-        """
-        Charge more bytes of a chunked request body to the memory budget, or raise
-        ``Overloaded``.
-        """
+        """Charge more of a chunked body to ``budget``, or raise ``Overloaded``."""
         assert self.budget is not None and self.counted is not None
         self.budget.body_bytes.take(more)
         self.counted += more

@@ -9,18 +9,14 @@ from twisted_kvs.metrics import Kind
 from .request import HttpRequest
 
 _REPEATED = frozenset({Kind.PEER, Kind.HEALTH, Kind.METRICS})
-"""The kinds of HTTP request that the access log leaves out, because programs send them
-all the time."""
+"""Kinds of request that are not logged, because programs send them all the time."""
 _ANONYMOUS = "{asker} {method} {path}: {status} in {ms} ms"
 _NAMED = "{asker} ({token}) {method} {path}: {status} in {ms} ms"
 _log = Logger()
 
 
 def log_request(request: HttpRequest, status: int, seconds: float | None) -> None:
-    """
-    Write the access log's line for an answered HTTP request: client, method, path,
-    status and duration.
-    """
+    """Log a request that was answered, and how long that took."""
     route, token, client = request.route, request.token, request.connection
     if route is None or client is None or route.kind in _REPEATED:
         return

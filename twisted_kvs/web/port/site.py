@@ -16,10 +16,7 @@ _PLAIN = "plain HTTP, but this port requires TLS; use https"
 
 
 class Site(Connections, Factory):
-    """
-    The Twisted factory of a node's HTTP port: creates the protocol for each accepted
-    connection, with TLS if configured.
-    """
+    """The factory of a node's HTTP port, with TLS if configured."""
 
     # The node's start line says more than Twisted's line about a factory.
     noisy = False
