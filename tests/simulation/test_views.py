@@ -421,6 +421,25 @@ class LastMemberTests(ClusterCase):
             self.assertEqual(len(views), 1)
             self.assertEqual(views.pop().members, set(self.names))
 
+    def test_replicas_that_had_removed_each_other_go_on_serving(self) -> None:
+        """The next change makes them ordinary members, and is no missed removal."""
+        self.start(3)
+        self.simulation.injector.partition(0b001)
+        self.cluster.advance(4)
+        for at, other in ((0, 1), (0, 2), (1, 0)):
+            self.change_view(at, "remove", self.names[other])
+        self.simulation.injector.heal()
+        self.cluster.advance(10)
+        replicas = self.nodes()
+        self.cluster.start_alone(FRESH)
+        self.simulation.testbed.timeline.change_view(self.node(0), "add", FRESH)
+        self.assertFalse(
+            self.cluster.advance(
+                2, until=lambda: not all(node.standing.serves for node in replicas)
+            )
+        )
+        self.assertTrue(all(FRESH in node.members.view.members for node in replicas))
+
     def test_both_sides_also_remove_a_dead_machine(self) -> None:
         """It was removed last, and is not the only member after the partition."""
         self.start(5)

@@ -219,16 +219,17 @@ class ViewChanges:
 
 def _missed_removal(old: View, new: View, name: Name) -> bool:
     """
-    Whether a member was removed from the cluster and added again between an old and a
-    new membership view.
+    Whether a member was removed and added again between two views.
 
-    Each change stamps the member's entry with the view's next Lamport counter ``n``.
-    Removing and adding advances it twice; reordering the member advances it only once,
-    from a view that all members have.
+    That advances its ``n`` twice.  A move advances it once, from a view that all
+    members have.  The first change after the members have removed each other also
+    advances it once for each of them, and removes none.
     """
-    return name in old.members and all(
-        new.entries[name].n > entry.n + 1 for entry in old.entries.values()
-    )
+    if name not in old.members:
+        return False
+    reinstated = sum(not old.entries[one].present for one in old.members)
+    last = max(entry.n for entry in old.entries.values())
+    return new.entries[name].n > last + reinstated + 1
 
 
 def _list(view: View) -> str:
