@@ -47,14 +47,13 @@ INCARNATION_BITS = 64
 COUNTER_MAX = 2**63 - 1
 """Limit for Lamport counters and timestamps."""
 DOT_COUNTER_MAX = 2**43 - 2
-"""Limit for the counter in a dot (the id of a write); reached after 278 years at 1000
-writes a second.  The store packs a dot into 63 bits, 43 of them for the counter."""
+"""Limit for the counter in a dot; reached after 278 years at 1000 writes a second.  The
+store packs a dot into 63 bits, 43 of them for the counter."""
 
 
 def make_actor(name: Name, incarnation: int) -> Actor:
     """
-    Return the actor of one process start: the identity under which the process writes,
-    made of the node's name and a random incarnation (R1).
+    Return the actor of one process start (R1).
 
     :param incarnation: 64 random bits, drawn at every start.
     """
@@ -64,7 +63,7 @@ def make_actor(name: Name, incarnation: int) -> Actor:
 
 def both_actors(actor: Actor) -> tuple[Actor, Actor]:
     """
-    Return both actors (writer identities) of a process, ``actor`` first.
+    Return both actors of a process, ``actor`` first.
 
     A process uses its second actor for writes that depend on writes which it has not
     received (R3).  The two incarnations differ in the last bit.
@@ -75,7 +74,7 @@ def both_actors(actor: Actor) -> tuple[Actor, Actor]:
 
 @lru_cache(maxsize=4096)
 def actor_name(actor: Actor) -> Name:
-    """Return the node name in an actor (a writer identity, ``name#incarnation``)."""
+    """Return the name of an actor's node."""
     return Name(actor.rpartition("#")[0])
 
 
@@ -139,10 +138,7 @@ def missing_actors(wanted: VersionVector, known: VersionVector) -> list[Actor]:
 
 
 def own_writes(vector: VersionVector, name: Name) -> VersionVector:
-    """
-    Return the entries of a version vector that belong to the node ``name``, over all
-    its process starts.
-    """
+    """Return the entries of a vector for all actors of the node ``name``."""
     return {actor: n for actor, n in vector.items() if actor_name(actor) == name}
 
 

@@ -16,8 +16,7 @@ NAME_BYTES_MAX = 4096
 STORED_KEY_MAX = 1 + NAME_BYTES_MAX
 """Limit for the characters of a stored key, including the one for its database."""
 BEFORE_MARKED, FIRST_PLAIN = "\0", " "
-"""Bounds for range scans.  Marked keys (those of other Redis databases, or with binary
-names) sort between the two; ordinary keys sort from ``FIRST_PLAIN`` on."""
+"""Marked keys sort between these two, ordinary keys from ``FIRST_PLAIN`` on."""
 CONTROL = re.compile("[\x00-\x1f\x7f-\x9f]")
 """All control characters: Unicode's category Cc."""
 _NUL = "\u0100"
@@ -25,18 +24,12 @@ _NUL = "\u0100"
 
 
 def is_marked(key: str) -> bool:
-    """
-    Return whether a stored key or prefix is *marked*: encoded with a leading database
-    character, as for Redis databases other than 0 and for binary names.
-    """
+    """Return whether a stored key or prefix is marked."""
     return "" < key < FIRST_PLAIN
 
 
 def marked_key(database: int, name: bytes) -> str:
-    """
-    Encode a Redis database number and a key name as a stored (*marked*) key.  A prefix
-    of the name gives a prefix of the stored key.
-    """
+    """Return the marked key of a name; a prefix of it gives a prefix of the key."""
     return chr(database or DATABASES) + name.decode("latin-1").replace("\0", _NUL)
 
 
@@ -61,8 +54,7 @@ def text_of(name: bytes) -> str | None:
 
 def in_words(key: str) -> str:
     """
-    Format a stored key or prefix for an error message: quoted, and with its Redis
-    database if the stored key encodes one.
+    Quote a stored key or prefix for an error message; if marked, with its database.
     """
     if not is_marked(key):
         return repr(key)
@@ -85,8 +77,8 @@ def ranges_of(prefix: str) -> tuple[str, ...]:
     """
     Return the key ranges to scan for a stored prefix, as prefixes in key order.
 
-    A marked (database-encoded) prefix stands for all names of its Redis database that
-    start with it.  In database 0 these lie in two ranges: marked and ordinary keys.
+    A marked prefix stands for all names of its database that start with it.  In
+    database 0 these lie in two ranges: marked and ordinary keys.
     """
     database, begins = database_and_name(prefix)
     plain = text_of(begins) if is_marked(prefix) and not database else None
@@ -96,8 +88,8 @@ def ranges_of(prefix: str) -> tuple[str, ...]:
 def in_all_databases(prefix: str) -> tuple[str, ...]:
     """
     Return the stored prefixes to scan, in key order, for the names that start with
-    ``prefix`` in any Redis database.  An empty or already database-encoded prefix is
-    treated as by ``ranges_of``.
+    ``prefix`` in any database.  An empty or marked prefix is treated as by
+    ``ranges_of``.
     """
     if not prefix or is_marked(prefix):
         return ranges_of(prefix)

@@ -24,8 +24,6 @@ class KVSError(Exception):
 
     def __init__(self, message: str = "", *, at: int | None = None) -> None:
         """
-        Create the error with a message that says what is wrong.
-
         :param at: the number of the item that is to blame, if a request has several.
         """
         super().__init__(message)
@@ -90,11 +88,7 @@ class MethodNotAllowed(KVSError):
     status = 405
 
     def __init__(self, message: str, *, allow: str = "", at: int | None = None) -> None:
-        """
-        Create the error with a message and the value of the ``Allow`` header.
-
-        :param allow: the methods that the path has, separated by commas.
-        """
+        """:param allow: the methods that the path has, separated by commas."""
         super().__init__(message, at=at)
         self.allow = allow
 
@@ -191,9 +185,6 @@ class NotPrimary(NotServing):
         self, message: str, queued_s: float = 0.0, *, at: int | None = None
     ) -> None:
         """
-        Create the error for a write that was waiting when this node stopped being the
-        primary.
-
         :param queued_s: how long the write had waited because this node was busy; a
             Redis request gets that much more time for its retry.
         """
@@ -289,9 +280,9 @@ class DiskFull(KVSError):
     code = "disk_full"
     status = 507
     means = "this node's disk is full"
-    """Why the store cannot commit, as a phrase for log lines and error messages."""
+    """The cause in words, for log lines and error messages."""
     ends = "you free some space"
-    """What must happen before the store can commit again, as a phrase for log lines."""
+    """What must happen before commits work again, in words for log lines."""
 
 
 class StoreLocked(DiskFull):
@@ -307,10 +298,7 @@ class StoreLocked(DiskFull):
 
 
 def error_of(code: str) -> type[KVSError]:
-    """
-    Return the error class for a ``code`` that another node has sent; ``KVSError`` if
-    the code is unknown.
-    """
+    """Return the error class for a peer's ``code``; ``KVSError`` if it is unknown."""
     known = [KVSError]
     for kind in known:
         if kind.code == code:

@@ -15,8 +15,8 @@ RESERVED = frozenset(
 """Names of HTTP routes that cannot be used as keys.  Add none: clients may have a value
 under any other name."""
 NO_KEY = "update_view"
-"""A key that no client can use.  The internal tombstone that recovery from lost writes
-creates is stored under it, so that it replaces no client's value (R28)."""
+"""A reserved name: the key of the tombstone that giving up lost writes mints, so that
+it replaces no client's value (R28)."""
 
 
 def check_key(key: str) -> str:

@@ -25,11 +25,9 @@ class LruCache(Generic[K, V]):
         large: LruCache[K, V] | None = None,
     ) -> None:
         """
-        Make an empty LRU cache.
-
         :param bytes_max: limit for the size of all entries together.
         :param size: returns about how many bytes an entry takes.
-        :param large: another cache, for the entries that are too large for this one.
+        :param large: takes the entries that are too large for this cache.
         """
         self._half = bytes_max // 2
         self._size, self._large = size, large
@@ -38,8 +36,7 @@ class LruCache(Generic[K, V]):
     def clear(self) -> None:
         self._young: dict[K, tuple[V, int]] = {}
         self._old: dict[K, tuple[V, int]] = {}
-        """The older half of the LRU cache, which is dropped when the newer half is
-        full: each value with its size in bytes."""
+        """The entries from before the last swap, each value with its size in bytes."""
         self._bytes = 0
         if self._large is not None:
             self._large.clear()
@@ -54,10 +51,7 @@ class LruCache(Generic[K, V]):
         return found[0]
 
     def pop(self, key: K) -> V | None:
-        """
-        Remove a key from this LRU cache, and return its value; None if it is absent.
-        The separate cache for large entries is not searched.
-        """
+        """Remove a key and return its value, if any; ``large`` is not searched."""
         found = self._old.pop(key, None)
         if key in self._young:
             found = self._young.pop(key)
@@ -65,11 +59,7 @@ class LruCache(Generic[K, V]):
         return None if found is None else found[0]
 
     def put(self, key: K, value: V) -> None:
-        """
-        Put a key's value into this LRU cache.  An entry of more than half the cache's
-        limit goes to the separate cache for large entries, or is not cached if there is
-        none.
-        """
+        """Cache a value; one of more than half the limit only in ``large``, if any."""
         size = self._size(key, value)
         if size > self._half:
             # An earlier value must not come back.

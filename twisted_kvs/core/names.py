@@ -99,9 +99,7 @@ def parse_origins(text: str) -> tuple[str, ...]:
 
 def name_order(name: Name) -> tuple[object, ...]:
     """
-    Return the sort key of a node's address: IPv4 by number, then IPv6 by number, then
-    host names.
-
+    Return the sort key of a name: IPv4 by number, then IPv6 by number, then host names.
     Equal addresses are ordered by port.
 
     :param name: any text; invalid names come after all valid ones.
@@ -134,18 +132,12 @@ def _cached_is_actor(text: str) -> bool:
 
 
 def is_actor(text: str) -> bool:
-    """
-    Return whether a text is a valid actor (writer identity): a canonical node name,
-    ``#`` and 16 hex digits (R1).
-    """
+    """Return whether a text is a canonical name, ``#`` and 16 hex digits (R1)."""
     return len(text) <= _ACTOR_CHARACTERS_MAX and _cached_is_actor(text)
 
 
 def is_ip(name: Name) -> int:
-    """
-    Return the IP version, 4 or 6, of a node's address (``host:port``); 0 if it has a
-    host name or is not a canonical address.
-    """
+    """Return 4 or 6 for a name with an IPv4 or IPv6 address, 0 for any other text."""
     return {_V4: 4, _V6: 6}.get(_order(name)[0], 0)
 
 

@@ -37,15 +37,14 @@ from .names import is_actor
 from .wire import Counter
 
 TOKEN_BYTES_MAX = 64 * 1024
-"""Limit for an encoded causal payload from a client; headers and query strings have a
-lower one."""
+"""Limit for a client's token; headers and query strings have a lower one."""
 CACHE_BYTES_MAX = 2**20
 _PAYLOAD_BYTES = 600
 """Approximate memory of a cached payload, without its token."""
 
 CHECKPOINT_BYTES_MAX = 40 * 1024
-"""Limit for an encoded checkpoint of the change feed: 16 KiB for version vectors, and
-up to 11 KiB each for a prefix and a key of 4,096 bytes."""
+"""Limit for an encoded checkpoint: 16 KiB for vectors, and up to 11 KiB each for a
+prefix and a key of 4,096 bytes."""
 _PREFIX = b"v1."
 _CHECKPOINT_PREFIX = b"c1."
 _MAC_BYTES = 12
@@ -71,17 +70,13 @@ _CHECKPOINT_GIVEN = (
 
 
 class Payload(NamedTuple):
-    """
-    The causal payload: a session's record of what its client has read and written.
-    """
+    """What the client of a session has read and written."""
 
     vector: Mapping[Actor, Counter]
-    """The version vector of every write that the client depends on, directly or
-    indirectly."""
+    """Every write that the client depends on, directly or indirectly."""
     lamport: int
-    """The causal payload's Lamport counter, which grows with every answer.  It orders
-    the payload that a read returns after the one that the client sent, even if both
-    have the same version vector.  The protocol calls it L."""
+    """L in the protocol: grows with every answer.  It orders the payload that a read
+    returns after the one that the client sent, even if their vectors are equal."""
 
 
 EMPTY_PAYLOAD = Payload(EMPTY, 0)
@@ -89,10 +84,7 @@ EMPTY_PAYLOAD = Payload(EMPTY, 0)
 
 
 def join_payloads(payloads: Iterable[Payload]) -> Payload:
-    """
-    Return the least causal payload that covers all of ``payloads``, which must not be
-    empty.
-    """
+    """Return the least payload that covers all of ``payloads``, at least one."""
     vectors, lamports = zip(*payloads, strict=True)
     return Payload(join(*vectors), max(lamports))
 
@@ -101,29 +93,23 @@ class Checkpoint(NamedTuple):
     """A reader's position in the change feed, from which it can resume (R26)."""
 
     prefix: str
-    """The key prefix that the change feed is restricted to."""
+    """The key prefix that the feed is restricted to."""
     done: VersionVector
-    """The version vector of the changes that the change feed has reported to its
-    reader.  It may cover a write without that write's causal past."""
+    """The changes reported to the reader; may cover a write without its past."""
     seen: VersionVector
-    """The version vector of the node that made the last page of the change feed; it
-    covers all that the reader has received, and ``done``.  Only a node that has these
-    writes can continue the feed."""
+    """The vector of the node that made the last page: covers ``done`` and all that was
+    reported.  Only a node that covers it can continue the feed."""
     after: str | None = None
-    """The last key sent in the feed's initial listing of all keys; None once that
-    listing is complete."""
+    """The last key sent in the initial listing; None once that is complete."""
 
     def convert(self, change: Callable[[VersionVector], VersionVector]) -> Checkpoint:
-        """
-        Return this checkpoint of the change feed with ``change`` applied to both of its
-        version vectors, for example to abbreviate or expand retired actors (R20).
-        """
+        """Apply ``change`` to both vectors, for example to expand markers (R20)."""
         return self._replace(done=change(self.done), seen=change(self.seen))
 
 
 def before(x: Payload, y: Payload) -> bool:
     """
-    Return whether the causal payload ``x`` happened strictly before ``y``.
+    Return whether ``x`` happened strictly before ``y``.
 
     A strict partial order: if the payloads are equal or concurrent, neither is before
     the other.
@@ -134,26 +120,18 @@ def before(x: Payload, y: Payload) -> bool:
 
 
 class PayloadCodec:
-    """
-    Encodes causal payloads and feed checkpoints as signed tokens, and verifies such
-    tokens.  Caches recent payloads.
-    """
+    """Signs and verifies payloads and checkpoints; caches recent payloads."""
 
     def __init__(
         self, secrets: Secrets, *, cache_bytes_max: int = CACHE_BYTES_MAX
     ) -> None:
-        """
-        Make a codec that signs and verifies tokens with the cluster's secrets.
-
-        :param secrets: the first one signs, all verify.
-        """
         self._macs = [MessageMac(key) for key in secrets.token_keys]
         self._recent: LruCache[str, Payload] = LruCache(
             cache_bytes_max, size=lambda token, _: len(token) + _PAYLOAD_BYTES
         )
         self._last: tuple[VersionVector, bytes] = EMPTY, b""
-        """The last version vector that was encoded, with its packed bytes.  After
-        compaction, most answers carry the same vector."""
+        """The last vector that was encoded, with its packed bytes.  After compaction,
+        most answers carry the same vector."""
 
     def encode(self, payload: Payload) -> str:
         """
@@ -200,7 +178,7 @@ class PayloadCodec:
 
     def encode_checkpoint(self, checkpoint: Checkpoint) -> str:
         """
-        Return a checkpoint of the change feed as a signed, URL-safe token.
+        Return a checkpoint as a signed, URL-safe token.
 
         :raises ValueError: if a vector has an invalid actor or counter.
         """
@@ -208,7 +186,7 @@ class PayloadCodec:
 
     def decode_checkpoint(self, token: str, *, prefix: str) -> Checkpoint:
         """
-        Verify the token of a change feed's checkpoint, and return the checkpoint.
+        Verify a token and return its checkpoint.
 
         :param prefix: the key prefix that the reader wants to follow.
         :raises TooLarge: if it has more than ``CHECKPOINT_BYTES_MAX`` characters.
@@ -249,10 +227,7 @@ class PayloadCodec:
         return (body + _sign(self._macs[0], body)).decode("ascii")
 
     def _content(self, token: str, prefix: bytes) -> bytes | None:
-        """
-        Verify the signed token of a causal payload or feed checkpoint, and return its
-        content; None if this cluster has not issued it with the format ``prefix``.
-        """
+        """Return the content of a token; None if it was not issued with this prefix."""
         if not token.isascii():
             return None
         text = token.encode("ascii")
@@ -287,10 +262,7 @@ def _pack_vector(vector: VersionVector) -> bytes:
 
 
 def checkpoint_prefix(token: str) -> str:
-    """
-    Return the key prefix in the token of a feed checkpoint, without verifying the
-    signature; empty if the token cannot be parsed.
-    """
+    """Return the key prefix in a checkpoint, unverified; empty if it is malformed."""
     try:
         packed = token.encode().removeprefix(_CHECKPOINT_PREFIX).partition(b".")[0]
         return _Unpacker(_unbase64(packed)).checkpoint().prefix
@@ -335,10 +307,7 @@ def _unbase64(text: bytes) -> bytes:
 
 @lru_cache(maxsize=_CACHED_ACTORS_MAX)
 def _split(actor: Actor) -> tuple[bytes, bytes]:
-    """
-    Return the two packed parts of an actor in a token: the node name with its length,
-    and the incarnation.
-    """
+    """Return an actor packed: the node name with its length, and the incarnation."""
     if not (is_actor(actor) or is_marker(actor)):
         raise ValueError(f"{actor!r} is not an actor")
     name, _, incarnation = actor.rpartition("#")
@@ -356,10 +325,7 @@ def _varint(number: int) -> bytes:
 
 
 class _Unpacker:
-    """
-    Parser for the binary form of causal payloads and feed checkpoints; raises
-    IndexError or ValueError for malformed input.
-    """
+    """Parses a packed token; raises IndexError or ValueError if it is malformed."""
 
     def __init__(self, packed: bytes) -> None:
         self._packed = packed

@@ -21,14 +21,12 @@ EVICTION_POLICIES = (
 LARGE_BYTES = 2 * MIB
 """Above this size, a value or a message takes a noticeable time to copy and to send."""
 LARGE_BYTES_PER_S = 4 * MIB
-"""The lowest transfer rate between nodes, in bytes per second, that time limits allow
-for: the limit for a large message grows by its size divided by this rate."""
+"""The lowest rate between nodes at which large values arrive within their limits."""
 
 
 def transfer_s(size: int) -> float:
     """
-    Return the seconds by which the time limits for a request or message of ``size``
-    bytes are extended, so that it can be transferred; 0 unless it is large (R13).
+    Return the seconds that a large request or message adds to its time limits (R13).
     """
     return size / LARGE_BYTES_PER_S if size > LARGE_BYTES else 0.0
 
@@ -39,17 +37,16 @@ class Settings:
 
     # What clients may send.
     value_bytes_max: int = 16 * MIB
-    """Limit for a client's value, in bytes."""
+    """Limit for a client's value."""
     small_bytes_max: int = 1 * MIB
     """A further limit for values at ``/kv-store/``, and for pub/sub messages.  The
     option for ``value_bytes_max`` sets both."""
     payload_bytes_max: int = 64 * 1024
-    """Limit for a causal payload in a request body, in bytes."""
+    """Limit for a causal payload in a request body."""
     payload_header_bytes_max: int = 8 * 1024
-    """Limit for a causal payload in a header or in the query string, in bytes."""
+    """Limit for a causal payload in a header or in the query string."""
     payload_header_sent_bytes_max: int = 4 * 1024
-    """A causal payload with more bytes is sent in the response body only, not in the
-    header."""
+    """A larger causal payload is sent in the response body only, not in the header."""
     requests_in_flight_max: int = 1024
     """Limit for client requests that are being answered: headers complete, answer not
     sent yet."""
@@ -75,21 +72,18 @@ class Settings:
     """How long a conditional Redis command waits for a new primary.  A silent primary
     must be believed dead first, and a second member may have fallen silent later."""
     answer_reserve_s: float = 0.1
-    """The time reserved at the end of a client request's deadline for this node to send
-    its answer."""
+    """Reserved at the end of every deadline for the node's own answer."""
     connect_s: float = 0.15
     """Time limit for connecting to a peer on behalf of a client."""
     write_try_s: tuple[float, ...] = (0.4, 0.3)
-    """Time limits of the first and the second try to forward a client's write to a
-    replica."""
+    """Time limits of the first and the second try to forward a write."""
     read_try_s: float = 0.4
     """Time limit of each try to forward a read."""
     read_hedge_s: float = 0.2
     """A forwarded read without an answer after this time is also sent to the next
     replica."""
     long_read_s: float = 10.0
-    """Time limit for forwarded Redis reads whose results are too large for the normal
-    time limit."""
+    """Time limit for forwarded Redis commands that read too much for a normal try."""
     causal_read_s: float = 0.5
     """How long a read waits for writes that the client's causal payload names and this
     node lacks."""
@@ -106,28 +100,24 @@ class Settings:
     """How long a PUT waits for writes that its causal payload names, to tell 201
     (created) from 200 (replaced)."""
     write_copies: int = 2
-    """How many replicas should have a write before it is answered.  2: the answer waits
-    for one other replica; 1: it does not."""
+    """2: the answer to a write waits for one other replica; 1: it does not."""
     push_ack_s: float = 0.05
     """How long the answer to a write waits for one other replica to acknowledge it."""
     ask_tried_s: float = 0.15
     """How long a replica that gets a retried request first pulls from other replicas,
     which may have executed the earlier try."""
     lost_dots_s: float = 1.5
-    """After no peer could provide some missing writes, reads do not wait for these
-    writes again for this long."""
+    """How long reads do not wait again for missing writes that no peer could
+    provide."""
     peer_skip_s: float = 1.0
-    """After a request to a peer has failed, requests of clients avoid that peer for
-    this long."""
+    """How long requests of clients avoid a peer after a request to it has failed."""
     start_hold_s: float = 0.3
-    """How long a node that has just started holds requests while it looks for a replica
-    that has caught up."""
+    """How long a new process holds requests while it looks for a serving replica."""
 
     # Gossip (R19).
     gossip_interval_s: float = 0.5
     gossip_jitter: float = 0.2
-    """Random fraction by which the interval between two gossip rounds varies, in both
-    directions."""
+    """Random fraction by which the gossip interval varies, in both directions."""
     gossip_connect_s: float = 1.0
     """Time limit for connecting to a peer.  A client's request gives up earlier
     (``connect_s``), but the attempt goes on."""
@@ -146,8 +136,7 @@ class Settings:
     """How long this node keeps contacting a removed member that may not know of its
     removal; starts anew when this node restarts."""
     demotion_s: float = 30.0
-    """How long a replica that was demoted to a proxy keeps pulling writes from
-    peers."""
+    """How long a replica that was demoted to a proxy keeps pulling from peers."""
     probe_s: float = 0.45
     """Time limit of each phase of a view change (``update_view``); all phases together
     have ``request_s``.  All members are probed at once, the change is committed (in two
@@ -156,29 +145,25 @@ class Settings:
     # Deltas and pushes (R7, R8).
     delta_part_versions_max: int = 1000
     delta_part_bytes_max: int = 256 * 1024
-    """Limit for the bytes of keys and values in one part of an anti-entropy delta; a
-    single larger version is sent alone."""
+    """Limit for the keys and values in one part of a delta; a larger version is sent
+    alone."""
     delta_part_dots_max: int = 20_000
-    """Limit for the dots (ids of live versions) that one part of a full join lists.  A
-    full join resynchronises a node that has missed compacted deletes (R10)."""
+    """Limit for the dots that one part of a full join lists (R10)."""
     delta_sessions_max: int = 8
     """Limit for the multi-part deltas that a node sends at the same time."""
     delta_session_idle_s: float = 10.0
-    """A node that sends an anti-entropy delta in several parts abandons it if the
-    receiver does not request the next part within this time."""
+    """The sender drops a multi-part delta if the next part is not requested within this
+    time."""
     push_interval_s: float = 0.015
-    """The minimum time between two batches of new writes that are pushed to one
-    replica, unless a client waits for their acknowledgement."""
+    """Minimum time between two pushes to a replica, unless a client waits."""
     push_batch_versions_max: int = 500
     push_batch_bytes_max: int = 1 * MIB
     push_queue_versions_max: int = 5000
     push_queue_bytes_max: int = 64 * MIB
-    """Limit for the writes that wait to be pushed to one peer, in bytes.  A queue over
-    its limit is dropped, and the peer pulls these writes later."""
+    """Limit for the writes that wait to be pushed to one peer.  A queue over its limit
+    is dropped, and the peer pulls these writes later."""
     fold_versions: int = 500
-    """Slice size for the cleanup after a large anti-entropy transfer: how many of the
-    received versions, which were stored apart, one commit merges into the ordinary ones
-    (R7)."""
+    """How many versions of a stage one commit folds (R7)."""
     compact_interval_s: float = 2.0
     """Interval between two passes of compaction (R9 to R12)."""
     leaving_s: float = 30.0
@@ -190,30 +175,26 @@ class Settings:
     """Limit for the versions in one slice of compaction, which is one turn of the event
     loop and one commit."""
     compact_bytes: int = 1 * MIB
-    """Limit for the bytes of keys and values in one slice of compaction; a single
-    larger version is compacted alone."""
+    """Limit for the keys and values in one slice; a larger version is compacted
+    alone."""
     compact_turn_s: float = 0.01
-    """A slice of compaction that blocks the event loop for longer is followed by a
-    smaller one."""
+    """A slice that blocks the event loop for longer is followed by a smaller one."""
     compact_pause_s: float = 0.005
     """Pause between two slices of compaction."""
     graves_min: int = 20_000
-    """How many compacted deletes (graves) a replica can remember for the change feed;
-    or a tenth of its number of versions, if that is more (R26)."""
+    """How many graves a replica can keep for the change feed; or a tenth of its number
+    of versions, if that is more (R26)."""
     writers_kept: int = 8
-    """How many of its latest writers (processes) a CRDT always tracks one by one.  The
-    history of older ones may be folded into one entry (R34)."""
+    """How many of its latest writers a CRDT always tracks one by one.  Older ones may
+    be folded into one entry (R34)."""
     retire_interval_s: float = 10.0
-    """Minimum time between two rounds of retiring actors, which shortens version
-    vectors by the entries of ended processes (R20)."""
+    """Minimum time between two rounds of retiring actors (R20)."""
     compact_held_s: float = 10.0
-    """A member that has not reported its version vector for this long is shown as
-    blocking compaction."""
+    """A member that has not reported for this long is shown as blocking compaction."""
     compact_held_told_s: float = 60.0
     """A member that has blocked compaction for this long is named in the log."""
     commit_bytes_max: int = 64 * MIB
-    """Limit for the bytes of versions that wait for the disk.  Above this, clients get
-    503."""
+    """Limit for the versions that wait for the disk.  Above this, clients get 503."""
     full_disk_retry_s: float = 1.0
     """Interval at which a node with a full disk tries a commit."""
 
@@ -221,22 +202,20 @@ class Settings:
     data_bytes_max: int | None = None
     """The cap: limit for the bytes of this node's keys and values; None: no limit."""
     eviction_policy: str = NO_EVICTION
-    """Which keys are evicted when the node's data reaches its size limit, like Redis's
-    ``maxmemory-policy``; one of ``EVICTION_POLICIES``."""
+    """Which keys are evicted at the cap; one of ``EVICTION_POLICIES``."""
     tombstone_bytes_min: int = 64 * MIB
-    """While compaction is blocked, a node with a data size limit refuses writes if its
-    tombstones take more bytes than both that limit and this minimum."""
+    """While compaction is blocked, a node with a cap refuses writes if its tombstones
+    take more than the cap, and more than this."""
 
     spread: bool = False
     """Whether replicas forward requests to each other, so that all handle equally
     many."""
     site: str = ""
-    """The name of this node's site, which has a replica and a primary of its own; empty
-    if the node has none (R39)."""
+    """This node's site, which has its own replica and primary; empty: none (R39)."""
     redis_local: bool = False
-    """Whether conditional Redis commands (such as ``SET NX``) and scripts run at the
-    primary of the whole cluster, and only the others in this node's site (its
-    location).  A node without a site is then a site of its own (R39)."""
+    """Whether conditional Redis commands and scripts run at the primary of the whole
+    cluster, and only the others in this node's site.  A node without a site is then a
+    site of its own (R39)."""
     redis_scripts: bool = True
     """Whether Lua scripts may run at this node, and its clients may send them."""
     script_cpu_s: float = 0.25
@@ -245,7 +224,7 @@ class Settings:
 
     def __post_init__(self) -> None:
         """
-        Check that each numeric setting is in range, and that the settings fit together.
+        Check ranges and relations.
 
         :raises BadConfiguration: one line that names the field.
         """
@@ -287,7 +266,7 @@ class Settings:
 
     @property
     def evicts(self) -> bool:
-        """Whether the node has a data size limit, and evicts keys to stay below it."""
+        """Whether the node has a cap, and evicts keys to stay below it."""
         return self.data_bytes_max is not None and self.eviction_policy != NO_EVICTION
 
     @property

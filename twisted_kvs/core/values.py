@@ -58,8 +58,7 @@ Value: TypeAlias = Annotated[
     bytes, msgspec.Meta(min_length=1, max_length=STORED_BYTES_MAX)
 ]
 Converted: TypeAlias = Sequence[tuple[bytes, bytes]]
-"""Large arguments of Redis commands that were encoded in advance: pairs of an argument
-and its stored form (``to_stored``)."""
+"""Large arguments of commands, each with its ``to_stored`` form, made in advance."""
 
 
 class Binary(NamedTuple):
@@ -97,10 +96,7 @@ def unpack(value: bytes) -> Binary | None:
 
 
 def shown_bytes(value: bytes | None) -> int:
-    """
-    Estimate how many bytes a stored value takes in a JSON response, where binary values
-    are in base64.
-    """
+    """Estimate the bytes of a stored value in a JSON response, binary in base64."""
     if value is None:
         return 0
     if merges(value):
@@ -158,10 +154,7 @@ def to_stored(content: bytes, bytes_max: int) -> bytes:
 
 
 def write_stored(content: bytes, stored: BinaryIO, step_bytes: int) -> Iterator[None]:
-    """
-    Write the stored form of a large value, as ``to_stored`` returns it, into a buffer.
-    Yields after every ``step_bytes`` of content, so that the caller can pause.
-    """
+    """Write ``to_stored(content)`` into a buffer; yield after every ``step_bytes``."""
     starts = range(0, len(content), step_bytes)
     decode = codecs.getincrementaldecoder("utf-8")().decode
     stored.write(b'"')
@@ -203,10 +196,7 @@ def is_binary(value: bytes) -> bool:
 
 
 def content_view(value: bytes) -> memoryview:
-    """
-    Return a stored value, neither damaged nor a CRDT, as the bytes that clients get.
-    Unlike ``from_stored``, this does not copy binary content.
-    """
+    """Return ``from_stored(value)`` for an intact value, without copying binary."""
     if is_binary(value):
         return memoryview(value)[value.index(_BINARY, 1) + 1 :]
     return memoryview(from_stored(value))

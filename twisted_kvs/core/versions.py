@@ -45,12 +45,12 @@ from .values import DAMAGED, EMPTIED, Value, merges
 from .wire import Counter, WireVector
 
 SEAL_TS = -1
-"""Timestamp of a seal, the tombstone that compaction writes over a deleted key.  Lower
-than that of any client's write, so a seal loses against every concurrent one."""
+"""Timestamp of a seal: lower than that of any client's write, so a seal loses against
+every concurrent one."""
 
 SAMPLE_STEP = 1021
-"""The checksum of a large value covers only every n-th byte, and this is n: a prime, so
-that it does not match the size of records within the value."""
+"""The distance of the sampled bytes of a large value; a prime, so that it does not
+match the size of the value's records."""
 
 _evicted = attrgetter("evicted")
 _new_hash = hashlib.blake2b(digest_size=8).copy
@@ -71,11 +71,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
     """
 
     actor: Actor
-    """The identity of the writing process; includes the name of the node that first
-    processed the write."""
     counter: Counter
-    """The number of this write among its actor's writes.  ``(actor, counter)`` is the
-    dot, the unique id of the write."""
     key: Annotated[
         str, msgspec.Meta(min_length=1, max_length=STORED_KEY_MAX + ADDED_MAX)
     ]
@@ -87,32 +83,26 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
     microseconds since the epoch.  ``SEAL_TS`` for a seal (R9).  A write that only
     changes the TTL keeps the timestamp of the version that it replaces (R31)."""
     past: WireVector
-    """The causal context: a version vector of all writes that this one comes after,
-    directly or indirectly.  Writes of one batch come after each other, so it may cover
-    the version's own dot.  Compaction empties it once every member has these writes;
-    the replica's floor covers it then (R11)."""
+    """All writes that this one comes after, directly or indirectly.  Writes of one
+    batch come after each other, so it may cover the version's own dot.  Compaction
+    empties it once it is stable; the floor covers it then (R11)."""
     expires: Annotated[int, msgspec.Meta(ge=0, le=COUNTER_MAX)] = 0
     """When the value expires, microseconds since the epoch; 0: never.  A tombstone has
     an expiry only if it replaces writes that its node had not received: it may be kept
     until then (R28)."""
     evicted: Evicted = ()
-    """For a tombstone that an eviction has written: the ids and timestamps of the
-    evicted versions.  Against concurrent writes, the tombstone ranks just below these
-    (R45)."""
+    """For the tombstone of an eviction: the evicted versions.  Against concurrent
+    writes, the tombstone ranks just below these (R45)."""
     sampled: bool = False
     """Whether ``version_hash`` covers only samples of this version's large value."""
 
     @property
     def dot(self) -> Dot:
-        """The unique id of this write: ``(actor, counter)``."""
         return self.actor, self.counter
 
     @property
     def is_seal(self) -> bool:
-        """
-        Whether this is a seal: a tombstone written by compaction, which never wins
-        against a concurrent value (R9).
-        """
+        """Whether this is a seal, which never wins against a concurrent value (R9)."""
         return self.ts == SEAL_TS
 
     def is_over(self, wall_us: int) -> bool:
@@ -125,17 +115,13 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
 
     @property
     def upto(self) -> VersionVector:
-        """
-        The version vector of this write and its causal past: all writes that a reader
-        of this version depends on.
-        """
+        """This write and its past: all that a reader of this version depends on."""
         past, actor, counter = self.past, self.actor, self.counter
         return past if past.get(actor, 0) >= counter else {**past, actor: counter}
 
 
 Antichain: TypeAlias = tuple[Version, ...]
-"""The siblings of one key: its live versions, pairwise concurrent, in no particular
-order."""
+"""The siblings of one key, in no particular order."""
 
 
 def dominates(later: Version, earlier: Version) -> bool:
@@ -178,8 +164,7 @@ def rank(version: Version) -> tuple[object, ...]:
 
 def winner(siblings: Antichain) -> Version | None:
     """
-    Return the sibling that wins by last-writer-wins, the same on all nodes; None if
-    there are no siblings.
+    Return the sibling that wins, the same on all nodes; None if there are none.
 
     Among concurrent TTL changes of one write, the one that expires last wins (R31).  If
     a sibling is a CRDT, the result is the merge of the siblings, which is not stored
@@ -196,19 +181,16 @@ def winner(siblings: Antichain) -> Version | None:
 
 
 def has_eviction(versions: Sequence[Version]) -> bool:
-    """
-    Return whether any version is the tombstone of an eviction that lists the versions
-    which it has evicted (R45).
-    """
+    """Return whether any version is a tombstone that names evicted ones (R45)."""
     return any(map(_evicted, versions))
 
 
 def stands_for(version: Version, siblings: Antichain) -> Evicted:
     """
-    Return the ids and timestamps of the versions that a sibling represents in
-    last-writer-wins.  An ordinary version represents itself, and compaction's tombstone
-    (a seal) nothing.  The tombstone of an eviction represents the versions that it has
-    evicted and that no other sibling has replaced (R45).
+    Return the versions that a sibling represents in last-writer-wins (R45).
+
+    An ordinary version represents itself, a seal nothing, and an eviction the versions
+    that it has evicted and no other sibling has replaced.
     """
     if not version.evicted:
         return () if version.is_seal else ((*version.dot, version.ts),)
@@ -223,9 +205,9 @@ def stands_for(version: Version, siblings: Antichain) -> Evicted:
 
 def effective_ts(version: Version, siblings: Antichain) -> int:
     """
-    Return the timestamp by which a sibling ranks in last-writer-wins: normally its own.
-    The tombstone of an eviction ranks 1 µs below the newest version that it has
-    evicted, or lowest of all if other siblings have replaced all of these (R45).
+    Return the timestamp with which a sibling competes.  That of an eviction is 1 µs
+    below the newest version that it stands for, or that of a seal if none is left
+    (R45).
     """
     if not version.evicted:
         return version.ts
@@ -243,8 +225,8 @@ def has_crdt(siblings: Antichain) -> bool:
 
 def doubted(siblings: Antichain) -> list[Dot]:
     """
-    Return the dots of those CRDT siblings whose changes the merge may have ignored,
-    because another sibling has already compacted its history past them (R34).
+    Return the dots of the CRDT siblings whose changes the merge may have ignored,
+    because another sibling has compacted its history past them (R34).
     """
     return _merged(siblings)[1] if len(siblings) > 1 and has_crdt(siblings) else []
 
@@ -327,10 +309,7 @@ def has_any_value(siblings: Antichain) -> bool:
 
 
 def count_siblings(siblings: Antichain) -> int:
-    """
-    Return the number of siblings to report to clients.  Among several, seals (the
-    tombstones of compaction) do not count.
-    """
+    """Return the number of siblings for clients; among several, seals do not count."""
     if len(siblings) < 2:
         return len(siblings)
     return sum(not version.is_seal for version in siblings)
@@ -345,9 +324,7 @@ def siblings_etag(siblings: Antichain) -> str:
 
 
 def etag(dots: Iterable[Dot]) -> str:
-    """
-    Return the ETag for the dots (write ids) of a key's siblings; equal on all nodes.
-    """
+    """Return the ETag for the dots of a key's siblings; equal on all nodes."""
     names = [f"{actor}:{counter}" for actor, counter in dots]
     return etag_of_name("|".join(sorted(names)))
 

@@ -40,12 +40,12 @@ _HEADER = b'{"alg":"HS256","typ":"JWT"}'
 
 
 class AccessToken(NamedTuple):
-    """The content of a client's access token: its rights, key prefix and expiry."""
+    """What a client may do, and until when."""
 
     name: str
-    """The name of the client that holds the access token, for logs and errors."""
+    """The client's name, for logs and errors."""
     rights: frozenset[str]
-    """The client's rights: a subset of ``read``, ``write`` and ``admin``."""
+    """A subset of ``read``, ``write`` and ``admin``."""
     prefix: str
     """The client may use only keys with this prefix; empty: all keys."""
     expires_s: float
@@ -58,10 +58,7 @@ class AccessToken(NamedTuple):
 
     def check_key(self, key: str) -> None:
         """
-        Check whether the client may use a key, or all keys that begin with a prefix.
-
-        :param key: the key or the prefix.
-        :raises Forbidden: if it does not begin with this token's prefix.
+        Raise ``Forbidden`` unless a key, or a prefix, begins with this token's prefix.
         """
         prefix = self.prefix
         if prefix and is_marked(key):
@@ -82,12 +79,10 @@ class AuthSecrets(NamedTuple):
     """The parsed auth file: the secrets that sign the access tokens of clients."""
 
     by_line: dict[int, bytes]
-    """The auth file's secrets by line number, in the order of the file.  Blank lines
-    are not counted; comments are, so that the numbers stay when a secret is commented
-    out."""
+    """The secrets by line number, in the order of the file.  Blank lines are not
+    counted; comments are, so that the numbers stay when a secret is commented out."""
     former: tuple[int, ...]
-    """The numbers of the auth file's lines that are comments now, but counted as
-    secrets up to release 0.3.0."""
+    """The lines that are comments now, but counted as secrets up to release 0.3.0."""
 
     @property
     def secrets(self) -> tuple[bytes, ...]:
@@ -102,17 +97,14 @@ class _Header(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _Claims(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """
-    The JWT claims of an access token.  All but ``prefix`` are registered claims (RFC
-    7519, RFC 8693).
-    """
+    """All claims but ``prefix`` are registered ones (RFC 7519, RFC 8693)."""
 
     sub: Annotated[str, msgspec.Meta(pattern=rf"^{_NAME}\Z")]
     scope: Annotated[str, msgspec.Meta(pattern=rf"^{_RIGHT}(?: {_RIGHT})*\Z")]
     prefix: str
     exp: float
     iat: float = 0.0
-    """The JWT claim for when an access token was issued; many libraries add it."""
+    """When the token was issued; many libraries add it."""
 
 
 _read_header = msgspec.json.Decoder(_Header).decode
@@ -141,8 +133,7 @@ def encode_token(token: AccessToken, secret: bytes) -> str:
 
 def decode_token(text: bytes, secrets: Sequence[bytes]) -> AccessToken:
     """
-    Verify a JSON Web Token and return the access token in it; the expiry is not
-    checked.
+    Verify a JSON Web Token and return its content; the expiry is not checked.
 
     :param secrets: those of the auth file; one of them must have signed the token.
     :raises Unauthorized: if the token is invalid.

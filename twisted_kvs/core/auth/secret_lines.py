@@ -32,10 +32,10 @@ class SecretLine(NamedTuple):
     """A non-blank line of a file with secrets: a secret or a comment."""
 
     number: int
-    """The number of this line in the file with secrets, from 1."""
+    """The line number in the file, from 1."""
     text: str
-    """The text of a line in a file with secrets, without surrounding blanks, and
-    without the backslash that escapes a secret which looks like a comment."""
+    """The line without surrounding blanks, and without the backslash that escapes a
+    secret which looks like a comment."""
     is_comment: bool
 
 

@@ -19,8 +19,7 @@ from .secret_lines import ESCAPE_ADVICE, secret_lines
 DEFAULT_SECRET = b"twisted-kvs default secret: stops accidents, not attackers"
 """The publicly known secret of a cluster whose operator has set none."""
 DEFAULT_LINE = "default"
-"""The line in the cluster's secret file that stands for the publicly known default
-secret."""
+"""A line in a secret file that stands for ``DEFAULT_SECRET``."""
 FINGERPRINT_BYTES = 16
 MARK_BYTES = 8
 
@@ -37,8 +36,6 @@ class Secrets:
 
     def __init__(self, secrets: Sequence[bytes], label: int = 1) -> None:
         """
-        Derive the signing keys and fingerprints from the cluster's secrets.
-
         :param secrets: the signing one first; duplicates are ignored.
         :param label: clusters with the same secrets and different labels have
             independent keys and fingerprints.
@@ -78,26 +75,19 @@ class Secrets:
         return tuple(_derive(secret, use)[:MARK_BYTES] for secret in self._given)
 
     def labelled(self, label: int) -> Secrets:
-        """
-        Return independent keys, derived from the same secrets with another label.
-        Groups (shards) use labels to get keys of their own.
-        """
+        """Return independent keys of the same secrets; each group has its own label."""
         return Secrets(self._given, label)
 
 
 class MessageMac:
     """
-    A fast HMAC-SHA256 for many messages with the same key and an optional common
-    prefix.
+    A fast HMAC-SHA256 for many messages with the same key and beginning.
 
-    Key and prefix are hashed only once (RFC 2104, section 4).
+    Both are hashed only once (RFC 2104, section 4).
     """
 
     def __init__(self, key: bytes, beginning: bytes = b"") -> None:
-        """
-        Precompute the HMAC state for ``key``, of at most 64 bytes, and for the prefix
-        that all messages share.
-        """
+        """:param key: at most 64 bytes."""
         block = hashlib.sha256().block_size
         assert len(key) <= block
         padded = key.ljust(block, b"\0")
@@ -105,10 +95,7 @@ class MessageMac:
         self._outer = hashlib.sha256(bytes(x ^ 0x5C for x in padded))
 
     def digest(self, rest: bytes) -> bytes:
-        """
-        Return the HMAC-SHA256 of a message that consists of the prefix given to the
-        constructor, followed by ``rest``.
-        """
+        """Return the HMAC of the message made of the common beginning and ``rest``."""
         inner, outer = self._inner.copy(), self._outer.copy()
         inner.update(rest)
         outer.update(inner.digest())

@@ -39,11 +39,9 @@ def digest(
     cuts: VersionVector = EMPTY,
 ) -> bytes:
     """
-    Return the 16-byte hash by which two nodes find out whether gossip has anything to
-    exchange.
+    Return the 16-byte hash with which an exchange starts.
 
     :param retired: the hash of the known retired actors, ``Retired.log``.
-    :param cuts: the record of writes that were given up as lost (R28).
     """
     compared = [vv, view.entries, replica_count, retired, *([cuts] if cuts else [])]
     packed = _encoder.encode(compared)
@@ -51,10 +49,7 @@ def digest(
 
 
 class PeerShuffle:
-    """
-    Chooses gossip partners: all members in random order, shuffled anew when each has
-    had its turn.
-    """
+    """The deck of gossip partners, shuffled anew when each has had its turn."""
 
     def __init__(self) -> None:
         self._cards: list[Name] = []

@@ -27,8 +27,7 @@ from twisted_kvs.core.causality import Name
 
 _NEVER = -math.inf
 _ROUNDING_S = 1e-6
-"""Tolerance, in seconds, for floating-point errors when the failure detector adds and
-subtracts clock readings."""
+"""Tolerance for rounding errors in sums and differences of moments."""
 
 
 class _Evidence:
@@ -50,15 +49,10 @@ class _Evidence:
 
 
 class Liveness:
-    """
-    One node's failure detector: which peers it believes alive.  The node itself always
-    counts as alive.
-    """
+    """One node's failure detector.  The node itself always counts as alive."""
 
     def __init__(self, me: Name, *, dead_after_s: float, probe_after_s: float) -> None:
         """
-        Make the failure detector of the node ``me``, without any peers yet.
-
         :param dead_after_s: silence after which a member is believed dead, > 0.
         :param probe_after_s: silence after which a member should be dialled, > 0.
         """
@@ -67,16 +61,14 @@ class Liveness:
         self._dead_after_s = dead_after_s
         self._probe_after_s = probe_after_s
         self.relay_s = dead_after_s / 10
-        """Seconds added to the age of a second-hand sign of life when it is passed on;
-        longer than a message normally takes."""
+        """Added to the age of relayed evidence; longer than a message normally
+        takes."""
         self._watched: dict[Name, _Evidence] = {}
         self._alive: frozenset[Name] = frozenset([me])
         self._alive_since = math.inf
-        """The monotonic time at which the failure detector computed its cached set of
-        live members; infinite if the set has to be computed again."""
+        """When ``_alive`` was computed; infinite if it has to be computed again."""
         self._alive_until = _NEVER
-        """The monotonic time at which the failure detector's cached set of live members
-        expires, because one of them may then have been silent for too long."""
+        """Until when ``_alive`` holds, unless new evidence arrives."""
 
     def watch(self, members: Collection[Name], now: float) -> None:
         """Follow a new view: presume new members alive, forget those that left."""
@@ -89,10 +81,7 @@ class Liveness:
         self._alive_since = math.inf
 
     def heard(self, name: Name, now: float) -> None:
-        """
-        Record in the failure detector that a verified message came from ``name``, as a
-        sign of life.  Nodes that are not members are ignored.
-        """
+        """Record a verified message from a member; other nodes are ignored."""
         evidence = self._watched.get(name)
         if evidence is not None:
             evidence.direct = max(evidence.direct, now)
@@ -119,10 +108,7 @@ class Liveness:
                         self._alive_since = math.inf
 
     def found_dead(self, name: Name, now: float) -> None:
-        """
-        Record a failed probe: the member counts as dead until a sign of life later than
-        ``now`` arrives.
-        """
+        """Record a failed probe: the member is dead until later evidence arrives."""
         evidence = self._watched.get(name)
         if evidence is not None:
             evidence.found_dead = max(evidence.found_dead, now)
@@ -159,10 +145,7 @@ class Liveness:
         return self._alive
 
     def presumes_any(self, names: Collection[Name]) -> bool:
-        """
-        Return whether any member in ``names`` is only presumed alive: it has given no
-        sign of life since the failure detector began to watch it.
-        """
+        """Whether one of these members has given no sign of life since ``watch``."""
         for name in names:
             evidence = self._watched.get(name)
             if evidence and evidence.direct < evidence.presumed > evidence.relayed:
@@ -174,8 +157,7 @@ class Liveness:
 
     def quiet(self, now: float) -> list[Name]:
         """
-        Return the members to probe ahead of their turn in gossip, because they are
-        silent or believed dead; sorted.
+        Return the silent and the dead members, sorted, to probe ahead of their turn.
         """
         return [
             name

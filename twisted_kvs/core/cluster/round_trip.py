@@ -13,16 +13,13 @@ from dataclasses import dataclass
 
 WINDOW_S = 5.0
 WINDOW_ANSWERS = 4
-"""The minimum number of a peer's answers in one window of round-trip measurements, so
-that one slow answer after a pause is not taken for network distance."""
+"""A window of measurements ends only when it has this many answers, so that one slow
+answer after a pause is not taken for distance."""
 
 
 @dataclass(slots=True)
 class RoundTrip:
-    """
-    Estimates the round-trip time to one peer, as the shortest time that its answers
-    took in the current window of measurements and the one before.
-    """
+    """The shortest time that a peer's answers took, in this window and the last."""
 
     seconds: float | None = None
     """The estimated round-trip time; None until the peer has answered a few times."""
@@ -32,8 +29,7 @@ class RoundTrip:
 
     def may_exceed(self, limit_s: float) -> bool:
         """
-        Return whether a peer seems far before its round-trip time can be estimated: it
-        has answered too few times, and each answer took longer than ``limit_s``.
+        Whether the first answers, too few for an estimate, all exceeded the limit.
         """
         return self.seconds is None and limit_s < self._shortest_s < math.inf
 

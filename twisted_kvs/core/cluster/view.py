@@ -32,33 +32,26 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     """The view's Lamport counter when the node was last added, moved or removed.  In a
     merge the greater wins; at a tie the removal wins."""
     present: bool
-    """Whether the node of this view entry is in the cluster; False once removed."""
+    """Whether the node is a member; False after its removal."""
     first: tuple[_Natural, _Natural]
     """The view's Lamport counter when the node was first added, and its position among
     the nodes added then.  Decides the node's number; in a merge the smaller wins."""
 
     def join(self, other: Member) -> Member:
-        """
-        Merge two view entries of one node: keep the newer membership state and the
-        older first addition.
-        """
+        """Keep the newer membership state and the older first addition."""
         newer = max(self, other, key=lambda member: (member.n, not member.present))
         return Member(newer.n, newer.present, min(self.first, other.first))
 
 
 class View:
     """
-    The cluster's membership list as one node knows it; a CRDT.  Immutable, and equal to
-    another view if the entries are equal.
+    The members as one node knows them; immutable, and compared by its entries.
 
     A name is never forgotten: removed ones stay known, with their number.
     """
 
     def __init__(self, entries: Mapping[Name, Member] | None = None) -> None:
-        """
-        Make a view (membership list) from entries by node name; without entries for a
-        node that serves alone.
-        """
+        """A node that serves alone has no entries."""
         given = entries or {}
         # Sorted, so that equal views are encoded and hashed equally.
         self._entries = {name: given[name] for name in sorted(given)}
@@ -83,11 +76,11 @@ class View:
     @cached_property
     def members(self) -> frozenset[Name]:
         """
-        The names of the cluster's current members.
+        The names of the current members.
 
-        The sides of a network partition can remove each other's nodes, so that the
-        merged view has none left.  Then the nodes that were removed since the partition
-        began still count as members; if no partition shows, the last removed one does.
+        The sides of a partition can remove each other's nodes until none is left.  Then
+        the nodes that were removed since the partition began still count as members; if
+        no partition shows, the last removed one does.
         """
         present = frozenset(name for name, x in self._entries.items() if x.present)
         if present or not self._entries:
@@ -224,10 +217,9 @@ class ReplicaCount(msgspec.Struct, frozen=True, array_like=True):
     """
 
     n: _Natural
-    """The version of the replication factor.  Goes up each time a node is started with
-    another K than at its last start."""
+    """Goes up each time a node is started with another K than at its last start."""
     k: Annotated[int, msgspec.Meta(ge=1, le=COUNTER_MAX)]
-    """The replication factor K: how many members should store the data."""
+    """Number of replicas wanted."""
 
     @classmethod
     def given(cls, k: int | None) -> ReplicaCount:
@@ -240,34 +232,26 @@ class ReplicaCount(msgspec.Struct, frozen=True, array_like=True):
         return REPLICA_COUNT_DEFAULT if k is None else cls(1, k)
 
     def join(self, other: ReplicaCount) -> ReplicaCount:
-        """Merge two nodes' replication factors: return the newer one."""
+        """Return the register that wins."""
         return max(self, other, key=lambda count: (count.n, count.k))
 
     def restarted_with(self, k: int) -> ReplicaCount:
-        """
-        Return a replication factor that wins over this one, for a node that was
-        restarted with another K.
-
-        :param k: the K that the operator wants now, > 0.
-        """
+        """Return a register that wins over this one, after a restart with ``k`` > 0."""
         assert k > 0
         return ReplicaCount(self.n + 1, k)
 
 
 REPLICA_COUNT_DEFAULT = ReplicaCount(0, 3)
-"""The replication factor of a node whose operator has set none.  Any that was set,
-``ReplicaCount(1, K)``, wins over it."""
+"""K if the operator has set none; any ``ReplicaCount(1, K)`` wins over it."""
 
 
 class ViewRecord(msgspec.Struct, frozen=True, kw_only=True):
     """What a node stores of its membership, apart from the data that it replicates."""
 
     entries: dict[Name, Member] = {}
-    """The entries of the view, by node name."""
     replica_count: ReplicaCount = REPLICA_COUNT_DEFAULT
     started_with_k: int | None = None
-    """The replication factor K as the operator set it at the last start; None if it was
-    not set."""
+    """K as the operator set it at the last start; None if it was not set."""
     protocol: Protocol = PROTOCOL_MIN
     """The protocol version that all members have agreed on; it only grows (R29)."""
     assumed: int = 0
@@ -275,10 +259,9 @@ class ViewRecord(msgspec.Struct, frozen=True, kw_only=True):
     of the program that created the store. 0 once the node has heard of a member that
     uses an older one (R29)."""
     after_move: bool = False
-    """Whether this node must wait for the data of all members, silent ones too, to
-    finish catching up, since any of them may have been a replica before.  Set if the
-    view is reordered, or the replication factor K raised, while the node has not caught
-    up; cleared when it serves (R16)."""
+    """Whether members were moved, or K was raised, while this node had not caught up,
+    and it has not served since.  It then waits for the data of all members, silent ones
+    too, since any of them may have been a replica (R16)."""
 
 
 NO_MEMBERSHIP = ViewRecord()

@@ -19,8 +19,8 @@ older concurrent write that arrives late would lose on replicas that still have 
 tombstone, and bring a value back on the others (hole H4).  A seal is replicated like
 any write; once it is stable, dropping it changes no outcome, whatever arrives later.
 
-So a delete removes two rows from the store: the seal replaces the row of the tombstone,
-then the seal's own row is dropped.
+So a delete removes two versions from the store: the seal replaces the tombstone, then
+the seal is dropped.
 """
 
 from __future__ import annotations
@@ -42,17 +42,15 @@ from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import Antichain, Version, has_eviction, winner
 
 RANGE_VALUE_BYTES_MAX = 1024
-"""Size limit, in bytes, for the values that take compaction's fast path, which clears
-the causal history of many versions with one SQL update.  The update rewrites each row
-with its value, so large values would make it slow."""
+"""Only versions with a value up to this size lose their past in bulk, because the store
+rewrites each of them with its value."""
 
 
 def stable(
     own: VersionVector, reports: Iterable[VersionVector | None]
 ) -> VersionVector:
     """
-    Return the version vector of the writes that every member has: the pointwise minimum
-    of this node's vector and those that the others have reported (R12).
+    Return what is stable: the pointwise minimum of all members' vectors (R12).
 
     :param own: this node's durable version vector.
     :param reports: the last reported vector of every other member, None for a member
@@ -70,11 +68,10 @@ def forget_stable(
     siblings: Antichain, stable: VersionVector
 ) -> tuple[Antichain, VersionVector]:
     """
-    Compact the siblings of one key: drop the causal pasts, and the seals (compaction's
-    tombstones), that every member has (R9, R11).
+    Drop the stable pasts and seals among the siblings of one key (R9, R11).
 
     :returns: the siblings that are left, ``siblings`` itself if nothing changes; and
-        the vector that the compaction floor must cover from now on.
+        the vector that the floor must cover from now on.
     """
     left: list[Version] = []
     floor: VersionVector = EMPTY
@@ -99,24 +96,22 @@ def forget_stable(
 
 def is_in_doubt(siblings: Antichain) -> bool:
     """
-    Return whether replicas may disagree on which sibling of a key wins.
+    Return whether replicas may disagree on the winner of a key (R45).
 
-    If one sibling is the tombstone of an eviction, the winner depends on the causal
-    pasts of the others.  An eviction that arrives late may find such a past compacted
-    here, but not elsewhere.  To agree again, each replica at which the eviction wins
-    overwrites the key with a final tombstone (a seal, R45).
+    Beside an eviction, the winner depends on the pasts of the other siblings.  A late
+    eviction may find such a past dropped here, but not elsewhere.  To agree again, each
+    replica at which the eviction wins seals the key.
     """
     return has_eviction(siblings) and not all(version.past for version in siblings)
 
 
 def loses_by_range(version: Version) -> bool:
     """
-    Return whether a version can take compaction's fast path, which clears the causal
-    history of many versions with one SQL update, without reading their siblings.
+    Return whether a version can lose its past in bulk, without its siblings being read.
 
     It can if its value is not a CRDT, and is cheap to update: small, or so large that
-    it is stored outside its row.  The store still leaves out the keys that may have the
-    tombstone of an eviction (R45).
+    it is stored apart.  The store still leaves out the keys that may have the tombstone
+    of an eviction (R45).
     """
     value = version.value
     if value is None or RANGE_VALUE_BYTES_MAX < len(value) <= LARGE_BYTES:
@@ -130,8 +125,7 @@ def _is_emptied(won: Version | None) -> bool:
 
 def dropped_seals(before: Antichain, after: Antichain) -> list[Version]:
     """
-    Return the final tombstones (seals) of a deleted key that compaction has just
-    dropped in ``forget_stable``, so that the change feed can still report the delete.
+    Return the seals that ``forget_stable`` has dropped; the change feed needs them.
     """
     return [v for v in before if v.is_seal and all(v is not left for left in after)]
 
@@ -145,11 +139,9 @@ def awaits_seal(
     kept_from_us: int = COUNTER_MAX,
 ) -> bool:
     """
-    Return whether compaction may write its final tombstone (a seal) over a key: the key
-    is deleted or expired, and every member has all its siblings (R9, R27).
+    Return whether a key may be sealed: it is deleted or expired, and stable (R9, R27).
 
     :param passed_us: a time that the wall clocks of all members have passed.
-    :param cuts: the record of writes that were given up as lost (R28).
     :param kept_from_us: CRDTs that became empty at or after this time are kept (R34).
     """
     if cuts and any(v.value is None and v.expires > passed_us for v in siblings):

@@ -22,29 +22,17 @@ from typing import TypeAlias
 from twisted_kvs.core.causality import Actor, Dot, VersionVector, covers
 
 LiveDots: TypeAlias = dict[Actor, list[int]]
-"""The ids (dots) of all versions that a node stores, sent to a replica that has missed
-deletes so that it can remove the versions which are not listed: for each actor, the
-counters in ascending order."""
+"""The dots of live versions: for each actor, the counters in ascending order."""
 
 
 class Fence:
     """
-    Finds the local versions that were deleted or overwritten while this replica was
-    away, when the tombstones are already compacted.
-
-    A peer lists the ids (dots) of all its versions; those that its version vector
-    covers and its list lacks must go.
-
-    Takes eight bytes for each listed dot.
+    Decides which local versions a full join removes; eight bytes for each listed dot.
     """
 
     def __init__(self, claim: VersionVector) -> None:
         """
-        Start the filter by which a full resynchronisation with a peer finds the local
-        versions that the peer has deleted or overwritten.
-
-        Until the peer's remaining versions are listed, it would remove every version
-        that the peer's version vector ``claim`` covers.
+        Until dots are spared, the fence dooms every version that ``claim`` covers.
         """
         self.claim = claim
         self._live: dict[Actor, array[int]] = {}
@@ -54,8 +42,7 @@ class Fence:
 
     def spare(self, live: Mapping[Actor, Sequence[int]]) -> None:
         """
-        Record ids (dots) of versions that the peer still stores, so that a full
-        resynchronisation with that peer does not remove them here.
+        Add dots of versions that are live at the sender, and so must be kept.
 
         :param live: in ascending order for each actor, over all calls.
         :raises ValueError: if they are not.
@@ -71,8 +58,7 @@ class Fence:
 
     def dooms(self, dot: Dot) -> bool:
         """
-        Return whether a local version must be removed in a full resynchronisation: the
-        peer has seen it and no longer has it, so it was overwritten or deleted.
+        Return whether a version must go: the sender has seen it and does not list it.
         """
         if not covers(self.claim, dot):
             return False

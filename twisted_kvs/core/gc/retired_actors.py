@@ -39,20 +39,16 @@ from twisted_kvs.core.wire import WireVector
 
 GENERATION_BYTES = 8
 NOTHING = ""
-"""The name of the empty generation (set) of retired actors."""
+"""The name of the empty generation."""
 MARKER = "retired#"
-"""The prefix of a marker, the version vector entry that stands for a whole generation
-of retired actors; the generation's name follows.  Cannot be an actor: the name of a
-node has a port."""
+"""The prefix of a marker; the generation's name follows.  Cannot be an actor: the name
+of a node has a port."""
 _REMEMBERED_MAX = 8
 _encoder = msgspec.msgpack.Encoder(order="sorted")
 
 
 class Generation(NamedTuple):
-    """
-    One agreed set of retired actors (writer identities of ended processes), stored as
-    the entries that it adds to an earlier set, its parent.
-    """
+    """A generation, stored as the entries that it adds to its parent."""
 
     name: str
     parent: str
@@ -62,25 +58,19 @@ class Generation(NamedTuple):
 class _Log(msgspec.Struct, frozen=True, array_like=True):
     head: str
     generations: list[Generation]
-    """All known generations of retired actors, parents before their children."""
+    """Parents before their children."""
 
 
 _decoder = msgspec.msgpack.Decoder(_Log)
 
 
 class Retired:
-    """
-    The retired actors that a node knows: writer identities of ended processes, in named
-    sets (generations) by which version vectors are abbreviated.  Immutable.
-    """
+    """The generations that a node knows; immutable."""
 
     def __init__(
         self, generations: Mapping[str, Generation] | None = None, head: str = NOTHING
     ) -> None:
         """
-        Make a record of retired actors (writer identities of ended processes) from
-        their named sets, the generations.
-
         :param generations: by name, parents before their children.
         :param head: the name of the current generation, which includes all others.
         """
@@ -92,20 +82,16 @@ class Retired:
     @cached_property
     def log(self) -> str:
         """
-        Hash of the names of all sets (generations) of retired actors that this node
-        knows; gossip compares it to find out whether a peer lacks one.
+        Hash of the names of all known generations, which gossip compares.
 
-        Comparing the current sets would not do: two nodes may have retired the same
-        actors in different steps.
+        Comparing the heads would not do: two nodes may have retired the same actors in
+        different steps.
         """
         names = "".join(sorted(self._generations)).encode()
         return hashlib.blake2b(names, digest_size=GENERATION_BYTES).hexdigest()
 
     def knows(self, generation: str) -> bool:
-        """
-        Return whether this node knows a generation (named set) of retired actors, and
-        so can expand version vectors that were abbreviated by it.
-        """
+        """Return whether this node can expand the marker of a generation."""
         return generation == NOTHING or generation in self._generations
 
     def entries(self, generation: str) -> VersionVector:
@@ -144,8 +130,7 @@ class Retired:
 
     def join(self, other: Retired) -> Retired:
         """
-        Merge two nodes' retired actors: the generations known to either, and a current
-        one with the actors retired by either.
+        Return the generations of both, with a head of the actors retired by either.
         """
         if other.head == self.head and other._generations.keys() <= (
             self._generations.keys()
@@ -162,8 +147,7 @@ class Retired:
 
     def pack(self, vector: VersionVector, generation: str) -> VersionVector:
         """
-        Shorten a version vector: replace the entries of a generation of retired actors
-        by one marker entry, if ``vector`` covers them all.
+        Replace the entries of a generation by its marker, if ``vector`` covers them.
         """
         entries = self.entries(generation)
         if not entries or not leq(entries, vector):
@@ -174,8 +158,7 @@ class Retired:
 
     def unpack(self, vector: VersionVector) -> VersionVector:
         """
-        Expand a shortened version vector: replace each marker entry by the retired
-        actors that it stands for.
+        Replace each marker by the entries that it stands for.
 
         The marker of an unknown generation stays; no node's version vector ever covers
         it.
@@ -195,8 +178,7 @@ class Retired:
 
     def encode(self) -> bytes:
         """
-        Return all known generations of retired actors as bytes, for the disk and for
-        peers; empty if there are none.
+        Return all generations as bytes, for the disk and for peers; empty if none.
         """
         if self._encoded is None:
             log = _Log(self.head, list(self._generations.values()))
@@ -206,8 +188,8 @@ class Retired:
     @classmethod
     def decode(cls, encoded: bytes, *, known: Retired | None = None) -> Retired:
         """
-        Decode and verify the generations of retired actors that ``encode`` has written,
-        and add them to those of ``known``.
+        Verify what ``encode`` has written, and add its generations to those of
+        ``known``.
 
         :param known: generations that are not checked again.  Checking the name of a
             generation takes a hash of each entry that it adds.
@@ -250,22 +232,17 @@ class Retired:
 
 
 NOBODY = Retired()
-"""The record of retired actors (writer identities of ended processes) with which a node
-starts: it has none."""
+"""The initial ``Retired``: no actor is retired."""
 
 
 def is_marker(actor: str) -> bool:
-    """
-    Return whether a key of a version vector is a marker, which abbreviates a set of
-    retired actors, and not a real actor.
-    """
+    """Return whether a key of a vector is a marker, and not a real actor."""
     return actor.startswith(MARKER)
 
 
 def has_marker(vector: Iterable[Actor]) -> bool:
     """
-    Return whether a version vector has a marker, an entry that abbreviates retired
-    actors.  After ``Retired.unpack`` this means that their generation is unknown.
+    Return whether a vector has a marker; after ``unpack``, its generation is unknown.
     """
     for actor in vector:  # noqa: SIM110  # a generator takes longer
         if actor.startswith(MARKER):
@@ -281,13 +258,9 @@ def may_retire(
     writing: Collection[Actor],
 ) -> WireVector:
     """
-    Return the actors (writer identities) that version vectors need no longer list one
-    by one, with their last counters (R20).
+    Return the actors that may be retired, with their last counters (R20).
 
-    Every member has all their writes, and no member writes under them any more.
-
-    :param clock: the vector of all writes that this node has heard of, also missing
-        ones.
+    :param clock: the causal clock, which also covers missing writes.
     :param writing: the actors under which members write now.
     """
     return {
@@ -301,8 +274,7 @@ def may_retire(
 
 def _name(parent: str, entries: VersionVector, added: VersionVector) -> str:
     """
-    Return the name of a generation of retired actors: the sum of the hashes of all its
-    entries.
+    Return the name of a generation: the sum of the hashes of all its entries.
 
     Equal sets have equal names, in whatever steps they were built.  The time it takes
     depends on the number of added entries only.

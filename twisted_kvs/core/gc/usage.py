@@ -10,17 +10,16 @@ from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import Version
 
 TOMBSTONE_BYTES = 100
-"""Estimated bytes that a tombstone takes on disk in addition to its key."""
+"""About what a tombstone takes on disk beside its key."""
 
 
 class Usage(Struct, frozen=True, array_like=True, gc=False):
-    """The bytes that stored versions take, with data and tombstones counted apart."""
+    """The size of some versions, in bytes."""
 
     data: int = 0
-    """The bytes of keys and values that count against a node's data size limit,
-    including those of losing siblings and of expired values."""
+    """The keys and values, also of losing siblings and of expired values."""
     tombstones: int = 0
-    """The bytes of tombstones and emptied CRDTs, which only compaction can remove."""
+    """The tombstones and emptied CRDTs, which only compaction can remove."""
 
     def __add__(self, other: Usage) -> Usage:
         return Usage(self.data + other.data, self.tombstones + other.tombstones)
@@ -33,10 +32,7 @@ NO_USAGE = Usage()
 
 
 def measure(versions: Iterable[tuple[str, int, int]]) -> Usage:
-    """
-    Return the bytes of data and of tombstones in stored versions, each given as key,
-    length of value, and expiry.
-    """
+    """Return the size of versions, each given as key, length of value, and expiry."""
     data = tombstones = 0
     for key, length, expires in versions:
         if length and expires != EMPTIED:
@@ -47,10 +43,7 @@ def measure(versions: Iterable[tuple[str, int, int]]) -> Usage:
 
 
 def data_bytes(versions: Iterable[Version]) -> int:
-    """
-    Return the bytes of the keys and values of versions, without tombstones and emptied
-    CRDTs; faster than ``usage_of(versions).data``.
-    """
+    """Return ``usage_of(versions).data``, in less time."""
     return sum(
         [
             len(v.key.encode()) + len(v.value)
@@ -61,7 +54,5 @@ def data_bytes(versions: Iterable[Version]) -> int:
 
 
 def usage_of(versions: Iterable[Version]) -> Usage:
-    """
-    Return the bytes of data and of tombstones that ``versions`` take in the store.
-    """
+    """Return the size of versions."""
     return measure([(v.key, len(v.value or b""), v.expires) for v in versions])
