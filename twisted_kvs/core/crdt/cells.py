@@ -20,76 +20,59 @@ from .numbers import TEXT_BYTES_MAX, Number, minus, parse, plus, spell, spell_sc
 
 STAMP_BYTES, TAG_BYTES = 8, 16
 PLAIN = bytes(8)
-"""The pseudo writer id of all values that were not written as CRDTs; their stamp is the
-version's timestamp."""
+"""The pseudo writer of all plain values; their stamp is the version's timestamp."""
 FOLDED = b""
-"""The pseudo writer id under which a counter sums up the increments of all old writers
-that it no longer lists one by one (R34)."""
+"""The pseudo writer whose share sums up those of all folded writers (R34)."""
 _ZSET = ValueKind.ZSET
 """``ValueKind.ZSET`` as a global: looking up an enum attribute for each member of a
 merge is slow."""
 
 
 def make_tag(stamp: int, writer: bytes) -> bytes:
-    """
-    Return the tag that identifies a change to a CRDT: timestamp, then writer id.  Tags
-    sort by time.
-    """
+    """Return the tag of a change; tags sort by time."""
     return stamp.to_bytes(STAMP_BYTES) + writer
 
 
 def writer_of_expiry(expires: int) -> bytes:
     """
-    Return a pseudo writer id for the TTL of a non-CRDT value, derived from its expiry.
-    A TTL change keeps the timestamp, so only this id tells two TTLs apart (R31).
+    Return a pseudo writer for the TTL of a plain value.  A TTL change keeps the
+    timestamp, so only this writer tells two TTLs apart (R31).
     """
     return (2 * (expires + 1) % 2**64).to_bytes(8)
 
 
 def is_process(writer: bytes) -> bool:
-    """
-    Return whether a CRDT writer id is that of a real process (odd), not a pseudo writer
-    of non-CRDT values (even).
-    """
+    """Return whether a writer is a process (odd), not a pseudo writer (even)."""
     return writer[-1] % 2 == 1
 
 
 class WriterShare(msgspec.Struct, array_like=True, gc=False):
-    """
-    One writer's entry in a PN-counter: the sum of its increments from the time
-    ``began`` to the time ``last``, and how much of that was removed.
-    """
+    """The sum of one writer's increments from the stamp ``began`` to ``last``."""
 
     began: int
     last: int
     total: Number
     spent_at: int = 0
     spent: Number = 0
-    """The part of a writer's sum of increments (``total``) that no longer counts,
-    because a removal of the counter, field or member has seen it.  ``spent_at`` is the
-    timestamp of the last increment that the removal has seen."""
+    """The part of ``total`` that the latest removal of the item has seen, and that no
+    longer counts; ``spent_at`` is the value that ``last`` had then."""
 
 
 class Cell(msgspec.Struct, array_like=True, gc=False):
     """
-    The state of one CRDT item (field, member or counter): its concurrent writes and
-    each writer's increments.  Its value is the latest write plus the increments that
-    were not removed.
+    The concurrent writes to an item, and the shares of its writers.  Its value is the
+    latest write plus the increments that were not removed.
     """
 
     entries: list[bytes] = []
-    """The concurrent writes to the item, each as tag (timestamp and writer) followed by
-    content; the latest first."""
+    """The concurrent writes, each as tag followed by content; the latest first."""
     shares: dict[bytes, WriterShare] = {}
     cleared: int = 0
-    """The timestamp of the last removal of a CRDT item's increments; only grows.  In a
-    merge it tells which sibling has the later removal."""
+    """The stamp of the last removal of increments; only grows.  In a merge it tells
+    which sibling has the later removal."""
 
     def amount(self) -> Number | None:
-        """
-        Return the sum of all writers' increments to this CRDT item (counter, field or
-        score), without those that were removed; None if there are none.
-        """
+        """Return the sum of the increments that were not removed, if there are any."""
         found: Number | None = None
         for share in self.shares.values():
             if share.last > share.spent_at:
@@ -99,9 +82,8 @@ class Cell(msgspec.Struct, array_like=True, gc=False):
 
     def base(self, kind: ValueKind) -> Number | None:
         """
-        Return the number that was last assigned to this CRDT item (counter, field or
-        score), to which its increments are added: 0 if nothing was assigned, None if
-        the content is not a number.
+        Return the written number to which the item's increments are added: 0 if nothing
+        was written, None if the content is not a number.
         """
         if not self.entries:
             return 0
@@ -112,8 +94,8 @@ class Cell(msgspec.Struct, array_like=True, gc=False):
 
     def shown(self, kind: ValueKind) -> tuple[bytes | None, bool]:
         """
-        Return the value of this CRDT item (counter, field or member) as clients see it,
-        None if it has none; and whether increments are part of that value.
+        Return the item's value as clients see it, None if it has none; and whether
+        increments are part of that value.
         """
         amount = self.amount()
         base = None if amount is None else self.base(kind)
@@ -125,10 +107,7 @@ class Cell(msgspec.Struct, array_like=True, gc=False):
         return spell_score(float(total)) if kind is _ZSET else spell(total), True
 
     def add(self, amount: Number, stamp: int, writer: bytes) -> None:
-        """
-        Add an increment of this CRDT item (counter, field or score) to the running
-        total of the process ``writer``, as in a PN-counter.
-        """
+        """Record an increment in the share of ``writer``."""
         share = self.shares.get(writer)
         if share is None or share.last == share.spent_at:
             self.shares[writer] = WriterShare(stamp, stamp, amount)
@@ -136,10 +115,7 @@ class Cell(msgspec.Struct, array_like=True, gc=False):
             share.last, share.total = max(stamp, share.last), plus(share.total, amount)
 
     def remove(self, stamp: int) -> None:
-        """
-        Delete this CRDT item (counter, field or member): drop its writes, and mark all
-        increments seen so far as removed, so that only concurrent and later ones count.
-        """
+        """Drop the item's writes, and mark all increments seen so far as removed."""
         self.entries = []
         if self.shares:
             self.cleared = max(stamp, self.cleared + 1)
@@ -148,8 +124,7 @@ class Cell(msgspec.Struct, array_like=True, gc=False):
 
     def fold(self, writers: set[bytes]) -> None:
         """
-        Garbage-collect a CRDT counter: combine the running totals of the ended
-        processes ``writers`` into one shared total (``FOLDED``), so that the counter
+        Add the shares of these ended writers to that of ``FOLDED``, so that the cell
         does not grow with every process that has ever written it (R34).
         """
         for writer in sorted(writers.intersection(self.shares)):

@@ -17,7 +17,7 @@ from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.values import CRDT, merges
 
 ONLY = b""
-"""The item name under which a string or counter keeps its single value in a CRDT."""
+"""The name of the single item of a string or counter."""
 
 Items: TypeAlias = dict[bytes, bytes]
 """The visible content of a CRDT, by name: the fields of a hash; the members of a set,
@@ -45,15 +45,11 @@ class ValueKind(enum.Enum):
         """The name of the type as Redis ``TYPE`` reports it: a counter is a string."""
         self.is_string = self.type == "string"
         self.is_sequence = byte in b"lx"
-        """Whether this kind of value is a list or a stream, whose elements are ordered
-        and may be stored under separate internal keys (rows, R42)."""
+        """Whether values of this kind are ordered, and may have rows (R42)."""
 
 
 class Content(msgspec.Struct, gc=False):
-    """
-    The part of a value that clients see: its kind and its items, without the metadata
-    for merging.
-    """
+    """The part of a value that clients see: its kind and its items."""
 
     kind: ValueKind
     items: Items
@@ -71,13 +67,13 @@ def kind_of(value: bytes) -> ValueKind:
 
 
 def pack_content(content: Content, history: object = None) -> bytes:
-    """Encode a CRDT's content and its merge history in the stored format."""
+    """Encode content and history in the stored format."""
     return content.kind.head + _encode((content.items, history))
 
 
 def unpack_content(value: bytes) -> tuple[Content, msgspec.Raw]:
     """
-    Decode a stored CRDT into its visible content and its still packed merge history.
+    Decode a stored CRDT into its content and its still packed history.
 
     :raises ValueDamaged: if it cannot be decoded.
     """
@@ -90,7 +86,7 @@ def unpack_content(value: bytes) -> tuple[Content, msgspec.Raw]:
 
 def packed_history(value: bytes) -> msgspec.Raw:
     """
-    Return the still packed merge history of a stored CRDT, without decoding its items.
+    Return the still packed history of a stored CRDT, without decoding its items.
 
     :raises ValueDamaged: if the value cannot be decoded.
     """
@@ -101,10 +97,7 @@ def packed_history(value: bytes) -> msgspec.Raw:
 
 
 def content_of(value: bytes) -> Content:
-    """
-    Return the kind and items of any stored value; a value that is not a CRDT is a
-    string with one item.
-    """
+    """Return the content of any stored value; a plain one is a string with one item."""
     if merges(value):
         return unpack_content(value)[0]
     return Content(ValueKind.STRING, {ONLY: value})

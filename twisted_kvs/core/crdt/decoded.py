@@ -19,18 +19,16 @@ from .state import State
 DECODED_BYTES_MAX = 32 * 2**20
 """Limit for the memory of decoded values: at least 50,000 short fields or members."""
 _VALUE_BYTES, _ITEM_BYTES = 1500, 250
-"""Estimated memory overhead, in bytes, of one decoded CRDT and of each of its fields or
-members; counts against the cache's limit."""
+"""About how much memory a decoded value and each item take, beside their bytes."""
 
 
 class Decoded(Struct, gc=False):
-    """An entry in the cache of decoded CRDTs: the stored bytes, and their content."""
+    """A stored value with its decoded form."""
 
     value: bytes
     content: Content
     ranking: Ranking | None = None
-    """The members of a sorted set in the order of their scores; None until a command
-    has needed that order."""
+    """The order of a sorted set, once a command has needed it."""
 
 
 class DecodedValues:
@@ -47,10 +45,7 @@ class DecodedValues:
         )
 
     def find(self, key: str, value: bytes) -> Decoded | None:
-        """
-        Return the cached decoded form of the CRDT that ``key`` stores as the bytes
-        ``value``; None if it is not cached.  The caller must not change it.
-        """
+        """Return the decoded form of a key's value, if cached; only for reading."""
         for form in State, Content:
             found = self._entries.get((key, form))
             if found is not None and found.value == value:
@@ -61,9 +56,8 @@ class DecodedValues:
         self, key: str, value: bytes | None
     ) -> tuple[State | None, Ranking | None]:
         """
-        Take a key's decoded CRDT out of the cache, so that the caller may change it.
-        Return it with its order by score, if it is a sorted set that has one cached;
-        ``(None, None)`` if nothing is cached for the stored bytes ``value``.
+        Remove the decoded form of a key's value, and return it for changes; ``(None,
+        None)`` if it is not cached.
         """
         found = self._entries.pop((key, State))
         if found is None or found.value != value:
@@ -72,10 +66,7 @@ class DecodedValues:
         return found.content, found.ranking
 
     def keep(self, key: str, decoded: Decoded) -> None:
-        """
-        Cache a key's decoded CRDT, so that later commands need not decode it again.
-        Strings and counters are not cached: they are quick to decode.
-        """
+        """Cache a decoded value, unless it is a string, which is quick to decode."""
         if not decoded.content.kind.is_string:
             self._entries.put((key, type(decoded.content)), decoded)
 

@@ -24,32 +24,26 @@ REMOVED_MAX = 50_000
 """Limit for the removed items whose increments a CRDT must still remember, because not
 every member has confirmed their removal."""
 _MOVES_MAX = 500
-"""Limit for the members of a sorted set that one change moves one by one in the cached
-order by score.  For more, sorting all members again is faster."""
+"""If more members of a sorted set change at once, sorting them all again is faster."""
 
 
 class Draft:
-    """
-    A CRDT value that is being changed.  Its methods apply the changes and record the
-    history that later merges need.
-    """
+    """A CRDT that is being changed; records the history that later merges need."""
 
     def __init__(
         self, state: State, tick: Callable[[], int], writer: bytes, wall_us: int
     ) -> None:
         """
-        Begin to change the CRDT ``state``; an expired value starts empty.
+        An expired value starts empty.
 
-        :param tick: returns a new, higher timestamp for each change.
+        :param tick: returns a new, higher stamp for each change.
         """
         self.state = state
         self.ranking: Ranking | None = None
-        """The members of a sorted set in the order of their scores; None until a
-        command has needed that order."""
+        """The order of a sorted set, once a command has needed it."""
         self.changed = False
         self.only_renewed = True
-        """Whether the edit of this CRDT has so far changed at most its TTL, as EXPIRE
-        does, and none of its content."""
+        """Whether nothing but the time to live has changed."""
         self._tick, self._writer, self._wall_us = tick, writer, wall_us
         self._before = len(state.items), state.history.size
         self._counted = False
@@ -63,8 +57,8 @@ class Draft:
 
     def _change(self) -> int:
         """
-        Record that the CRDT's content is about to change, and return a new timestamp
-        for that change.  An empty CRDT counts as created now, without a TTL.
+        Return the timestamp for a change of items.  If the value is empty, it counts as
+        created now, without a TTL.
         """
         self.only_renewed = False
         if not self.state.items:
@@ -73,10 +67,7 @@ class Draft:
         return self._stamp()
 
     def new_tag(self) -> bytes:
-        """
-        Return a new tag (timestamp and writer id) for a change that the caller makes
-        directly to the CRDT's items.
-        """
+        """Return the tag for a change that the caller makes to the state's items."""
         return make_tag(self._change(), self._writer)
 
     def _rerank(self, scores: Mapping[bytes, bytes | None]) -> None:
@@ -108,9 +99,8 @@ class Draft:
 
     def count(self, name: bytes, target: Number) -> None:
         """
-        Bring a CRDT item (counter, hash field or score) that is numeric or absent to
-        ``target`` by an increment, not by an overwrite, so that it adds up with
-        concurrent increments.
+        Increment a numeric or absent item by the amount that makes it ``target``.
+        Unlike an overwrite, this adds up with concurrent increments.
         """
         cell = self.state.cell(name)
         base = cell.base(self.state.kind)
@@ -119,10 +109,7 @@ class Draft:
         self.add(name, amount, cell)
 
     def add(self, name: bytes, amount: Number, cell: Cell | None = None) -> None:
-        """
-        Add ``amount`` to a CRDT item (counter, hash field or score) that is numeric or
-        absent.  The caller may pass the item's decoded merge metadata as ``cell``.
-        """
+        """Increment a numeric or absent item; ``cell`` is its cell, if at hand."""
         cell = cell or self.state.cell(name)
         cell.add(amount, self._change(), self._writer)
         if self.ranking is not None:
@@ -137,17 +124,12 @@ class Draft:
             self.state.remove(names, self._change())
 
     def expire(self, expires: int) -> None:
-        """
-        Set the expiry time of the CRDT that is being changed; 0: it never expires.
-        """
+        """Change when the value expires; 0: never."""
         tag = make_tag(self._stamp(), self._writer)
         self.state.history.lifetime = Lifetime(tag, expires)
 
     def replace(self, content: Content | None, expires: int) -> None:
-        """
-        Overwrite the CRDT that is being changed with a new content and expiry time;
-        None deletes it.  Its history stays, so that concurrent changes still merge.
-        """
+        """Replace the value; None deletes.  The history stays, for later merges."""
         seen = self.state.history.seen
         if PLAIN in seen and make_tag(seen[PLAIN], PLAIN) in self.state.marks.get(
             ONLY, b""
@@ -171,8 +153,8 @@ class Draft:
 
     def redo(self, write: tuple[bytes, int] | None, *, renewed: bool) -> None:
         """
-        Bring the CRDT that is being changed up to date with an earlier write of its key
-        that is not stored yet, as when SET precedes INCR in one transaction.
+        Apply an earlier write of the whole key that is not stored yet, as when SET
+        precedes INCR in one transaction.
 
         :param write: the new value with its expiry time; None for a delete.
         :param renewed: whether that write has changed only the TTL.
@@ -213,8 +195,8 @@ class Draft:
 
     def close(self) -> bytes:
         """
-        Return the changed CRDT in stored form; raise ``TooLarge`` if it exceeds the
-        protocol's limit together with its history.
+        Return the stored form; raise ``TooLarge`` if, with its history, it exceeds the
+        protocol's limit.
         """
         value = self.state.pack()
         if len(value) > VALUE_BYTES_MAX:

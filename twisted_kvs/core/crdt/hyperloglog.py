@@ -25,17 +25,15 @@ from twisted_kvs.core.values import Binary, pack
 MEDIA_TYPE = "application/x-hyperloglog"
 _STORED_HEAD = pack(Binary(MEDIA_TYPE, b""))
 _INDEX_BITS, _RANK_BITS = 14, 50
-"""How a HyperLogLog divides the 64-bit hash of an element: the bits that choose a
-register, and the bits whose trailing zeros give the value for that register."""
+"""The bits of an element's hash that choose a register, and those whose trailing zeros
+give the value for that register."""
 REGISTERS = 1 << _INDEX_BITS
 SPARSE_MAX = 500
-"""Limit for the non-zero registers of a HyperLogLog that is stored in the sparse,
-run-length encoded format; encoding more would take too long."""
+"""The most used registers that are run-length encoded; more would take too long."""
 
 _DENSE, _SPARSE = b"HYLL\0", b"HYLL\1"
 _UNCOUNTED = bytes(10) + b"\x80"
-"""The last 11 bytes of a HyperLogLog's header, which tell Redis that no estimate is
-cached there."""
+"""The rest of the header, which tells Redis that no estimate is cached there."""
 _HEAD_BYTES = 16
 _DENSE_BYTES = _HEAD_BYTES + REGISTERS * 6 // 8
 # The dense form has six bits for each register.  Read backwards, that is base64.
@@ -134,9 +132,8 @@ def union(several: Iterable[bytes]) -> bytes:
 
 def join_strings(values: list[bytes]) -> bytes:
     """
-    Return the value that reads show for concurrent stored strings, given the latest
-    first: that latest string; or, if it is a HyperLogLog, its union with the other
-    HyperLogLogs.
+    Return what reads show for concurrent stored strings: the latest, which comes first;
+    or if that is a HyperLogLog, its union with the other HyperLogLogs.
     """
     found = [
         decode(value.removeprefix(_STORED_HEAD)) if is_hyperloglog(value) else None

@@ -30,7 +30,7 @@ from .state import History, Lifetime, State
 
 
 class Dated(NamedTuple):
-    """One sibling as input to the CRDT merge: its value, timestamp and expiry."""
+    """One sibling as input to the merge."""
 
     value: bytes | None
     ts: int
@@ -38,12 +38,12 @@ class Dated(NamedTuple):
 
 
 class Joined(NamedTuple):
-    """The result of merging the siblings of a key as a CRDT."""
+    """The result of a merge."""
 
     state: State
     doubted: list[int]
     """The indexes of the siblings whose changes the merge may have ignored, because
-    another sibling had compacted its history past them (R34)."""
+    they are older than another sibling's horizon (R34)."""
 
 
 def join_values(siblings: Sequence[Dated]) -> Joined:
@@ -76,12 +76,10 @@ def join_values(siblings: Sequence[Dated]) -> Joined:
 
 def spare_stale_pushes(states: list[State]) -> None:
     """
-    Prepare the concurrent versions (siblings) of a list for a merge that loses no
-    element pushed at a stale node (R42).
+    Prepare the siblings of a list for a merge that loses no push of a stale node (R42).
 
-    A CRDT normally takes the changes of old writers that it no longer lists for seen,
-    and so for removed.  That is unproven if a sibling has missed a garbage collection.
-    So the elements of such writers stay, even if they were popped before.
+    Beside a sibling that has missed a garbage collection, a horizon does not prove that
+    an unlisted writer was seen.  So its elements stay, even if they were popped before.
     """
     horizon = max([state.history.horizon for state in states], default=0)
     for one, other in permutations(states, 2):
@@ -101,9 +99,8 @@ def _pushers(state: State) -> set[bytes]:
 
 def _has_ended(state: State, dated: list[tuple[State, int]]) -> bool:
     """
-    Return whether a CRDT merge must treat the sibling ``state`` as expired.  It must if
-    ``state`` had expired by the time of another sibling's write; or, if that sibling
-    has set a TTL of its own, by the time of that sibling's creation.
+    Return whether the sibling ``state`` counts as expired in a merge: it had expired
+    when another sibling was written or, if that has set a TTL of its own, created.
     """
     for other, ts in dated:
         lifetime = other.history.lifetime
@@ -120,19 +117,14 @@ def _has_ended(state: State, dated: list[tuple[State, int]]) -> bool:
 
 def _supersedes(one: State, other: State) -> bool:
     """
-    Return whether the CRDT sibling ``one`` has replaced the TTL of the sibling
-    ``other`` with knowledge of it, so that a merge must not keep that TTL.
+    Return whether the sibling ``one`` has seen the TTL of ``other``, and changed it.
     """
     tag = other.history.lifetime.tag
     return tag != one.history.lifetime.tag and one.history.has_seen(tag)
 
 
 def _join(kind: ValueKind, horizon: int, one: State, other: State) -> State:
-    """
-    Merge the items and the histories of two CRDT siblings.
-
-    :param horizon: the highest ``History.horizon`` of all siblings of the key.
-    """
+    """:param horizon: the highest ``History.horizon`` of all siblings of the key."""
     histories = one.history, other.history
     writers = sorted({writer for history in histories for writer in history.seen})
     history = History(
@@ -165,8 +157,8 @@ def _differing(
     kind: ValueKind, one: State, other: State
 ) -> tuple[list[bytes], list[bytes]]:
     """
-    Return the names of the items in which two CRDT siblings differ, in two lists:
-    simple items, which have one write at most, and those that need a full ``Cell``.
+    Return the names of the items in which two siblings differ: those with one write at
+    most, and those that need a ``Cell``.
     """
     own, theirs = one.records(), other.records()
     tagged: list[bytes] = []
@@ -221,17 +213,13 @@ def _join_cells(
     lead: int,
 ) -> Iterator[Cell]:
     """
-    Merge, pair by pair, the items of two CRDT siblings that have increments or
-    concurrent writes (cells).  As in a PN-counter, an item has a running total for each
-    writer.  Start from the totals of the sibling that has removed the item's increments
-    last, and add those of the other sibling that it has not seen.
+    Merge pairs of cells.  Take the shares from the sibling with the later removal, and
+    add those that it has not seen.
 
-    Garbage collection may have combined the totals of different old writers in the two
-    siblings.  Each has seen all that the other has combined, so nothing is counted
-    twice or left out.
+    Siblings may have folded different writers.  Each one has seen all that the other
+    has folded, so nothing is counted twice or left out.
 
-    :param lead: which sibling is ahead in garbage collection, from ``_lead``; the
-        removals of the sibling behind are never later.
+    :param lead: from ``_lead``; the removals of the sibling behind are never later.
     """
     for cell, rest in zip(own, theirs, strict=True):
         history, rest_history = one, other
@@ -268,9 +256,8 @@ def _join_cells(
 
 def _store(joined: State, cells: Iterable[tuple[bytes, Cell]], other: State) -> None:
     """
-    Write the merged CRDT items that have increments or concurrent writes (cells) into
-    the merge result ``joined``; the caller must recompute its size.  For speed, an item
-    that the merge has left as it is in one sibling reuses that sibling's visible value.
+    Write merged cells into ``joined``, without keeping its size up to date.  A cell
+    that equals a sibling's reuses that sibling's visible value.
     """
     items, marks, removed = joined.items, joined.marks, joined.history.removed
     kind, has_one_item = joined.kind, joined.kind.is_string
@@ -288,30 +275,24 @@ def _store(joined: State, cells: Iterable[tuple[bytes, Cell]], other: State) -> 
 
 def _lead(one: History, other: History, horizon: int) -> int:
     """
-    Return which of two CRDT siblings a merge should take its counter totals from,
-    because only it has seen all the old writers whose entries garbage collection has
-    dropped up to the time ``horizon``: 1 for ``other``, -1 for ``one``, 0 if both or
-    neither have.
+    Return which sibling alone has seen all writers folded up to ``horizon``, so that a
+    merge starts from its shares: 1 for ``other``, -1 for ``one``, 0 if both or neither.
     """
     return _is_kin(other, horizon) - _is_kin(one, horizon)
 
 
 def _is_kin(history: History, horizon: int) -> bool:
     """
-    Return whether a CRDT sibling has seen all the old writers whose entries garbage
-    collection has dropped up to the time ``horizon``; it has if it has seen the last
-    one.
-
-    If not, a merge may ignore its changes.
+    Return whether a sibling has seen all writers folded up to ``horizon``; it has if it
+    has seen the last one.  If not, a merge may ignore its changes.
     """
     return not horizon or horizon in (history.horizon, *history.seen.values())
 
 
 def _spared(cell: Cell, other: Cell, history: History) -> set[bytes]:
     """
-    Return the writes to a CRDT item in one sibling (``cell``) that survive the merge
-    with another sibling: those that the other has, too, or has not seen and so cannot
-    have removed.
+    Return the writes in ``cell`` that survive a merge: those that the other sibling
+    has, too, or has not seen and so cannot have removed.
     """
     # By tag: plain values with one timestamp have the same.
     own = [entry[:TAG_BYTES] for entry in other.entries]
@@ -319,10 +300,7 @@ def _spared(cell: Cell, other: Cell, history: History) -> set[bytes]:
 
 
 def _later(one: WriterShare, other: WriterShare) -> WriterShare:
-    """
-    Merge two copies of one writer's counter entry: the latest total, with the latest
-    removal.
-    """
+    """Merge two copies of a share: the latest total, with the latest removal."""
     latest = other if other.last > one.last else one
     if one.began != other.began or one.spent_at == other.spent_at:
         return latest
@@ -334,10 +312,8 @@ def _later(one: WriterShare, other: WriterShare) -> WriterShare:
 
 def _has_removed_folded(cell: Cell) -> bool:
     """
-    Return whether a CRDT counter, field or score has no increments of ended processes
-    left in the one total into which garbage collection sums them (``FOLDED``).
-
-    A merge needs this so that it does not bring removed increments back.
+    Return whether no increments are left in the share of ``FOLDED``.  A merge needs
+    this so that it does not bring removed increments back.
     """
     folded = cell.shares.get(FOLDED)
     return folded is None or folded.last <= folded.spent_at
@@ -345,9 +321,8 @@ def _has_removed_folded(cell: Cell) -> bool:
 
 def _has_counted(history: History, writer: bytes, share: WriterShare) -> bool:
     """
-    Return whether a CRDT sibling that has no running total of increments for ``writer``
-    has already seen the other sibling's total ``share``, and has removed it or summed
-    it up with those of other old writers.  A merge must then not add it again.
+    Return whether a sibling that lacks a writer's share has already folded or removed
+    it.  A merge must then not add it again.
     """
     seen = history.seen.get(writer)
     if seen is not None:
@@ -357,10 +332,7 @@ def _has_counted(history: History, writer: bytes, share: WriterShare) -> bool:
 
 
 def _join_lifetimes(joined: State, states: list[State]) -> None:
-    """
-    Set the TTL of a merged CRDT: the longest one that no sibling has seen and changed,
-    as for plain values (R31).
-    """
+    """Set the longest TTL that no sibling has seen and changed (R31)."""
     if joined.kind.is_string and is_hyperloglog(joined.items.get(ONLY, b"")):
         alive = [s for s in states if is_hyperloglog(s.items.get(ONLY, b""))]
     elif joined.kind.is_string:
@@ -385,11 +357,10 @@ def _join_lifetimes(joined: State, states: list[State]) -> None:
 
 def _doubted(histories: list[History]) -> list[int]:
     """
-    Return the indexes of the CRDT siblings whose changes a merge may lose, so that the
-    node can warn of it.
+    Return the indexes of the siblings whose changes a merge may lose, for a warning.
 
     They have writers that another sibling has never seen, but takes for seen because
-    they are older than its garbage-collected history.
+    they are older than its horizon.
     """
     top = max(histories, key=lambda history: history.horizon)
     if not top.horizon:

@@ -20,33 +20,27 @@ from .contents import Items
 from .state import State
 
 LANE = b"l"
-"""The first byte of the name of a lane: the log of the elements that one process has
-pushed to one end of a list or stream.  The writer's id, the end of the list and the
-number of elements per stored row follow.  The lane has this name among the CRDT's
-items, too."""
+"""The first byte of a lane's name, which is also its name among the items of a CRDT.
+The writer's id, the end of the list and the number of elements per row follow."""
 LANE_MARK = bytes(TAG_BYTES)
-"""The all-zero placeholder for the tag (timestamp and writer) of a CRDT item that
-describes a log of list elements (a lane).  Such items merge by their ranges of element
-numbers, not by tags."""
+"""Takes the place of a lane's tag: lanes merge by their runs."""
 ENDLESS = 2**64
-"""A number above that of every list or stream element; ends an open range of element
-numbers."""
+"""Above the number of every element; ends an open run."""
 _PER_ROW = (64, 64), (256, 16), (1280, 4)
-"""How many list elements are stored together under one internal key (a row): pairs of
-the largest element size in bytes and the elements per row.  A larger element has its
-own row.  A push rewrites its row, so rows stay near one page of the disk."""
+"""Pairs of the largest element size in bytes and the elements per row.  A larger
+element has its own row.  A push rewrites its row, so rows stay near one page of the
+disk."""
 
 Runs: TypeAlias = list[int]
-"""The numbers of the list elements that were not removed, as ascending ranges in a flat
-list: start, stop, start, and so on."""
+"""Ranges of element numbers, ascending, as a flat list: start, stop, start, and so
+on."""
 
 
 class Lane(msgspec.Struct, array_like=True, gc=False):
-    """What the value of a list or stream stores about one log of elements."""
+    """What the head of a list or stream stores about one lane."""
 
     edge: bytes
-    """The sort key (position) of the list element that was last pushed to this
-    per-process log of elements (lane); the next push must sort beyond it."""
+    """The position of the last pushed element; the next one must lie beyond it."""
     runs: Runs
 
 
@@ -56,83 +50,58 @@ unpack_lane = msgspec.msgpack.Decoder(Lane).decode
 
 @lru_cache(maxsize=256)
 def lane_name(writer: bytes, size: int, *, left: bool) -> bytes:
-    """
-    Return the name of the log (lane) to which a process appends a list or stream
-    element of ``size`` bytes.
-    """
+    """Return the lane to which a process appends an element of ``size`` bytes."""
     count = next((count for most, count in _PER_ROW if size <= most), 1)
     return LANE + writer + bytes((left, count))
 
 
 def writer_of_lane(name: bytes) -> bytes:
-    """
-    Return the id of the only process that appends to a lane (log of list elements).
-    """
+    """Return the id of the only process that appends to a lane."""
     return name[1:-2]
 
 
 def grows_left(name: bytes) -> bool:
-    """
-    Return whether a lane (log of list elements) holds pushes to the left end, so that
-    its higher numbers come earlier in the list.
-    """
+    """Return whether higher numbers of a lane come earlier in the list."""
     return bool(name[-2])
 
 
 def row_numbers(name: bytes, number: int) -> range:
-    """
-    Return the numbers of the elements in a lane (log of list elements) that are stored
-    under the same internal key (row) as element ``number``.
-    """
+    """Return the numbers of a lane that share a row with ``number``."""
     start = number - number % name[-1]
     return range(start, start + name[-1])
 
 
 def row_name(name: bytes, number: int) -> str:
-    """
-    Return the suffix of the internal key (row) that stores element ``number`` of a lane
-    (log of list elements).
-    """
+    """Return the end of the key of the row that holds an element of a lane."""
     return f"{name.hex()}{number - number % name[-1]:016x}"
 
 
 def parse_row_name(text: str) -> tuple[bytes, int]:
-    """
-    Parse the suffix of an internal key that stores list elements (a row): return the
-    name of their log (lane), and the row's first element number.
-    """
+    """Return the lane and the first number of a row, given the end of its key."""
     return bytes.fromhex(text[:-16]), int(text[-16:], 16)
 
 
 def lanes_of(items: Items) -> dict[bytes, Lane]:
-    """
-    Decode the items of a list or stream that describe its logs of elements (lanes).
-    """
+    """Decode the lanes among the items of a list or stream."""
     return {n: unpack_lane(packed) for n, packed in items.items() if n[:1] == LANE}
 
 
 def without(runs: Runs, start: int, stop: int) -> Runs:
-    """
-    Return the ranges of a list's element numbers (``runs``) without the numbers from
-    ``start`` up to, but not including, ``stop``.
-    """
+    """Return runs without the numbers from ``start`` to before ``stop``."""
     low, high = bisect_left(runs, start), bisect_right(runs, stop)
     return runs[:low] + [start] * (low % 2) + [stop] * (high % 2) + runs[high:]
 
 
 def overlaps(runs: Runs, numbers: range) -> bool:
-    """
-    Return whether a list still has any of the elements with these ``numbers``, given
-    the ranges of the element numbers that were not removed (``runs``).
-    """
+    """Return whether runs contain any of ``numbers``."""
     at = bisect_right(runs, numbers.start)
     return at % 2 == 1 or (at < len(runs) and runs[at] < numbers.stop)
 
 
 def join_lanes(states: list[State]) -> dict[bytes, Lane]:
     """
-    Merge the logs of elements (lanes) of a list's or stream's siblings: an element
-    stays unless a sibling has seen it and lacks it.
+    Merge the lanes of a key's siblings: an element stays unless a sibling has seen it
+    and lacks it.
     """
     owned = [lanes_of(one.items) if one.kind.is_sequence else {} for one in states]
     joined = {}
@@ -154,9 +123,8 @@ def join_lanes(states: list[State]) -> dict[bytes, Lane]:
 
 def _common(several: list[Runs]) -> Runs:
     """
-    Return the element numbers that all siblings of a list allow to stay in a merge: the
-    intersection of their ranges.  The last range of each input has only a start, and
-    stands for the elements that the sibling has not seen.
+    Intersect runs.  The last range of each input has only a start, and stands for the
+    elements that its sibling has not seen.
     """
     changes: dict[int, int] = {}
     for runs in several:

@@ -23,19 +23,13 @@ _MIDDLE = 2**63
 
 
 def outermost(positions: Iterable[bytes]) -> int:
-    """
-    Return how far the outermost of some list elements' positions (sort keys) lies from
-    the middle, where a list starts; 0 if there are none.
-    """
+    """Return the greatest distance of positions from the middle; 0 without any."""
     places = [abs(int.from_bytes(one[:STAMP_BYTES]) - _MIDDLE) for one in positions]
     return max(places, default=0)
 
 
 def at_distance(distance: int, tag: bytes, *, left: bool) -> bytes:
-    """
-    Return the position (sort key) for an element that is pushed to a list: ``distance``
-    to the left or right of the middle, made unique by ``tag``.
-    """
+    """Return the position for a push, ``distance`` left or right of the middle."""
     return (_MIDDLE + (-distance if left else distance)).to_bytes(STAMP_BYTES) + tag
 
 

@@ -9,7 +9,6 @@ class Ranking:
     """The members of a sorted set and their scores, by score and then by name."""
 
     def __init__(self, names: list[bytes], scores: list[float]) -> None:
-        """Sort the members ``names`` of a sorted set by their ``scores``."""
         # Two sorts with plain keys take half the time of one with pairs.
         places = list(range(len(names)))
         if len(set(scores)) < len(scores):
@@ -24,10 +23,7 @@ class Ranking:
         return bisect_left(self.names, name, first, bisect_right(self.scores, score))
 
     def move(self, name: bytes, old: bytes | None, new: bytes | None) -> None:
-        """
-        Move a member of a sorted set to the rank of its new stored score.  ``old`` is
-        None for a member that is added, ``new`` for one that is removed.
-        """
+        """Follow a change of a member's stored score; None: it is not a member."""
         if old is not None:
             at = self.rank(name, float(old))
             del self.names[at], self.scores[at]

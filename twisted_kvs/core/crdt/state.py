@@ -53,8 +53,7 @@ class Lifetime(NamedTuple):
     """The TTL of a CRDT: its expiry time, and the tag of the change that set it."""
 
     tag: bytes = b""
-    """Timestamp and writer of the last change of a CRDT's TTL, by which a merge tells
-    whether a sibling has seen that change; empty if there was none."""
+    """The tag of the last change of the TTL; empty if there was none."""
     expires: int = 0
 
 
@@ -66,57 +65,46 @@ class Sweep(NamedTuple):
 
     dot: Dot
     ts: int
-    """The timestamp of the version ``dot``, which every member must have before the
-    planned garbage collection may drop the CRDT's old merge history."""
+    """The timestamp of the version ``dot``."""
     writers: list[bytes]
-    """The ids of the ended processes that the planned garbage collection removes from
-    the CRDT's version vector; it sums their increments into one total for each item."""
+    """The ended writers to fold: they leave ``seen``, and their shares become one."""
 
 
 class History(msgspec.Struct, array_like=True, gc=False):
     """The metadata that a CRDT stores beside its items, so that it can be merged."""
 
     marks: list[bytes] = []
-    """The merge metadata of each field or member of a CRDT, in their stored order.
-    Valid only in the stored form; in memory ``State.marks`` has it."""
+    """The stored form of ``State.marks``, in the order of the items; not valid in
+    memory."""
     seen: dict[bytes, int] = {}
-    """The CRDT's own version vector: for each writer, the timestamp of its last change
-    that this value has seen."""
+    """For each writer, the stamp of its last change that this value has seen."""
     horizon: int = 0
-    """The highest timestamp of the ended processes that garbage collection has removed
-    from the CRDT's version vector (``seen``).  Changes of any writer that is not listed
-    there count as seen up to this time (R34)."""
+    """The highest stamp of the writers that were removed from ``seen``.  Changes of any
+    unlisted writer count as seen up to this time (R34)."""
     born: int = 0
     """When the key last got a value after it had none, by the wall clock.  A merge
     compares it with the expiry of concurrent versions, to drop those that had expired
     before."""
     lifetime: Lifetime = Lifetime()
     size: int = 0
-    """The size of a CRDT for its size limit: the bytes of the names and contents of all
-    its items (fields or members)."""
+    """The bytes of the names and contents of all items."""
     removed: dict[bytes, bytes] = {}
     """The tombstones of removed items that had increments or concurrent writes, by
     name: the timestamp of the removal, then the packed cell as it was before."""
     leaving: dict[bytes, bytes] = {}
-    """The tombstones of a CRDT's removed fields or members that its planned garbage
-    collection will drop; in the same format as the newer tombstones in ``removed``."""
+    """The tombstones, as in ``removed``, that ``sweep`` will drop."""
     sweep: Sweep | None = None
     lanes: dict[bytes, int] = {}
-    """For each log of list elements (lane) that this value has seen: the number of its
-    next element (R42)."""
+    """For each lane that this value has seen: the number of its next element (R42)."""
 
     def unseen(self, lane: bytes) -> int:
         """
-        Return the number of the first element that this list or stream has not seen yet
-        in one writer's log of elements (a lane).
+        Return the number of the first element of a lane that is new to this value.
         """
         return self.lanes.get(lane, self.horizon + 1)
 
     def has_seen(self, tag: bytes) -> bool:
-        """
-        Return whether this value has seen the change with this tag (timestamp and
-        writer).  Bytes after the tag are ignored.
-        """
+        """Return whether this value has seen a tag; bytes after the tag are ignored."""
         known = self.seen.get(tag[STAMP_BYTES:TAG_BYTES], self.horizon)
         return int.from_bytes(tag[:STAMP_BYTES]) <= known
 
@@ -125,12 +113,10 @@ _unpack_history = msgspec.msgpack.Decoder(History | None).decode
 
 
 class State(Content):
-    """A decoded, mutable CRDT value: its items with the metadata for merging."""
+    """A decoded, mutable CRDT: its items with their history."""
 
     marks: dict[bytes, bytes]
-    """The merge metadata of each item, in the order of the items: the tag (timestamp
-    and writer) of its write, or a packed ``Cell`` if it has increments or concurrent
-    writes."""
+    """For each item, in their order: the tag of its write, or a packed ``Cell``."""
     history: History
 
     @classmethod
@@ -166,12 +152,12 @@ class State(Content):
     @classmethod
     def to_clear(cls, value: bytes | None, ts: int, expires: int) -> State:
         """
-        Decode a stored value into a CRDT state for a caller that will remove all its
-        items, as a delete or overwrite does; faster than decoding it whole.
+        Decode a stored value for a caller that will remove all its items; faster than
+        ``of``.
 
-        Such a removal keeps nothing of items without increments or concurrent writes.
-        If a large value has only such items, they are not decoded: one placeholder
-        stands for them all.
+        ``clear`` keeps nothing of items without increments or concurrent writes.  If a
+        large value has only such items, they are not decoded: one placeholder stands
+        for them all.
         """
         if value is not None and len(value) > SMALL_BYTES_MAX and merges(value):
             with suppress(msgspec.DecodeError):
@@ -195,19 +181,12 @@ class State(Content):
         return self.history.lifetime.expires if self.items else EMPTIED
 
     def measure(self) -> None:
-        """
-        Recompute the CRDT's recorded size (``history.size``): the bytes of the names
-        and contents of all its fields or members.
-        """
+        """Recompute ``history.size``, the bytes of all item names and contents."""
         items = self.items
         self.history.size = sum(map(len, items)) + sum(map(len, items.values()))
 
     def with_cells(self, names: Iterable[bytes]) -> list[bytes]:
-        """
-        Return those of a CRDT's fields or members ``names``, present or removed, that
-        have increments or concurrent writes.  They need full merge metadata (a
-        ``Cell``); for the others a timestamp and writer suffice.
-        """
+        """Return those of ``names``, present or removed, that need a ``Cell``."""
         marks, removed, leaving = self.marks, self.history.removed, self.history.leaving
         return [
             n
@@ -216,17 +195,11 @@ class State(Content):
         ]
 
     def records(self) -> dict[bytes, bytes]:
-        """
-        Return the packed merge metadata of every field or member of the CRDT, present
-        or removed, so that a merge can find those in which two siblings differ.
-        """
+        """Return the packed metadata of every item, present or removed, to compare."""
         return self.marks | self.history.leaving | self.history.removed
 
     def cell(self, name: bytes) -> Cell:
-        """
-        Return a decoded copy of the writes and increments of one CRDT item (counter,
-        field or member); empty if the item is unknown.
-        """
+        """Return a decoded copy of an item's cell; empty if the item is unknown."""
         mark = self.marks.get(name)
         if mark is not None:
             is_tag = len(mark) == TAG_BYTES
@@ -240,10 +213,7 @@ class State(Content):
         return cell
 
     def store(self, name: bytes, cell: Cell) -> None:
-        """
-        Store the changed writes and increments (``cell``) of one CRDT item, such as a
-        hash field, and recompute from them the value that clients see.
-        """
+        """Write back the changed cell of an item, and update its visible value."""
         history = self.history
         history.removed.pop(name, None)
         history.leaving.pop(name, None)
@@ -260,10 +230,7 @@ class State(Content):
             self.show(name, content, cell.entries[0][:TAG_BYTES])
 
     def show(self, name: bytes, content: bytes, mark: bytes) -> None:
-        """
-        Set the content that clients see of one CRDT item, such as a hash field, and its
-        merge metadata ``mark``.
-        """
+        """Set the visible content of one item, and its mark."""
         before = self.items.get(name)
         self.history.size += len(content) - (
             -len(name) if before is None else len(before)
@@ -272,8 +239,7 @@ class State(Content):
 
     def show_all(self, items: Items, tag: bytes) -> None:
         """
-        Set the content that clients see of several fields or members of the CRDT, all
-        written by one change, whose timestamp and writer are ``tag``.
+        Set the visible content of several items, all written by the change ``tag``.
         """
         old, marks, grown = self.items, self.marks, 0
         for name, content in items.items():
@@ -282,18 +248,12 @@ class State(Content):
         self.history.size += grown
 
     def drop(self, name: bytes) -> None:
-        """
-        Remove an item, such as a hash field, from the CRDT if it is present, without
-        leaving a tombstone.
-        """
+        """Remove an item, if it is present, without leaving a tombstone."""
         if self.marks.pop(name, None) is not None:
             self.history.size -= len(name) + len(self.items.pop(name))
 
     def remove(self, names: list[bytes], stamp: int) -> None:
-        """
-        Remove items as an observed-remove set does: only the writes and increments that
-        this state has seen.
-        """
+        """Remove items: only the writes and increments that this state has seen."""
         if len(names) == len(self.items):
             self.clear(stamp)
             return
@@ -305,10 +265,7 @@ class State(Content):
                 history.removed[name] = when + mark
 
     def clear(self, stamp: int) -> None:
-        """
-        Remove all items (fields or members) of the CRDT; concurrent changes, which this
-        state has not seen, survive a merge.
-        """
+        """Remove all items; concurrent changes survive a merge."""
         when = stamp.to_bytes(STAMP_BYTES)
         self.history.removed.update(
             {n: when + mark for n, mark in self.marks.items() if len(mark) > TAG_BYTES}

@@ -53,11 +53,7 @@ class Codec:
     """
 
     def __init__(self, *, bytes_max: int = MESSAGE_BYTES_MAX) -> None:
-        """
-        Make a codec for one thread.
-
-        :param bytes_max: limit for a message, packed and unpacked.
-        """
+        """:param bytes_max: limit for a message, packed and unpacked."""
         self._bytes_max = bytes_max
         self._encoder = msgspec.msgpack.Encoder()
         self._requests: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(
@@ -87,20 +83,12 @@ class Codec:
         return len(sample) <= SAMPLE_BYTES * SAMPLE_SHARE_MAX
 
     def decode_request(self, body: bytes) -> PeerRequest:
-        """
-        Decode and validate the request of a peer.
-
-        :raises BadPeerMessage: if ``body`` is not a valid request.
-        """
+        """Decode a peer's request; raise ``BadPeerMessage`` if it is invalid."""
         request: PeerRequest = self._decode(self._requests, body)
         return request
 
     def decode_answer(self, body: bytes) -> PeerAnswer:
-        """
-        Decode and validate the answer of a peer.
-
-        :raises BadPeerMessage: if ``body`` is not a valid answer.
-        """
+        """Decode a peer's answer; raise ``BadPeerMessage`` if it is invalid."""
         answer: PeerAnswer = self._decode(self._answers, body)
         return answer
 

@@ -15,11 +15,9 @@ from .results import Result
 GETS_MAX = 100
 """Limit for the GETs that one ``ForwardGets`` message carries."""
 GETS_BYTES_MAX = 256 * 1024
-"""Limit for the bytes of all values in one answer to batched GETs; a larger value is
-sent alone."""
+"""Limit for all values in one answer to ``ForwardGets``; a larger one is sent alone."""
 GET_ACTORS_MAX = 64
-"""A forwarded GET is batched with others only if the version vector of its causal
-payload has at most this many entries."""
+"""A GET is batched only if its causal payload has at most this many actors."""
 _WITHOUT_KEY = frozenset(
     {Operation.KEYS, Operation.WATCH, Operation.QUERY, Operation.STEPS}
 )
@@ -32,17 +30,15 @@ class Forward(PeerMessage, frozen=True, kw_only=True, tag="Forward"):
 
     operation: Operation
     writes: tuple[Write, ...]
-    """The keys of the forwarded client request, with the values to write.  For GET and
-    VERSIONS: the key without a value.  Empty for KEYS."""
+    """The keys of the request, with the values to write.  For GET and VERSIONS: the key
+    without a value.  Empty for KEYS."""
     vector: WireVector
-    """The version vector of the client's causal payload, which the forwarding node has
-    verified."""
+    """That of the client's causal payload, which the sender has verified."""
     lamport: Natural
     upto: WireVector
-    """A version vector of the versions that the forwarding node has of these keys: a
-    forwarded write replaces them, too."""
+    """Covers the sender's versions of these keys: a write replaces them, too."""
     budget_ms: Natural
-    """Time limit for this forwarding attempt, in milliseconds."""
+    """Time limit for this try."""
     options: RequestOptions = NO_OPTIONS
 
     def __post_init__(self) -> None:
@@ -51,26 +47,21 @@ class Forward(PeerMessage, frozen=True, kw_only=True, tag="Forward"):
 
 
 class Get(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One client's GET in a batch of forwarded GETs."""
+    """One client's GET in ``ForwardGets``."""
 
     key: Annotated[str, msgspec.Meta(min_length=1, max_length=STORED_KEY_MAX)]
     vector: WireVector
-    """The version vector of the client's causal payload, which the forwarding node has
-    verified."""
+    """That of the client's causal payload, which the sender has verified."""
     lamport: Natural
     unless: tuple[str, ...] = ()
-    """The ETags in the client's ``If-None-Match``: if the key's current ETag is among
-    them, the answer to this GET needs no value."""
+    """The ETags of ``If-None-Match``: the client needs no value if the key has one."""
     bare: bool = False
     """Whether the client wants the raw value in its own media type, not wrapped in
     JSON."""
 
 
 class ForwardGets(PeerMessage, frozen=True, tag="ForwardGets"):
-    """
-    Forwards a batch of GETs to a replica, which answers those that it can answer
-    without waiting.
-    """
+    """A batch of GETs; the replica answers those that need no waiting."""
 
     gets: Annotated[list[Get], msgspec.Meta(min_length=1, max_length=GETS_MAX)]
 
@@ -80,5 +71,4 @@ class Forwarded(PeerMessage, frozen=True, tag="Forwarded"):
 
     lamport: Natural
     results: list[Result | None]
-    """One result for each forwarded request.  None: the replica could not answer that
-    GET of a batch at once, so forward it again alone."""
+    """None: the replica could not answer that GET at once, so forward it alone."""

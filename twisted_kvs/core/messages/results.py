@@ -44,10 +44,9 @@ class Read(_Result, frozen=True, kw_only=True, tag="Read"):
 
     version: Version | None
     etag: str
-    """The key's ETag, a hash of its siblings' ids; empty if the key has no value."""
+    """Empty if the key has no value."""
     siblings: Natural
-    """The number of concurrent versions of the key that was read, not counting the
-    tombstones that compaction writes (seals)."""
+    """The number of siblings, without seals."""
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -55,14 +54,13 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     key: str
     value: bytes | None = None
-    """The listed key's value in stored form; None if it has none, empty if the client
-    did not ask for values."""
+    """The value in stored form; None if the key has none, empty if values were not
+    asked for."""
     expires: Natural = 0
     etag: str = ""
     ts: Natural = 0
     node: Natural = 0
-    """The node that first processed the write of this key's value, given by its number
-    in the cluster's view."""
+    """The number in the view of the node that first processed the write."""
     siblings: Natural = 0
     hidden: tuple[Hidden, ...] = ()
     """For a backup (``WatchOptions.all``): the losing siblings, also if the key shows
@@ -85,13 +83,12 @@ class Sibling(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     dot: Dot
     value: bytes | None
-    """The sibling's value; None if it is a tombstone or has expired."""
+    """None for a tombstone, or if the value has expired."""
     expires: Natural
     ts: Natural
     node: Natural
     joined: bool = False
-    """Whether this sibling is one of those that are merged as a CRDT into the value
-    that reads of its key show (``Examined.merged``)."""
+    """Whether this sibling is part of the CRDT merge in ``Examined.merged``."""
 
 
 class Examined(_Result, frozen=True, kw_only=True, tag="Examined"):
@@ -102,14 +99,13 @@ class Examined(_Result, frozen=True, kw_only=True, tag="Examined"):
     CRDT.  If ``etag`` is empty, reads show none of them."""
     etag: str
     fate: FateName | None = None
-    """What has become of the write whose id the client gave when it asked for a key's
-    siblings: shown, hidden by a concurrent write, replaced, or unknown to this node."""
+    """What has become of the write that the client asked about: shown, hidden by a
+    concurrent write, replaced, or unknown to this node."""
     held_by: list[Natural] = []
-    """The replicas known to have the write whose id the client gave when it asked for a
-    key's siblings; each by its number in the cluster's view."""
+    """The numbers of the replicas known to have the write that the client asked
+    about."""
     merged: Hidden | None = None
-    """The value that results from merging the key's concurrent versions, if they are
-    merged as a CRDT (R32)."""
+    """The merged value of the siblings, if they are merged as a CRDT (R32)."""
 
 
 class KeyEvent(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -127,77 +123,68 @@ class Watched(
     """
 
     reset: bool
-    """Whether the change feed starts over with this page, so that its reader must first
-    discard its copy of the keys."""
+    """Whether the reader must discard its copy of the keys before it applies this
+    page."""
     entries: list[Entry]
     checkpoint: str
-    """The position in the change feed after this page, as a signed token; the reader
-    sends it as ``since`` to resume."""
+    """The signed checkpoint after this page; the reader sends it as ``since`` to
+    resume."""
     live: bool
-    """Whether the change feed's reader has caught up with this node after this page; if
-    not, more pages follow at once."""
+    """Whether the reader has caught up with this node; if not, more pages follow at
+    once."""
     events: list[KeyEvent] = []
     place: ExpiryPlace | None = None
-    """How far the ``expired`` keyspace notifications have been sent.  The reader passes
-    this cursor as ``WatchOptions.events`` to get the next page."""
+    """The cursor for ``expired`` events, to send as ``WatchOptions.events`` for the
+    next page."""
 
 
 class Replied(_Result, frozen=True, kw_only=True, tag="Replied"):
     """The result of read-only Redis commands (R30)."""
 
     replies: list[bytes]
-    """The packed outcome of each Redis command or transaction that has run; see
-    ``commands/steps.py``.  An empty list, in answer to any forwarded read, means that
-    the values are too large for the normal time limit: ask again with
-    ``RequestOptions.patient``."""
+    """The packed outcome of each step that has run; see ``commands/steps.py``.  Empty,
+    for any forwarded read: the values are too large for the normal time limit, so ask
+    again with ``RequestOptions.patient``."""
 
 
 class Changed(_Result, frozen=True, kw_only=True, tag="Changed"):
     """The result of a write request that was executed, now or in an earlier try."""
 
     executed: Executed | None
-    """The record of the executed write request: its first dot, its timestamp and the
-    status of each key.  None if there was nothing to write."""
+    """The record of what the request wrote; None if there was nothing to write."""
     copies: Natural = 0
     """How many replicas are known to have the write on disk."""
     repeated: bool = False
     """Whether the request was a retry of one that had already been executed."""
     replies: list[bytes] = []
-    """For Redis commands: the packed outcome of each command or transaction that
-    ran."""
+    """The packed outcome of each step that has run."""
 
 
 class Rejected(_Result, frozen=True, kw_only=True, tag="Rejected"):
     """
-    The result of a client's request that failed because of the stored data, such as a
-    conditional write with the wrong ETag.  Any other replica would reject it, too.
+    The result of a request that failed because of the stored data, for example on a
+    condition.  Any other replica would reject it, too.
     """
 
     code: str
     message: str
     at: Natural | None = None
     etag: str = ""
-    """For a failed conditional write: the present ETag of the key whose condition did
-    not hold; empty if that key has no value."""
+    """The ETag of the key whose condition has failed; empty if that key has no
+    value."""
 
     @classmethod
     def of(
         cls, error: KVSError, payload: Payload = EMPTY_PAYLOAD, etag: str = ""
     ) -> Rejected:
-        """
-        Wrap the exception of a failed request in a result, which can be sent back to
-        the node that the client is connected to.
-        """
+        """Return the rejection that carries ``error`` back to the client's node."""
         return cls(
             code=error.code, message=str(error), at=error.at, payload=payload, etag=etag
         )
 
     @property
     def error(self) -> KVSError:
-        """
-        The exception that this result of a failed request stands for, to raise or to
-        show to the client.
-        """
+        """The rejection as an exception, to raise or to show to the client."""
         return error_of(self.code)(self.message, at=self.at)
 
 

@@ -1,8 +1,5 @@
 """
-Shortens the version vectors in peer messages, and expands them again (R20).
-
-One *marker* entry replaces a whole *generation*: an agreed set of retired actors, which
-are the writer identities of ended processes.
+Shortens the version vectors in peer messages by markers, and expands them again (R20).
 
 A message has a marker only if its receiver is known to know the generation.  Markers
 are expanded before a received message is used.  Only a client's causal payload can keep
@@ -34,10 +31,7 @@ _OF_DELTA = ("base", "claim", "floor")
 
 
 def shrink(message: _Message, retired: Retired, generation: str) -> _Message:
-    """
-    Return a peer message with shortened version vectors: one marker entry replaces the
-    retired actors of ``generation``, which the receiver must know.
-    """
+    """Return a message with the marker of ``generation``, which its receiver knows."""
     if not generation or not retired.knows(generation):
         return message
     pack = partial(retired.pack, generation=generation)
@@ -46,12 +40,10 @@ def shrink(message: _Message, retired: Retired, generation: str) -> _Message:
 
 def grow(message: _Message, retired: Retired) -> _Message:
     """
-    Return a received peer message with its version vectors in full: where the sender
-    abbreviated a set of retired actors (writer identities of ended processes) by one
-    marker entry, they are listed again.
+    Return a received message with its markers expanded.
 
-    :raises BadPeerMessage: if a marker outside of a client's payload stands for a set
-        (generation) that is not known here.
+    :raises BadPeerMessage: if a marker outside of a client's payload names a generation
+        that is not known here.
     """
 
     def convert(vector: VersionVector) -> VersionVector:

@@ -37,50 +37,44 @@ from twisted_kvs.core.versions import Antichain, has_any_value, visible
 from .listing import PAGE_BYTES_MAX, answer_bytes, join_upto
 
 EXAMINED_MAX = 500
-"""Limit for the changes that one page of the change feed examines.  Each of their keys
-is read by itself, which takes 13 ms of CPU time in total for small values."""
+"""Limit for the changes that one page examines.  Each of their keys is read by itself,
+which takes 13 ms of CPU time in total for small values."""
 FRUITLESS_MAX = 4
-"""A page of the change feed examines up to this many times ``EXAMINED_MAX`` changes if
-few of them match the reader's prefix.  Otherwise a reader could not catch up while
-others write many keys that it does not follow."""
+"""A page examines up to this many times ``EXAMINED_MAX`` changes if few of them match
+the reader's prefix.  Otherwise a reader could not catch up while others write many keys
+that it does not follow."""
 
 
 class FeedPage(NamedTuple):
     """
-    One page of the change feed: changed keys, and the checkpoint after them.  The
-    reader applies the keys once it has received the checkpoint, too.
+    Changed keys, and the checkpoint after them.  The reader applies the keys once it
+    has received the checkpoint, too.
     """
 
     reset: bool
-    """Whether the change feed starts over with this page, so that its reader must first
-    discard its copy of the keys."""
+    """Whether the reader must discard its copy of the keys before it applies this
+    page."""
     keys: list[tuple[str, Antichain]]
-    """The keys that this page of the change feed reports, each once, with its siblings;
-    those of a deleted key show no value."""
+    """The changed keys, each once, with its siblings; those of a deleted key show no
+    value."""
     checkpoint: Checkpoint
     live: bool
-    """Whether the change feed's reader has caught up with this node after this page;
-    otherwise more pages follow."""
+    """Whether the reader has caught up with this node; otherwise more pages follow."""
     upto: VersionVector
-    """The version vector for the causal payload that goes with this page of the change
-    feed.  It covers every version read for the page and its causal past, also those of
-    keys without a value."""
+    """For the reader's causal payload: covers every version examined and its past, also
+    those of keys without a value."""
 
 
 class Place(NamedTuple):
-    """
-    A position in the change feed: the checkpoint, and the end of the current round of
-    changes.
-    """
+    """A position in the feed: the checkpoint, and the end of the current round."""
 
     since: Checkpoint | None
     round: VersionVector | None
-    """The version vector up to which the change feed reports changes in its current
-    round: the node's own when the round began.  None between rounds."""
+    """The vector up to which the current round reports changes; None between rounds."""
 
 
 class _Page:
-    """Collects the keys for one page of the change feed, up to a limit in bytes."""
+    """Collects the keys for one page, up to a limit in bytes."""
 
     def __init__(self, bytes_max: int) -> None:
         self.keys: dict[str, Antichain] = {}
@@ -88,8 +82,7 @@ class _Page:
 
     def add(self, key: str, siblings: Antichain, *, values: bool) -> bool:
         """
-        Add a key to this page of the change feed; return False if that would exceed the
-        page's limit in bytes.  The first key always fits.
+        Add a key; return False if there is no room.  The first key always fits.
 
         :param values: whether the key's values count towards the limit.
         """
@@ -117,10 +110,8 @@ class Feed:
         examined_max: int = EXAMINED_MAX,
     ) -> None:
         """
-        Open the change feed for a key prefix, from the checkpoint ``since``.
-
-        :param prefix: only keys that begin with this are reported; a prefix that
-            encodes a Redis database stands for names in that database.
+        :param prefix: only keys that begin with this are reported; a marked prefix
+            stands for names in its Redis database.
         :param since: None: report everything.  To report future changes only, begin
             where ``done`` and ``seen`` are the durable version vector.
         :param values: False: the reader needs none, so ``UNREAD`` may take their place.
@@ -146,8 +137,6 @@ class Feed:
         self._bytes_max = bytes_max
         self._examined_max = examined_max
         self._round: VersionVector | None = None
-        """The version vector up to which the change feed reports changes in its current
-        round: the node's own when the round began.  None between rounds."""
 
     def lacks(self, vv: VersionVector) -> bool:
         """
@@ -161,8 +150,8 @@ class Feed:
     @property
     def checkpoint(self) -> Checkpoint | None:
         """
-        The reader's position in the change feed after the last page that was read;
-        before the first page, the checkpoint that it resumes from, or None.
+        The checkpoint after the last page that was read; before the first page, the one
+        that the feed began with, or None.
         """
         return self._since
 
@@ -176,26 +165,20 @@ class Feed:
 
     def go_on(self, place: Place) -> None:
         """
-        Move this reader of the change feed to ``place``, the position after a page that
-        it did not read itself, but shared with another reader at the same position.
+        Jump to the position that another feed has reached from this one's position,
+        after sharing that feed's page.
         """
         self._since, self._round = place
 
     def is_live(self, vv: VersionVector) -> bool:
-        """
-        Return whether the change feed has reported all writes in a node's version
-        vector ``vv``, so that its reader has caught up with that node.
-        """
+        """Return whether the reader has caught up with a node that has ``vv``."""
         since = self._since
         return since is not None and since.after is None and leq(vv, since.done)
 
     def skip(self, vv: VersionVector) -> None:
         """
-        Advance the reader's checkpoint in the change feed to the version vector ``vv``
-        without reading a page, because none of the keys that it follows has changed
-        until then.
-
-        Only while the reader has caught up.
+        Advance the checkpoint to ``vv`` without reading a page, because no key of this
+        feed has changed until then.  Only while the reader has caught up.
         """
         assert self._since is not None and self._since.after is None
         self._since = self._since._replace(done=vv, seen=vv)
@@ -203,11 +186,7 @@ class Feed:
 
     def read(self, antichains: PendingSiblings, durable: Frontier) -> FeedPage:
         """
-        Return the next page of the change feed, read in this turn of the event loop.
-        Ask only a replica that has caught up (R15).
-
-        :param antichains: the replica's keys with their siblings.
-        :param durable: the replica's durable version vectors.
+        Return the next page, read in this turn.  Ask only a serving replica (R15).
         """
         vv, since = durable.vv, self._since
         # A reader below the horizon may have missed compacted deletes, and starts over.
@@ -239,11 +218,8 @@ class Feed:
         self, antichains: PendingSiblings, after: str, page: _Page
     ) -> tuple[str | None, VersionVector]:
         """
-        Fill a page with the next part of the listing of all keys with which a change
-        feed begins.
-
-        :returns: the key to continue after, None at the end of the listing; and a
-            version vector that covers what was read.
+        Fill a page from the initial listing of all keys.  Return the last key, None at
+        the end; and the version vector of what was read.
         """
         antichains_read: list[Antichain] = []
         for key, siblings in self._following(antichains, after):
@@ -275,10 +251,7 @@ class Feed:
         vv: VersionVector,
         page: _Page,
     ) -> VersionVector:
-        """
-        Fill a page of the change feed with keys that were changed by writes beyond the
-        version vector ``done``; return ``done`` extended by the writes dealt with.
-        """
+        """Fill a page with the keys of the next changes; return the new ``done``."""
         if self._round is None:
             self._round = vv
         upto = self._round
@@ -306,20 +279,16 @@ class Feed:
 
 def for_reader(checkpoint: Checkpoint, durable: Frontier) -> Checkpoint:
     """
-    Return a feed checkpoint as it is sent to the reader: without the writes that were
-    given up as lost (R28).
-
-    So a checkpoint that does name such a write shows that its reader has really
-    received the write.
+    Return a checkpoint to send to the reader: without the writes that were given up
+    (R28).  So a checkpoint that does name one shows that its reader has received it.
     """
     return checkpoint.convert(lambda vector: below(vector, durable.cuts))
 
 
 def from_reader(checkpoint: Checkpoint, durable: Frontier) -> Checkpoint | None:
     """
-    Return the checkpoint that a reader of the change feed has sent, extended over the
-    writes that the cluster has given up as lost, so that the feed does not wait for
-    them (R28).
+    Return a reader's checkpoint for use at this node: extended over the writes that
+    were given up as lost, so that the feed does not wait for them (R28).
 
     :returns: None if the reader must start over: it has received writes that were given
         up.
@@ -337,7 +306,7 @@ def from_reader(checkpoint: Checkpoint, durable: Frontier) -> Checkpoint | None:
 
 def until(vector: VersionVector, last: Dot) -> VersionVector:
     """
-    Return the part of a version vector that a scan of writes, in the order of actor,
-    then counter, has passed when it stops at the dot ``last``.
+    Return the part of a version vector up to the dot ``last``, in the order of actor,
+    then counter.
     """
     return {a: n for a, n in vector.items() if a < last[0]} | dict([last])

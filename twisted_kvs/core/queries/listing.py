@@ -25,35 +25,28 @@ from twisted_kvs.core.versions import Antichain, visible
 
 PAGE_BYTES_MAX = 2**20
 READ_BYTES_MAX = 4 * 2**20
-"""Limit for the bytes of values that are read for one page of a key listing, including
-values that the page does not show."""
+"""Limit for the values that are read for one page, also those that it does not show."""
 EXAMINED_MAX = 2000
-"""Limit for the keys and folders that are examined for one page of a key listing,
-deleted keys included."""
+"""Limit for the keys and folders that one page examines, deleted keys included."""
 _STATE_BYTES = 250
 """The most bytes that the metadata of one listed key takes in an answer."""
 _CODE_POINT_BYTES = 4
 _LAST = chr(0x10FFFF) * KEY_CODE_POINTS_MAX
-"""A suffix that sorts after the rest of every key.  A key listing appends it to a
-folder (a common prefix of keys) to skip all keys in that folder."""
+"""A suffix that sorts after the rest of every key; appended to a folder to skip it."""
 
 
 class KeyPage(NamedTuple):
-    """
-    One page of a key listing, with the version vector for the client's causal payload.
-    """
+    """One page of a listing."""
 
     keys: list[tuple[str, Antichain]]
-    """The keys on this page of a key listing, with their siblings.  Keys without a
-    value are included only if the client has asked for them by name."""
+    """The listed keys that have a value, with their siblings; if the client has named
+    the keys, also those without one."""
     folders: list[str]
     next: str | None
-    """The cursor for the next page of the key listing (``Selection.after``); None on
-    the last page."""
+    """The cursor for the next page (``Selection.after``); None on the last page."""
     upto: VersionVector
-    """A version vector for the client's causal payload: covers every version read for
-    this page of a key listing, also tombstones and losing siblings, and their causal
-    pasts."""
+    """For the client's causal payload: covers every version examined and its past, also
+    tombstones and losing siblings."""
 
 
 def read_keys(antichains: PendingSiblings, selection: Selection) -> KeyPage:
@@ -141,10 +134,7 @@ def find_page(
 
 
 def _start(selection: Selection) -> str:
-    """
-    Return the lower bound at which the scan for a page of keys begins, from the
-    selection's prefix and cursor.
-    """
+    """Return the key at which the scan for a page begins."""
     after, prefix = selection.after, selection.prefix
     if after < prefix or not after:
         return prefix or FIRST_PLAIN
@@ -154,10 +144,7 @@ def _start(selection: Selection) -> str:
 
 
 def _folder(key: str, selection: Selection) -> str:
-    """
-    Return the folder under which a key listing groups a key: the key up to and
-    including the first delimiter after the prefix; empty if there is no such delimiter.
-    """
+    """Return the folder of a key, up to its first delimiter; empty if it is in none."""
     folder = ""
     for delimiter in selection.delimiter:
         if end := (folder or key).find(delimiter, len(selection.prefix)) + 1:
@@ -166,18 +153,12 @@ def _folder(key: str, selection: Selection) -> str:
 
 
 def answer_bytes(key: str, siblings: Antichain, *, values: bool) -> int:
-    """
-    Return an upper bound for the bytes that a key takes in a response that lists keys,
-    with its value if ``values`` is set.
-    """
+    """Return the most bytes that a key takes in an answer."""
     return _name_bytes(key) + (_value_bytes(siblings) if values else 0)
 
 
 def _name_bytes(key: str) -> int:
-    """
-    Return an upper bound for the bytes that a key's name and metadata take in a
-    response that lists keys.
-    """
+    """Return the most bytes that a key takes in an answer, without its value."""
     return _STATE_BYTES + _CODE_POINT_BYTES * len(key)
 
 
@@ -187,8 +168,7 @@ def _value_bytes(siblings: Antichain) -> int:
 
 def join_upto(examined: Iterable[Antichain]) -> VersionVector:
     """
-    Return a version vector that covers the given siblings of several keys and their
-    causal pasts, for the causal payload of a client that has read these keys.  Fast for
+    Return a vector that covers all versions in ``examined`` and their pasts.  Fast for
     the usual case that compaction has dropped the pasts.
     """
     dots: dict[Actor, int] = {}
