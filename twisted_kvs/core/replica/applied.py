@@ -45,10 +45,7 @@ from .writers import Writers
 
 
 class AppliedState:
-    """
-    A replica's state in memory, including changes that are not on disk yet, and the
-    commits that store them.  ``Replica`` adds reads, writes and merges.
-    """
+    """The applied state and its commits.  ``Replica`` adds reads, writes and merges."""
 
     def __init__(
         self,
@@ -61,12 +58,11 @@ class AppliedState:
         tracks_reads: bool = False,
     ) -> None:
         """
-        Load the durable state, and draw a new incarnation (writer identity, R1).
+        Load the durable state, and draw a new incarnation (R1).
 
         :param stored: the state record of the last commit, or ``fresh_state``.
         :param rng: draws the incarnation, and the number of the first stage.
-        :param graves_min: how many compacted deletes the change feed can always
-            remember (R26).
+        :param graves_min: how many graves the change feed can always keep (R26).
         :param tracks_reads: whether to remember when keys were read, for LRU (R45).
         """
         self.name = name
@@ -86,22 +82,18 @@ class AppliedState:
 
     @property
     def actor(self) -> Actor:
-        """
-        The writer identity (actor) that this node announces to peers, and normally
-        writes under.  It has a second one for writes that causally follow writes which
-        are missing here.
-        """
+        """The first of this node's two actors, which it announces to peers."""
         return self.writers.first.actor
 
     def _load(self, stored: ReplicaState) -> None:
         self._retired = Retired.decode(stored.retired)
         known = self._retired.knows(stored.shared)
         self.shared_generation = stored.shared if known else NOTHING
-        """The name of the last generation (agreed set) of retired actors that every
-        member is known to have (R20)."""
+        """The last generation of retired actors that every member is known to have
+        (R20)."""
         self._frontiers: dict[int, Frontier] = {}
-        """For each commit that is on its way to the disk, by number: the replica's
-        version vectors that become the durable ones when that commit is stored."""
+        """For each commit in flight, by number: the vectors that are durable after
+        it."""
         self.durable = frontier = self.frontier_of(stored)
         self._vv: VersionVector = frontier.vv
         self._clock = frontier.clock
@@ -118,10 +110,7 @@ class AppliedState:
 
     @property
     def applied(self) -> Frontier:
-        """
-        The replica's version vectors and Lamport counter, including changes that are
-        not durable yet.
-        """
+        """The vectors and the Lamport counter of the applied state."""
         return Frontier(
             self._vv,
             self._clock,
@@ -135,8 +124,7 @@ class AppliedState:
 
     def frontier_of(self, state: ReplicaState) -> Frontier:
         """
-        Return the version vectors and the Lamport counter in a state record of this
-        node's store.
+        Return the vectors and the Lamport counter in a state record of this store.
         """
         return Frontier.of(state, self._retired)
 
@@ -155,62 +143,46 @@ class AppliedState:
         return self._commits.number if self._commits.dirty else self._commits.number - 1
 
     def uncommitted(self) -> list[Version]:
-        """
-        Return this node's own writes that were not handed to the storage yet; for
-        invariant checks.
-        """
+        """Return own writes not yet handed to the storage; for invariant checks."""
         return self._commits.each_minted()
 
     def retire(self, more: Retired) -> None:
-        """
-        Merge another node's retired actors (writer identities of ended processes) into
-        this node's (R20).
-        """
+        """Merge another node's retired actors into this node's (R20)."""
         both = self._retired.join(more)
         if both is not self._retired:
             self._retired = both
             self._commits.state_changed()
 
     def share(self, generation: str) -> None:
-        """
-        Record that every member knows this generation (agreed set) of retired actors,
-        so that causal payloads may be shortened by it (R20).
-        """
+        """Record that every member knows a generation, so payloads may use it (R20)."""
         if generation != self.shared_generation:
             self.shared_generation = generation
             self._commits.state_changed()
 
     def set_bypass(self, bypass: Bypass | None) -> None:
         """
-        Record, with the next commit, the absent members for which compaction has
-        stopped waiting (R45).
+        Store, with the next commit, the members that compaction has bypassed (R45).
         """
         self.bypass = bypass
         self._commits.state_changed()
 
     def take_incarnation(self, rng: random.Random) -> None:
-        """
-        Switch to a new random writer identity, whose counters start at 0, so that no
-        write id is used twice (R1).
-        """
+        """Switch to new actors, so that no dot is used twice (R1)."""
         self.writers = Writers(self.name, rng)
 
     def set_holds_all(self, holds_all: bool) -> None:
-        """
-        Switch between replica, which pulls all writes from peers, and proxy, which
-        pulls none (R13, R15).
-        """
+        """Switch between replica, which pulls, and proxy, which does not (R13, R15)."""
         if holds_all != self._holds_all:
             self._holds_all = holds_all
             self._commits.state_changed()
 
     def forget_all(self, rng: random.Random) -> int:
         """
-        Turn this replica into a proxy: drop all data and take a new writer identity.
-        The clock, the vector of all writes heard of, is kept (R15).
+        Become a proxy: drop all data and take a new incarnation, but keep the clock
+        (R15).
 
-        Call only when all changes are on disk (``idle``), and every replica has all the
-        writes that this one has.
+        Only while ``idle``, and when every replica has all the writes that this one
+        has.
         """
         assert self.idle, "versions under way would be dropped"
         self._clock = join(self._clock, self._vv)
@@ -228,18 +200,14 @@ class AppliedState:
         return self._commits.close(forget_all=True)
 
     def take_commit(self) -> Commit | None:
-        """
-        Return the replica's next batch of changes (commit), for the caller to write to
-        disk; None if there is none.
-        """
+        """Return the next commit to be stored; None if there is none."""
         if not self._commits.waiting and self._commits.dirty:
             self._commits.close()
         return self._commits.take()
 
     def committed(self, commit: Commit) -> None:
         """
-        Record that a batch of the replica's changes (commit) is on disk, so that
-        clients and peers may see these changes.
+        Record that a commit is durable, so that clients and peers may see its changes.
         """
         assert commit.number == self.durable_commit + 1, "durable in order (R6)"
         self.durable_commit = commit.number
@@ -252,9 +220,8 @@ class AppliedState:
         """
         Roll back to the durable state after a failed commit (R6).
 
-        Takes a new writer identity if the present one has written anything.  Commits
-        that were not handed to the storage yet are dropped; their numbers are not
-        reused.
+        Takes a new incarnation if the present one has written anything.  Commits that
+        were not handed to the storage yet are dropped; their numbers are not reused.
         """
         self.antichains.clear()
         self.durable_commit = self._commits.drop_all()

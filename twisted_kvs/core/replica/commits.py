@@ -19,8 +19,7 @@ from .state import Commit, GraveyardChanges, Pasts, ReplicaState
 
 class CommitCollector:
     """
-    Batches a replica's changes into commits: one open commit that collects changes, and
-    a queue of closed ones that wait for the storage.
+    One open commit that collects changes, and the closed ones that wait for storage.
     """
 
     def __init__(
@@ -29,11 +28,9 @@ class CommitCollector:
         close: Callable[[], tuple[ReplicaState, GraveyardChanges | None]],
     ) -> None:
         """
-        Start collecting a replica's changes for the disk, in an empty commit number 1.
-
         :param pending: knows what a commit changes at each key.
         :param close: called when a commit is closed; returns its state record, and what
-            it changes in the list of compacted deletes (the graveyard).
+            it changes in the graveyard.
         """
         self._pending = pending
         self._close = close
@@ -75,10 +72,7 @@ class CommitCollector:
         self._touched[key] = None
 
     def minted(self, version: Version) -> None:
-        """
-        Add a new write of this node to the next disk commit; it is pushed to peers when
-        that commit is durable.
-        """
+        """Add a new write of this node, to be pushed when the commit is durable."""
         self._touched[version.key] = None
         self._minted.append(version)
 
@@ -87,38 +81,24 @@ class CommitCollector:
         self._changed = True
 
     def stage(self, part: StagePart) -> None:
-        """
-        Let the next disk commit store one received part of a large anti-entropy
-        transfer.  That commit must not have such a part yet (``filling``).
-        """
+        """Add a part to the open commit, which must not have one yet (``filling``)."""
         self._stage_part = part
 
     def drop_stage(self, stage: int) -> None:
         """
-        Let the next disk commit delete the parts received so far of an abandoned
-        anti-entropy transfer (a stage).
-
-        That commit must not store or delete such parts already (``staging``).
+        Let the open commit delete an abandoned stage.  It must not store or delete one
+        already (``staging``).
         """
         self._drop_stage = stage
 
     def fold(self, versions: int) -> None:
-        """
-        Let the next disk commit do one slice of the cleanup after a large anti-entropy
-        transfer: merge up to ``versions`` of the received versions, which were stored
-        apart, into the ordinary ones.
-        """
+        """Let the open commit fold up to ``versions`` staged versions."""
         self._fold_versions = versions
 
     def close(
         self, validate: ValidateStage | None = None, *, forget_all: bool = False
     ) -> int:
-        """
-        Queue the changes collected so far as one commit for the storage to write, and
-        start collecting the next commit.
-
-        :returns: the number of the closed commit.
-        """
+        """Close the open commit and return its number; open the next one."""
         number = self.number
         changes = self._pending.difference(self._touched, number)
         state, burials = self._close()
@@ -150,26 +130,19 @@ class CommitCollector:
         return bool(self._ready)
 
     def take(self) -> Commit | None:
-        """
-        Remove and return the oldest commit that is queued for the storage to write;
-        None if there is none.
-        """
+        """Remove and return the oldest closed commit; None if there is none."""
         return self._ready.pop(0) if self._ready else None
 
     def each_minted(self) -> list[Version]:
-        """
-        Return the versions that this node has created and not yet handed to the storage
-        in a commit; for the simulator's invariant checks.
-        """
+        """Return own writes not yet handed to the storage; for invariant checks."""
         closed = [version for commit in self._ready for version in commit.minted]
         return closed + self._minted
 
     def drop_all(self) -> int:
         """
-        Discard all changes that still wait to be handed to the storage, because an
-        earlier disk commit has failed.
+        Drop all commits that were not handed to the storage yet, after one has failed.
 
-        :returns: the last commit number that was in use; numbers are not reused.
+        :returns: the last number that was in use; numbers are not reused.
         """
         self._ready.clear()
         self._clear()

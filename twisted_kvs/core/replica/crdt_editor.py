@@ -1,6 +1,6 @@
 """
-Prepares the stored value of a key for CRDT changes by this process, such as INCR or
-SADD, and garbage-collects the history that CRDTs keep for merging (R33, R34).
+Opens CRDT values for changes by this process (R33), and garbage-collects their history
+(R34).
 """
 
 from __future__ import annotations
@@ -31,83 +31,60 @@ from twisted_kvs.core.versions import Antichain, doubted, winner
 
 @lru_cache(maxsize=256)
 def writer_of(actor: Actor) -> bytes:
-    """
-    Return the 8-byte id under which a process appears in CRDT histories; the same for
-    both actors of the process.
-    """
+    """Return the 8-byte writer id of a process; the same for both of its actors."""
     return (int(actor[-16:], 16) | 1).to_bytes(8)
 
 
 class Forgettable(NamedTuple):
-    """
-    What a replica knows about the cluster to decide which CRDT history it may drop.
-    """
+    """What a replica knows about the cluster to decide which history it may drop."""
 
     stable: VersionVector = EMPTY
     passed_us: int = 0
-    """A time that the wall clocks of all members have passed; only CRDT writers older
-    than that may be forgotten (R27)."""
+    """A time that the wall clocks of all members have passed; only writers older than
+    that may be folded (R27)."""
     kept_from_us: int = COUNTER_MAX
-    """The wall-clock time from which CRDT history must be kept, so that the changes of
-    a removed node can still be merged if it returns."""
+    """CRDT history from this wall-clock time on is kept, for a removed node that may
+    return."""
     ended: Callable[[], Container[bytes]] = tuple
-    """Returns the CRDT writer ids of retired processes, whose writes every member has
-    (R20)."""
+    """Returns the writer ids of retired actors, whose writes every member has (R20)."""
     writers_kept: int = Settings().writers_kept
 
 
 class CrdtEditor:
     """
-    Turns the siblings of a key into a ``Draft``, a CRDT value that this process can
-    change.  Supplies the timestamps of the changes, and drops history that is no longer
-    needed.
+    Turns the siblings of a key into a ``Draft``.  Supplies the stamps of the changes,
+    and drops history that is no longer needed.
     """
 
     def __init__(self, actor: Callable[[], Actor]) -> None:
-        """
-        Make the editor through which one process changes CRDT values.
-
-        :param actor: returns an actor (writer identity) under which the process writes
-            now.
-        """
+        """:param actor: returns an actor under which the process writes now."""
         self._actor = actor
         self.decoded = DecodedValues()
         self._stamp = 2**32
-        """The clock for the timestamps of CRDT changes, which never goes back.  Starts
-        at 2**32: with lower ones, an item's full merge metadata (a cell) could pack as
-        short as its compact form (a tag), and the two are told apart by length."""
+        """The last stamp; never goes back.  Starts at 2**32: with lower stamps a packed
+        cell could be as short as a tag, and the two are told apart by length."""
         self._known = Forgettable()
         self._doubted: dict[Dot, None] = {}
 
     @property
     def stable(self) -> VersionVector:
-        """
-        The version vector of the writes that every member is known to have, so that
-        CRDTs may drop the history that they keep to merge these writes.
-        """
+        """The stable writes, whose history this process may drop."""
         return self._known.stable
 
     def learn(self, known: Forgettable) -> None:
-        """
-        Update what this node knows about the other members, such as the writes that all
-        of them have.  That decides which merge history CRDTs may drop.
-        """
+        """Update the knowledge that decides which CRDT history may be dropped."""
         self._known = known
 
     def inspect(self, siblings: Antichain) -> None:
-        """
-        Record, for the log and the metrics, the CRDT siblings whose changes the merge
-        may have ignored (R34).
-        """
+        """Record the siblings whose changes the merge may have ignored (R34)."""
         self._doubted.update(dict.fromkeys(doubted(siblings)))
 
     def take_doubted(self) -> list[Dot]:
         """
-        Return and clear the ids (dots) of the CRDT versions whose increments or members
-        a merge may have lost, so that the node can log a warning and count them.
+        Return and clear the dots that ``inspect`` has recorded, for log and metrics.
 
-        That happens to a version that arrives after its key has dropped the history
-        needed to merge it, as from a node that was removed for long.
+        Such a version has arrived after its key dropped the history needed to merge it,
+        as from a node that was removed for long.
         """
         found, self._doubted = list(self._doubted), {}
         return found
@@ -121,8 +98,7 @@ class CrdtEditor:
         state: State | None = None,
     ) -> Draft:
         """
-        Return the value that a key's siblings show as a mutable CRDT (``Draft``), to
-        which a command applies its changes.
+        Return a draft of the value that a key's siblings show.
 
         :param replaces: whether the caller will only replace the whole value.
         :param state: the value, if the caller has it decoded; the draft changes it.
@@ -150,9 +126,7 @@ class CrdtEditor:
 
     def resume(self, state: State, wall_us: int) -> Draft:
         """
-        Wrap a decoded CRDT in a new mutable ``Draft``, so that a further command can
-        change it.  The CRDT must have been prepared for changes (``begin``) in this
-        turn of the event loop, or be empty.
+        Return a new draft of a state that is empty, or from ``begin`` in this turn.
         """
         history, writer = state.history, writer_of(self._actor())
         # The stamp must be above every stamp that any node may fold; apart from that it
@@ -165,10 +139,7 @@ class CrdtEditor:
         return Draft(state, self._tick, writer, wall_us)
 
     def new_tag(self) -> bytes:
-        """
-        Return an id that is unique in the cluster, as for a CRDT change or the record
-        of a list pop: a new timestamp, then this process's writer id.
-        """
+        """Return a tag that no other change or pop in the cluster has."""
         return make_tag(self._tick(), writer_of(self._actor()))
 
     def _tick(self) -> int:
@@ -179,9 +150,8 @@ class CrdtEditor:
         self, siblings: Antichain, value: bytes | None, expires: int, wall_us: int
     ) -> tuple[bytes | None, int]:
         """
-        Convert an overwrite or delete of a whole key (SET, DEL) into a CRDT value that
-        records which contents it removes, so that concurrent changes such as SADD still
-        merge with it.
+        Convert an overwrite or delete of a whole key into a CRDT that records what it
+        removes, so that it merges with concurrent changes.
 
         :returns: that value and its expiry; the given ones if the conversion fails.
         """
@@ -194,8 +164,7 @@ class CrdtEditor:
 
     def _plan_sweep(self, state: State, dot: Dot, ts: int) -> None:
         """
-        Plan a CRDT's garbage collection: note in its history which records of removals
-        and of old, ended writers can be dropped once every member has the version
+        Record in a CRDT which history can be dropped once every member has the version
         ``dot``.
         """
         history, known = state.history, self._known

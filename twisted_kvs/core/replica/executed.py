@@ -19,11 +19,10 @@ from twisted_kvs.core.messages.requests import Executed
 from twisted_kvs.core.versions import Version
 
 CLIENTS_S = 120.0
-"""How long an executed request is remembered if its client gave it an
-``Idempotency-Key``."""
+"""How long a request with a client's ``Idempotency-Key`` is remembered."""
 FORWARDED_S = 8.0
-"""How long an executed request is remembered if the forwarding node made its id.  That
-node retries after a failover, which takes more than three seconds."""
+"""How long a request is remembered if the forwarding node made its id.  That node
+retries after a failover, which takes more than three seconds."""
 REQUESTS_MAX = 100_000
 """Limit for remembered requests, separately for ids of clients and of forwarding nodes;
 the oldest are forgotten."""
@@ -31,23 +30,17 @@ SENT_MAX = 10_000
 """Limit for the records of executed requests that one delta carries, counted in writes;
 1 to 2 MB.  The newest requests are sent."""
 KEPT_BYTES_MAX = 256
-"""Size limit for a reply of a Redis command or transaction that is remembered for
-retries as long as its request is.  A larger one is a *long reply*, and may be forgotten
-sooner."""
+"""The reply of a step up to this size is remembered as long as its request.  A larger
+one is a *long reply*, and may be forgotten sooner."""
 LONG_BYTES_MAX = 256 * 1024
-"""Limit for the total bytes of long Redis replies (above ``KEPT_BYTES_MAX``) that a
-node remembers of one request, to answer a retry of it."""
+"""Limit for the long replies that are remembered of one request."""
 ALL_LONG_BYTES_MAX = 2**20
-"""Limit for the total bytes of long Redis replies (above ``KEPT_BYTES_MAX``) that a
-node remembers to answer retries, and so for those in one message.  The newest are kept:
-a failover repeats only the last requests of the old primary."""
+"""Limit for the long replies that a node remembers, and so for those in one message.
+The newest are kept: a failover repeats only the last requests of the old primary."""
 
 
 def shortened(replies: list[bytes], long_bytes_max: int = 0) -> list[bytes]:
-    """
-    Return the Redis replies to remember for a retry: short ones as they are, and long
-    ones while they fit into ``long_bytes_max`` in total; the others become empty.
-    """
+    """Return the replies, with empty ones for the long replies beyond a total size."""
     kept = []
     for reply in replies:
         if len(reply) > KEPT_BYTES_MAX:
@@ -74,30 +67,23 @@ def is_forwarding_id(request_id: str) -> bool:
 
 
 class ExecutedRequests:
-    """
-    The recently executed write requests that one node knows, so that a retry is not
-    executed twice.  Looked up by id, or by the dot of the first version.
-    """
+    """The recently executed requests that one node knows, by id and by first dot."""
 
     def __init__(self) -> None:
         self._now = 0.0
         self._by_id: dict[str, Executed] = {}
         self._indexed: dict[Actor, dict[int, Executed]] = {}
-        """The records of executed write requests that are sent to peers with their
-        versions, so that peers recognise retries: by actor and counter of the request's
-        first version, in ascending order."""
+        """The indexed requests by actor and first counter, in ascending order."""
         self._ends: tuple[deque[tuple[float, Executed]], ...] = deque(), deque()
-        """The write requests that are remembered to recognise retries, each after the
-        time at which to forget it.  One queue is for idempotency ids that clients
-        chose, the other for those that forwarding nodes made."""
+        """Two queues of (time to forget, request): one for ids of clients, one for ids
+        of forwarding nodes."""
         self._long: deque[tuple[int, list[bytes]]] = deque()
-        """The Redis replies remembered for retries, of those requests that have long
-        replies (above ``KEPT_BYTES_MAX``), with their size; the oldest first."""
+        """The replies of the requests that have long ones, with their size; the oldest
+        first."""
         self._long_bytes = 0
         self.elsewhere: VersionVector = EMPTY
-        """A version vector that covers the writes of the requests which this node has
-        forwarded and other nodes have executed.  It goes into the causal payload when
-        this node answers a retry."""
+        """Covers the writes of the requests that other nodes have executed for this
+        one; goes into the causal payload when this node answers a retry."""
 
     def __len__(self) -> int:
         return len(self._by_id)
@@ -107,24 +93,21 @@ class ExecutedRequests:
 
     def add_forwarded(self, request: Executed, vector: VersionVector) -> None:
         """
-        Remember a write request that this node has forwarded and another has executed,
-        so that a retry of it is recognised here.
+        Remember a request that another node has executed for this one.
 
-        :param vector: the version vector of the causal payload in the answer.
+        :param vector: that of the causal payload in the answer.
         """
         self.add(request, indexed=False)
         self.elsewhere = join(self.elsewhere, vector)
 
     def add(self, request: Executed, *, indexed: bool = True) -> None:
         """
-        Remember an executed write request, so that a retry of it is not executed again.
+        Remember an executed request.
 
-        If one idempotency id was executed twice, ``find`` returns the first execution.
-        The records of both executions are sent to peers, which may get the versions of
-        only one.
+        If one id was executed twice, ``find`` returns the first execution.  Both are
+        sent to peers, which may get the versions of only one.
 
-        :param indexed: False if this node only forwarded the request; the record is
-            then not sent to peers.
+        :param indexed: False if this node only forwarded it.
         """
         known = self._by_id.get(request.id)
         if known is None:
@@ -154,18 +137,14 @@ class ExecutedRequests:
             oldest[:] = shortened(oldest)
 
     def add_known(self, requests: Iterable[Executed], vv: VersionVector) -> None:
-        """
-        Remember the write requests that a peer reports as executed, to recognise their
-        retries; only those whose writes this node's version vector ``vv`` covers.
-        """
+        """Remember those of a peer's executed requests whose writes ``vv`` covers."""
         for request in sorted(requests, key=lambda request: request.first):
             if covers(vv, request.first):
                 self.add(request)
 
     def of(self, versions: Iterable[Version]) -> list[Executed]:
         """
-        Return the records of the client requests that made ``versions``.  They are
-        pushed to peers with the versions, so that the peers recognise retries.
+        Return the records of the requests that made ``versions``, to push with them.
         """
         found = []
         for version in versions if self._indexed else ():
@@ -198,8 +177,7 @@ class ExecutedRequests:
 
     def keep(self, vv: VersionVector) -> None:
         """
-        Forget the executed requests whose writes the version vector ``vv`` does not
-        cover.
+        Forget the requests whose writes ``vv`` does not cover.
 
         After a rollback (R6), or when a node has dropped its data (R15): without their
         versions it cannot return a payload that covers them.

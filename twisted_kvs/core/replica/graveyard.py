@@ -25,25 +25,16 @@ from .reader import Change, VersionReader
 from .state import GraveyardChanges, ReplicaState
 
 GRAVES_SHARE = 10
-"""Bounds the disk space for remembering deleted keys, which readers of the change feed
-need after the tombstones are gone.  These records (graves) are discarded when they
-outnumber both ``Settings.graves_min`` and the visible versions divided by this
-number."""
+"""Graves are discarded when they outnumber both ``Settings.graves_min`` and the visible
+versions divided by this number; that bounds their disk space."""
 
 
 class Graveyard:
-    """
-    Remembers deleted keys after compaction has dropped their tombstones, so that a
-    reader of the change feed who was away still learns of the deletes.
-
-    The list of these records (graves) is bounded; it is complete above the version
-    vector ``horizon``.
-    """
+    """The graves of one store: bounded in number, and complete above ``horizon``."""
 
     def __init__(self, reader: VersionReader, *, graves_min: int) -> None:
         """
-        Start the list of deleted keys (graves) that the change feed reports after their
-        tombstones are gone; call ``load`` next.
+        Call ``load`` next.
 
         :param reader: counts the durable graves and versions.
         :param graves_min: up to this many graves are never discarded for their number.
@@ -52,9 +43,8 @@ class Graveyard:
         self._graves_min = graves_min
         self.horizon: VersionVector = EMPTY
         self.packed_horizon: VersionVector = EMPTY
-        """The version vector above which the change feed can still report every delete
-        (the horizon), as written to disk: with retired actors abbreviated.  Cached
-        until it rises, because every commit stores it (R20)."""
+        """The horizon as it is stored, with a marker (R20).  Packed only when it rises,
+        because every commit stores it."""
         self._clear(0)
 
     def _clear(self, graves: int) -> None:
@@ -64,21 +54,16 @@ class Graveyard:
 
     def load(self, stored: ReplicaState, horizon: VersionVector) -> None:
         """
-        Reload from disk how many deleted keys are remembered for the change feed, and
-        the version vector above which none is missing (the horizon).
+        Reload the number of graves and the horizon from disk.
 
-        :param horizon: the horizon of ``stored``, with its retired actors listed in
-            full.
+        :param horizon: that of ``stored``, with its markers expanded.
         """
         self._clear(self._reader.count_graves())
         self.horizon = horizon
         self.packed_horizon = stored.floor if stored.horizon is None else stored.horizon
 
     def bury(self, seals: list[Version]) -> None:
-        """
-        Remember, for the change feed, the deletes whose last tombstones (seals) the
-        open commit drops.
-        """
+        """Keep graves for the seals that the open commit drops."""
         # Also if other versions of the key are left: a reader may have received these
         # while the deletion won against them.
         self._new += [
@@ -87,23 +72,19 @@ class Graveyard:
 
     def lose(self) -> None:
         """
-        Record that the next disk commit removes keys without remembering their deletion
-        for the change feed, so that readers of the feed that are behind must start
-        over.
+        Record that the open commit removes keys without graves, so that readers that
+        are behind must start over.
         """
         self._traceless = True
 
     def close(self, floor: VersionVector, retired: Retired) -> GraveyardChanges | None:
         """
-        Return how the next disk commit changes the list of deleted keys that is kept
-        for the change feed; None if not at all.
+        Return what the open commit changes in the graveyard; None if nothing.
 
-        If the list is too long or has become incomplete, it is given up: the horizon,
-        the version vector below which readers must start over, rises to ``floor``.
+        The horizon rises to ``floor`` if the graves are too many or incomplete.
 
-        :param floor: the compaction floor after this commit; covers every tombstone
-            (seal) that compaction has dropped.
-        :param retired: the retired actors, to abbreviate the stored horizon.
+        :param floor: the floor after this commit; covers every seal that was dropped.
+        :param retired: to pack the stored horizon.
         """
         if not (self._new or self._traceless or self._outdated):
             return None

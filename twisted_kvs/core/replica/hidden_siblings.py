@@ -28,8 +28,7 @@ from .replica import Replica
 
 def hidden_versions(siblings: Antichain) -> tuple[list[Version], int]:
     """
-    Return the siblings of a key that have lost against the winner, highest rank first,
-    for a backup.
+    Return the hidden siblings of a key, highest rank first.
 
     :returns: also how many were left out, because one message would not hold them.
     """
@@ -66,8 +65,8 @@ def hidden_versions(siblings: Antichain) -> tuple[list[Version], int]:
 
 def _loses(one: Hidden, won: Version) -> bool:
     """
-    Return whether a losing sibling from a backup, once restored, would lose against the
-    key's winner ``won`` again, rather than be merged with it as a CRDT (R32).
+    Return whether a restored sibling would lose against ``won`` and stay hidden, rather
+    than be merged with it as a CRDT (R32).
     """
     if not (merges(one.value) or merges(won.value)):
         return True
@@ -79,11 +78,10 @@ def put_hidden(
     replica: Replica, winners: Sequence[Minted], hidden: Mapping[str, Sequence[Hidden]]
 ) -> list[Minted]:
     """
-    Restore the losing siblings from a backup: write versions that are concurrent with
-    the batch just written, and lose against it.
+    Write versions that are concurrent with the batch just written, and lose against it.
 
     :param winners: what ``Replica.put_together`` has returned, in this turn.
-    :param hidden: the losing siblings by key, highest rank first.
+    :param hidden: by key, highest rank first.
     :returns: the new versions; the payload of the last one covers all writes.
     """
     first, writers = winners[0].version, replica.writers

@@ -34,18 +34,10 @@ def fresh_state(
 
 
 class Membership:
-    """
-    One node's record of the cluster: the list of members (view), the replication factor
-    K and the protocol version, including changes that are not durable yet.
-    """
+    """One node's view, K and protocol version, in the applied state."""
 
     def __init__(self, record: ViewRecord, *, on_change: Callable[[], None]) -> None:
-        """
-        Load the cluster's members, K and the protocol version from this node's stored
-        record.
-
-        :param on_change: called after each change, which the next commit stores.
-        """
+        """:param on_change: called after each change, which the next commit stores."""
         self.record = self.durable = record
         self.view = View(record.entries)
         self._on_change = on_change
@@ -79,9 +71,8 @@ class Membership:
 
     def drop_assumption(self) -> None:
         """
-        Record that a new node no longer assumes that its cluster speaks the newest
-        protocol version, because a peer uses an older one.  After a restart, too, it
-        then uses only the version that the members have agreed on (R29).
+        Stop assuming that the cluster speaks the newest protocol version: after a
+        restart, too, use only the version that the members have agreed on (R29).
         """
         self._change(assumed=0)
 

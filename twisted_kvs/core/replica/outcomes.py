@@ -24,37 +24,28 @@ class Frontier(msgspec.Struct, frozen=True, gc=False):
     """A snapshot of a replica's version vectors and Lamport counter."""
 
     vv: VersionVector
-    """The replica's version vector: the writes that are stored here, or were and have
-    been replaced (R6)."""
+    """The writes that are stored here, or were and have been replaced (R6)."""
     clock: VersionVector
-    """The version vector of all writes that this node has received or heard of.  Unlike
-    ``vv`` it can name writes that are missing here (R3)."""
+    """All writes that this node has received or heard of, also missing ones (R3)."""
     lamport: int
     """The node's Lamport counter, as in causal payloads (R18)."""
     floor: VersionVector = {}
-    """The compaction floor: the version vector below which causal pasts and tombstones
-    were removed (R10, R11).  A peer that lacks writes below it may have missed deletes,
-    and needs a full resynchronisation."""
+    """Below it, pasts and seals were dropped (R10, R11).  A peer that does not cover it
+    may have missed deletes, and needs a full join."""
     retired: Retired = NOBODY
-    """The retired actors: writer identities of ended processes, which vectors in
-    messages and payloads abbreviate (R20)."""
+    """The retired actors, which markers abbreviate in messages and payloads (R20)."""
     dropped: VersionVector = {}
-    """The version vector of own writes that this node dropped on becoming a proxy,
-    after all replicas had them (R15)."""
+    """Own writes that this node dropped on becoming a proxy, after all replicas had
+    them (R15)."""
     horizon: VersionVector = {}
-    """The version vector above which the change feed knows every delete.  A reader
-    whose checkpoint does not cover it must start over (R26)."""
+    """Above it, the change feed knows every delete.  A reader whose checkpoint does not
+    cover it must start over (R26)."""
     cuts: VersionVector = {}
-    """The lost writes (on no member's disk) that this replica has stopped waiting for,
-    and that ``vv`` covers all the same: for each actor, the last counter before them
-    (R28)."""
+    """``vv`` also covers the writes above these, which were given up as lost (R28)."""
 
     @classmethod
     def of(cls, state: ReplicaState, retired: Retired) -> Frontier:
-        """
-        Return the version vectors of a stored state record, with the abbreviated
-        retired actors listed in full (R20).
-        """
+        """Return the vectors of a state record, with their markers expanded (R20)."""
         return cls(
             state.vv,
             join(retired.unpack(state.clock), state.vv),
@@ -68,17 +59,12 @@ class Frontier(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def closed(self) -> VersionVector:
-        """
-        A version vector for a causal payload that stands for all that this replica has:
-        its own, if that covers the causal past of each of its writes, as it usually
-        does; otherwise the empty vector.
-        """
+        """``vv`` if it is causally closed, as it usually is; else the empty vector."""
         return self.vv if leq(self.clock, self.vv) else EMPTY
 
     def expand(self, payload: Payload) -> Payload:
         """
-        Return a causal payload with its marker, the entry that abbreviates a set of
-        retired actors, replaced by these actors (R20).
+        Return a causal payload with its marker expanded (R20).
 
         A marker that this node does not know stays.  Reads then wait for it as for a
         missing write; a write does not come after such a payload.
@@ -89,18 +75,14 @@ class Frontier(msgspec.Struct, frozen=True, gc=False):
 
 
 class Minted(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """
-    The result of a local write: the new version, the causal payload for the client, and
-    the commit to wait for.
-    """
+    """The result of a local write."""
 
     version: Version
     created: bool
     """Whether the write created the key: the node showed no value of it before."""
     payload: Payload
     commit: int
-    """The number of the disk commit that stores this local write; the client is
-    answered only when that commit is durable."""
+    """The number of the commit that must be durable before the write is answered."""
 
 
 class Compacted(msgspec.Struct, frozen=True, gc=False, kw_only=True):
@@ -108,11 +90,9 @@ class Compacted(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
     commit: int
     changed: int
-    """The number of keys that this compaction has changed: it dropped a causal past, or
-    dropped or wrote one of its own tombstones (a seal)."""
+    """The number of keys at which a past was dropped, or a seal dropped or written."""
     seals: int
-    """The number of seals that this compaction has written: tombstones that lose every
-    conflict.  They are ordinary writes, to be pushed to peers (R9)."""
+    """The number of seals written; ordinary writes, to be pushed to peers (R9)."""
 
 
 class Taken(msgspec.Struct, frozen=True, gc=False, kw_only=True):
@@ -121,9 +101,7 @@ class Taken(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     commit: int
     """The number of the commit that must be durable before the push is acknowledged."""
     gap: bool
-    """Whether a write that a peer has pushed could not be applied, because earlier
-    writes of its actor are missing here.  This node must then pull from that peer
-    (R8)."""
+    """Whether writes are missing before a pushed one: pull from the sender (R8)."""
     taken: int
     """The number of pushed versions that were new to this node."""
 
@@ -131,8 +109,8 @@ class Taken(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 @dataclass(slots=True)
 class Stage:
     """
-    The progress of a multi-part anti-entropy delta that is being received.  Its
-    versions are stored, but invisible until the last part has arrived (R7).
+    The progress of a multi-part delta that is being received.  Its versions are stored,
+    but invisible until the last part has arrived (R7).
     """
 
     number: int
@@ -140,32 +118,22 @@ class Stage:
     claim: VersionVector
     lamport: int
     upto: VersionVector
-    """A version vector that covers the versions received in this anti-entropy transfer,
-    and their causal pasts.  When the transfer becomes visible, it is merged into the
-    node's vector of all writes heard of (the clock)."""
+    """Covers the received versions and their pasts; joins the clock at the end."""
     floor: VersionVector = field(default_factory=dict)
-    """The version vector below which the sender of this transfer has compacted
-    tombstones and history.  The receiver gets none of these either, so it raises its
-    own such vector (floor) when the transfer becomes visible."""
+    """The sender's floor.  The receiver gets no history below it, so it raises its own
+    floor when the stage becomes visible."""
     fence: Fence | None = None
-    """If this transfer is a full resynchronisation: tells the local versions to keep
-    from those that the sender has deleted or overwritten (R10)."""
+    """For a full join: which local versions the sender has removed (R10)."""
     versions: int = 0
     executed: list[Executed] = field(default_factory=list)
-    """The records of the requests that made the delta's versions, to recognise
-    retries."""
+    """The requests that made the delta's versions, to recognise retries."""
     staged: dict[Actor, int] = field(default_factory=dict)
-    """The version vector of what this multi-part anti-entropy transfer has delivered so
-    far.  If the transfer is interrupted and resumed, the sender leaves that out."""
+    """What has been received so far; a resumed delta leaves it out."""
     last: Actor | None = None
-    """The actor (writer identity) of the last version received in this anti-entropy
-    transfer.  Versions arrive grouped by actor, so a new actor means that the previous
-    one is complete."""
+    """The actor of the last version received; the sender lists one actor after the
+    other."""
     relists: bool = False
-    """Whether a full resynchronisation was just resumed from a new snapshot of the
-    sender.  The sender lists all versions that it has, so that the receiver can remove
-    the others; that list then starts anew, and the part stored so far is deleted."""
+    """Whether a full join was just resumed from a new snapshot, so that the sender
+    lists its live dots anew."""
     cuts: VersionVector = field(default_factory=dict)
-    """The lost writes that the sender of this transfer has stopped waiting for: for
-    each actor, the last counter before them.  The transfer may be applied only if this
-    node agrees on them (R28)."""
+    """The sender's cuts; the stage is applied only if this node has the same (R28)."""

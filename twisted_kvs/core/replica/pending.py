@@ -41,8 +41,7 @@ from .reader import Change, VersionReader
 
 CACHE_BYTES_MAX = 16 * 2**20
 LARGE_CACHE_BYTES_MAX = 34 * 2**20
-"""Limit for the bytes in the cache of large values.  It has room for two values of the
-largest size, because reading one from the store takes 25 ms."""
+"""Room for two values of the largest size: to read one from the store takes 25 ms."""
 _KEY_BYTES = 150
 _VERSION_BYTES = 330
 _ACTOR_BYTES = 80
@@ -50,15 +49,12 @@ _ACTOR_BYTES = 80
 version without its value, and of one entry in a causal past."""
 _SEARCHED_AT_ONCE = 500
 KeyFilter: TypeAlias = Callable[[list[str]], list[str]]
-"""A filter for a key search: takes a list of keys, and returns the matching ones."""
+"""A function that returns those of some keys that a search wants."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Validation:
-    """
-    A large anti-entropy transfer that has arrived completely, while the disk commit
-    that makes it visible is still under way.
-    """
+    """A complete stage, while the commit that makes it visible is under way."""
 
     commit: int
     stage: int
@@ -67,38 +63,26 @@ class _Validation:
 
 
 class Difference(NamedTuple):
-    """
-    What one disk commit changes in the store: the versions that it inserts, removes, or
-    strips of their causal past.
-    """
+    """The versions that a commit inserts, removes or strips of their causal past."""
 
     inserted: list[Version]
     removed: list[Version]
     without_past: list[Dot]
-    """The dots of the versions whose causal past compaction drops (R11)."""
+    """The versions whose past compaction drops (R11)."""
     conflicts: int
-    """The number of keys to which a disk commit adds a version and that then have
-    several siblings; for the metric of write conflicts."""
+    """The number of keys that got a version and now have several, for the metrics."""
 
 
 class PendingSiblings:
-    """
-    Looks up the siblings of keys, either as on disk (*durable*) or including the
-    commits in flight (*applied*).  Overlays these commits on a cache of the store.
-    """
+    """The applied and the durable siblings of keys: steps over a cache of the store."""
 
     def __init__(self, reader: VersionReader) -> None:
-        """
-        Start with no commit in flight and an empty cache.
-
-        :param reader: reads the durable state.
-        """
         self._reader = reader
         self._steps: dict[str, list[tuple[int, Antichain]]] = {}
         self._validations: list[_Validation] = []
         self._forgotten: int | None = None
-        """The number of the disk commit that drops all stored data because this replica
-        becomes a proxy, while that commit is under way; otherwise None."""
+        """The number of the commit in flight that drops all stored data, if there is
+        one."""
         self._recent: LruCache[str, Antichain] = LruCache(
             CACHE_BYTES_MAX,
             size=_size,
@@ -117,10 +101,7 @@ class PendingSiblings:
         return siblings
 
     def is_in_memory(self, key: str) -> bool:
-        """
-        Return whether a key's siblings are cached or part of a pending commit, so that
-        looking them up needs no disk read.
-        """
+        """Return whether the siblings of a key are known without reading the store."""
         return key in self._steps or self._recent.get(key) is not None
 
     def prepare(self, keys: Iterable[str]) -> None:
@@ -135,11 +116,7 @@ class PendingSiblings:
                 self._recent.put(key, siblings)
 
     def reading_ahead(self, keys: list[str]) -> Callable[[str], Antichain]:
-        """
-        Return a function that looks up a key's siblings, including changes that are not
-        durable yet.  It prefetches in batches, for a caller that will ask for ``keys``
-        in their order.
-        """
+        """Return ``applied`` for a caller that will ask for ``keys`` in their order."""
         starts = range(0, len(keys), _SEARCHED_AT_ONCE)
         pages = {keys[at]: keys[at : at + _SEARCHED_AT_ONCE] for at in starts}
 
@@ -179,10 +156,7 @@ class PendingSiblings:
             yield from self._without_large_values(key)
 
     def _without_large_values(self, key: str) -> Antichain:
-        """
-        Return the durable siblings of a key after a prefetch (``prepare``).  If the key
-        is not cached, its values are not loaded: ``UNREAD`` takes their place.
-        """
+        """Return the durable siblings of a prepared key; values may be ``UNREAD``."""
         if self.is_in_memory(key):
             return self.durable(key)
         found, siblings = next(self._reader.listed(key, values=False), (key, ()))
@@ -192,12 +166,11 @@ class PendingSiblings:
         self, prefix: str, choose: KeyFilter, *, applied: bool = False
     ) -> Iterator[tuple[str, Antichain]]:
         """
-        Search for keys, for KEYS or SCAN in a Lua script: yield those that begin with
-        ``prefix`` and pass the filter ``choose``, with their siblings, in no order.
+        Yield the chosen keys with a prefix and their siblings, in no order; for KEYS or
+        SCAN in a script.
 
         Of the other keys only the names are read.  Values may be ``UNREAD``.
 
-        :param applied: whether to include changes that are not durable yet.
         :raises Overloaded: if ``applied`` cannot be listed until a commit is durable.
         """
         step = self._listed_step(applied=applied)
@@ -220,10 +193,7 @@ class PendingSiblings:
         return list(self._steps)
 
     def growth_bytes(self) -> int:
-        """
-        Return by how many bytes the stored keys and values will grow once the pending
-        commits are on disk; negative if they shrink.  Eviction counts these, too.
-        """
+        """Return the bytes of data that the commits in flight add; may be negative."""
         changes = self._steps.values()
         after = data_bytes([version for steps in changes for version in steps[-1][1]])
         before = data_bytes([version for steps in changes for version in steps[0][1]])
@@ -233,12 +203,11 @@ class PendingSiblings:
         self, *, values: bool = True, applied: bool = False
     ) -> Callable[[str], Iterator[tuple[str, Antichain]]]:
         """
-        Return a function that lists keys in the durable state, from a given one on.
+        Return a function that lists durable or ``applied`` keys, from a given one on.
 
-        Use it within one turn of the reactor; see ``VersionReader.listed``.  Rows and
-        receipts (R42) are listed only if the given key is one of them.
+        Use it within one turn; see ``VersionReader.listed``.  Rows and receipts (R42)
+        are listed only if the given key is one of them.
 
-        :param applied: whether to include changes that are not durable yet.
         :raises Overloaded: if ``applied`` cannot be listed until a commit is durable.
         """
         step = self._listed_step(applied=applied)
@@ -259,11 +228,7 @@ class PendingSiblings:
         return partial(_around_rows, listed)
 
     def _listed_step(self, *, applied: bool) -> int:
-        """
-        Return which entry a key listing should show from a key's list of states, which
-        has the one on disk and then one for each pending commit: the last (-1) if
-        ``applied``, else the first (0).
-        """
+        """Return which of the steps of a pending key a listing shows."""
         if applied and (self._validations or self._forgotten is not None):
             raise Overloaded("this node is storing many writes of others; try again")
         return -1 if applied else 0
@@ -308,11 +273,9 @@ class PendingSiblings:
         before: Antichain | None = None,
     ) -> None:
         """
-        Set a key's siblings in memory, as a change that the newest disk commit, number
-        ``commit``, will store.
+        Record that ``commit``, the newest one, changes a key to ``siblings``.
 
-        :param before: the key's siblings until now, if the caller got them from
-            ``applied`` in this turn of the event loop; None: they are read again.
+        :param before: what ``applied`` returned in this turn; None: it is read again.
         """
         steps = self._steps.get(key)
         if steps is None:
@@ -340,16 +303,13 @@ class PendingSiblings:
 
     @property
     def validating(self) -> bool:
-        """
-        Whether a commit that is not durable yet completes a large anti-entropy
-        transfer, whose versions arrived in parts and become visible together.
-        """
+        """Whether a commit in flight makes a stage visible."""
         return bool(self._validations)
 
     def difference(self, keys: Iterable[str], commit: int) -> Difference:
         """
-        Return the versions that the storage must insert and remove at ``keys`` to carry
-        out the newest disk commit, number ``commit``.
+        Return the versions that ``commit``, the newest one, inserts and removes at
+        ``keys``.
 
         A version that came and went within the commit does not appear.
         """
@@ -391,12 +351,11 @@ class PendingSiblings:
         fence: Fence | None = None,
     ) -> None:
         """
-        Make a completely received multi-part delta (stage) visible in memory, ahead of
-        the commit that does so on disk.  Its parts must be durable.
+        Make a complete stage visible in memory, ahead of the commit that does so on
+        disk. Its parts must be durable.
 
         :param commit: the newest commit, which makes the stage valid on disk.
-        :param fence: for a full join: says which local versions the sender has deleted
-            or overwritten; these are removed (R10).
+        :param fence: for a full join: which local versions to remove (R10).
         """
         validation = _Validation(commit, stage, covered, fence)
         for key, steps in self._steps.items():
@@ -407,17 +366,13 @@ class PendingSiblings:
         self._validations.append(validation)
 
     def forget_all(self, commit: int) -> None:
-        """
-        Treat all keys as gone from the disk commit number ``commit`` on, which empties
-        the store of a replica that becomes a proxy.  No other commit may be in flight.
-        """
+        """Record that ``commit`` drops all keys.  No other commit may be in flight."""
         assert not self._steps and not self._validations
         self._forgotten = commit
 
     def published(self, commit: int) -> None:
         """
-        Record that all disk commits up to number ``commit`` are durable, so that
-        clients' reads show their changes from now on.
+        Record that all commits up to ``commit`` are durable, so that reads show them.
         """
         if self._forgotten is not None and self._forgotten <= commit:
             self._forgotten = None
@@ -438,10 +393,7 @@ class PendingSiblings:
         self._steps = left
 
     def clear(self) -> None:
-        """
-        Drop the cache and all changes of keys that are only in memory, to roll back
-        after a failed disk commit (R6).
-        """
+        """Drop every change that is not durable, after a failed commit (R6)."""
         self._steps.clear()
         self._validations.clear()
         self._forgotten = None
@@ -469,10 +421,7 @@ class PendingSiblings:
 def _around_rows(
     listed: Callable[[str], Iterator[tuple[str, Antichain]]], first: str
 ) -> Iterator[tuple[str, Antichain]]:
-    """
-    List keys from ``first`` on, skipping the internal keys (parts of long lists, and
-    records of pops) unless the listing starts at one of them.
-    """
+    """List keys from ``first`` on, and jump over the internal ones that follow it."""
 
     def jumping() -> Iterator[tuple[str, Antichain]]:
         for found in listed(first):

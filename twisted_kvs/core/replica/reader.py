@@ -14,7 +14,7 @@ from twisted_kvs.core.causality import Dot, VersionVector
 from twisted_kvs.core.versions import Antichain
 
 Change: TypeAlias = tuple[Dot, str]
-"""One entry of the change feed: the dot (id) of a write, and its key."""
+"""One entry of the change feed: the dot of a write, and its key."""
 
 
 class VersionReader(Protocol):
@@ -35,8 +35,8 @@ class VersionReader(Protocol):
 
     def keys(self, first: str, count: int) -> list[str]:
         """
-        Return the names of up to ``count`` stored keys from ``first`` on, sorted,
-        without reading their versions; some may turn out to have no siblings.
+        Return up to ``count`` sorted keys from ``first`` on, without reading their
+        versions; some may have no siblings.
         """
 
     def listed(
@@ -55,29 +55,19 @@ class VersionReader(Protocol):
         self, done: VersionVector, upto: VersionVector, *, examined_max: int
     ) -> tuple[list[Change], Dot | None]:
         """
-        Return the changes between two version vectors, for the change feed: visible
-        versions, and compacted deletes (graves) (R26).
+        Return the visible versions and the graves that ``upto`` covers and ``done``
+        does not, for the change feed (R26).
 
-        :param done: changes that this vector covers are left out.
-        :param upto: only changes that this vector covers are returned.
         :param examined_max: the most versions and graves to examine, > 0.
         :returns: the dots of the changes, in ascending order, with their keys; and the
             last dot that was examined, None if there are no more.
         """
 
     def count(self) -> int:
-        """
-        Return the number of visible versions, including those of a completed multi-part
-        delta that are not merged into the store yet; cheap.
-        """
+        """Return the number of visible versions, also of unfolded stages; cheap."""
 
     def count_graves(self) -> int:
         """Return the number of graves: compacted deletes kept for the change feed."""
 
     def staged(self, stage: int, key: str) -> Antichain:
-        """
-        Return the versions of a key that have arrived in the large anti-entropy
-        transfer number ``stage``.
-
-        They are on disk, but ordinary reads do not see them yet.
-        """
+        """Return the versions of a key in a stage, which other reads do not see yet."""

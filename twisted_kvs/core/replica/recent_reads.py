@@ -21,14 +21,10 @@ class ReadTimes:
     def __init__(self, size_max: int) -> None:
         self._size_max = size_max
         self.times: dict[int, int] = {}
-        """The time of each key's last read, in microseconds, by the hash of the key; in
-        the order in which the reads became known."""
+        """In the order in which the reads became known."""
 
     def add(self, times: Mapping[int, int]) -> None:
-        """
-        Record when keys were read, by key hash, for LRU eviction; above the size limit,
-        forget the oldest quarter.
-        """
+        """Record reads; above the limit, forget the oldest quarter."""
         known = self.times
         for hashed, at_us in times.items():
             if at_us > known.get(hashed, -1):
@@ -38,10 +34,7 @@ class ReadTimes:
             self.times = self.latest(self._size_max * 3 // 4)
 
     def latest(self, count: int) -> dict[int, int]:
-        """
-        Return when keys were last read, by key hash, for the ``count`` keys whose reads
-        this node has learned of most recently; for LRU eviction.
-        """
+        """Return the ``count`` reads that became known last."""
         return dict(islice(self.times.items(), max(len(self.times) - count, 0), None))
 
 
@@ -63,8 +56,7 @@ class RecentReads:
 
     def take_own(self) -> dict[int, int]:
         """
-        Return the times of the key reads at this node since the last call, by key hash.
-        Call it regularly: they pile up until then.
+        Return the reads at this node since the last call; they pile up until then.
         """
         own, self._own = self._own, {}
         self.known.add(own)

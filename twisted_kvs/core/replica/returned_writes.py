@@ -2,8 +2,8 @@
 Recovers writes that the cluster gave up as lost, but that a node still has (R28).
 
 Their node was removed while it was partitioned, or its old disk was restored.  The
-version vectors of all other nodes already cover the dots (ids) of these writes, so
-these nodes would ignore them.  So their node writes them again, under new dots.
+version vectors of all other nodes already cover the dots of these writes, so these
+nodes would ignore them.  So their node writes *copies* of them, under new dots.
 """
 
 from __future__ import annotations
@@ -19,46 +19,27 @@ from .writers import Writer, Writers
 
 
 class ReturnedWrites:
-    """
-    Rewrites versions that the cluster gave up as lost under new dots (write ids), so
-    that other nodes accept them.  Each keeps its value, timestamp and expiry.
-    """
+    """Writes the copies.  Each keeps its value, timestamp and expiry."""
 
     def __init__(self, replica: Replica, rng: random.Random) -> None:
-        """
-        Prepare to rescue writes that ``replica`` still has, although the cluster has
-        declared them lost and now ignores their ids.
-
-        They are written again under fresh writer identities (actors), so that the other
-        nodes accept them.
-
-        :param rng: draws these identities.
-        """
+        """:param rng: draws the fresh actors for the copies."""
         self._replica = replica
         self._rng = rng
         self._writers: dict[tuple[bool, int], Writer] = {}
-        """The writer identities (actors) under which the lost writes are written again,
-        by whether this node has the whole causal past of the key, and by the version's
-        position among its siblings."""
+        """The actors for the copies, by whether this node has the whole past of the
+        key, and by the version's position among its siblings."""
 
     @property
     def dots(self) -> VersionVector:
-        """
-        The version vector of the new versions written so far to rescue writes that the
-        cluster had declared lost.
-        """
+        """The version vector of all copies written so far."""
         return {writer.actor: writer.counter for writer in self._writers.values()}
 
     def write(self, key: str) -> list[Version]:
         """
-        Rescue a key of which this node still has a write that the cluster has declared
-        lost: write all its siblings again under new ids (dots), so that the other nodes
-        accept them.
+        Copy all siblings of a key that has a returned write, and return the copies.
 
-        The copies stay concurrent with each other, and replace what the originals had
+        They stay concurrent with each other, and replace what the originals had
         replaced.
-
-        :returns: the copies.
         """
         replica, copies = self._replica, list[Version]()
         siblings, past = replica.antichains.applied(key), replica.replaced([key])
@@ -82,12 +63,11 @@ class ReturnedWrites:
 
     def end(self) -> None:
         """
-        Finish the rescue of writes that the cluster had wrongly declared lost: make the
-        other nodes apply the deletes among them.
+        Make the other nodes apply the deletes among the returned writes.
 
         Compaction may have left no trace of such a delete here.  So this writes a seal
-        (a tombstone) that replaces nothing, and raises the compaction floor over it.
-        The others must then resynchronise by a full join (R10).
+        that replaces nothing, and raises the floor over it.  The others then need a
+        full join (R10).
         """
         replica, writer = self._replica, self._draw()
         # Skip a counter: a peer then refuses a push of the seal, and pulls it together

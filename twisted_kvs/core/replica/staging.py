@@ -40,34 +40,24 @@ real write reaches it."""
 
 
 class Staging:
-    """
-    Tracks the anti-entropy deltas that a replica is receiving in several messages, and
-    stores their parts invisibly until each delta is complete.
-    """
+    """The stages of one replica that are not valid yet."""
 
     def __init__(self, commits: CommitCollector, rng: random.Random) -> None:
-        """
-        Prepare to receive multi-part anti-entropy deltas; none is in progress yet.
-
-        :param rng: draws the start of the numbers that identify them in the store.
-        """
+        """:param rng: draws the number of the first stage."""
         self._commits = commits
         self._last = rng.getrandbits(STAGE_BITS)
         self._receiving: set[int] = set()
         self._stored: set[int] = set()
-        """The ids of the multi-part anti-entropy deltas that have parts on disk and are
-        not visible yet; used to find abandoned ones and free their space."""
+        """The stages that have parts on disk and are not valid; to find abandoned
+        ones."""
         self._forgotten = 0
-        """The id of the last multi-part anti-entropy delta begun before this replica
-        dropped all its data to become a proxy.  Deltas up to it have lost their parts,
-        and must not become visible."""
+        """Stages up to this number were dropped with all other data, and are void."""
 
     def begin(self, delta: Delta) -> Stage:
         """
-        Start receiving an anti-entropy delta that comes in several parts, and return
-        the record of its progress.  It stays invisible until ``Replica.finish_stage``.
+        Begin a stage; it stays invisible until ``Replica.finish_stage``.
 
-        :raises BadPeerMessage: if it could hide compacted deletes (``refuse_floor``).
+        :raises BadPeerMessage: if the delta could hide deletes (``refuse_floor``).
         """
         assert delta.session, "a whole delta is applied at once"
         refuse_floor(delta)
@@ -87,12 +77,11 @@ class Staging:
 
     def resume(self, stage: Stage, delta: Delta) -> None:
         """
-        Continue an interrupted multi-part anti-entropy delta from a later snapshot of
-        the sender, which leaves out what was already received (``stage.staged``).
+        Continue an interrupted stage from a later snapshot of the sender, which leaves
+        out ``stage.staged``.
 
-        :raises BadPeerMessage: if the delta could hide compacted deletes, or the
-            sender's version vector or compaction floor has gone back.  The caller must
-            then ``drop`` the parts received so far.
+        :raises BadPeerMessage: if the delta could hide deletes, or the sender's vector
+            or floor has gone back.  The caller must then ``drop`` the stage.
         """
         refuse_floor(delta)
         if not (leq(stage.claim, delta.claim) and leq(stage.floor, delta.floor)):
@@ -109,15 +98,11 @@ class Staging:
         self, stage: Stage, versions: list[Version], live: LiveDots | None = None
     ) -> int:
         """
-        Store one received part of a multi-part anti-entropy delta; its versions stay
-        invisible until all parts have arrived.
+        Store one part of a stage, and return the commit that makes it durable.
 
-        :param live: in a full resynchronisation, more ids (dots) of versions that the
-            sender still has; the receiver removes the unlisted ones (R10).
-        :returns: the number of the commit that makes the part durable.
-        :raises BadPeerMessage: if the version vector that the delta announced does not
-            cover a version, or ``live`` is unexpected or out of order.  The caller must
-            then ``drop`` the parts received so far.
+        :param live: in a full join, more dots that are live at the sender (R10).
+        :raises BadPeerMessage: if the claim does not cover a version, or ``live`` is
+            unexpected or out of order.  The caller must then ``drop`` the stage.
         """
         refuse_early(versions, stage.claim)
         if live:
@@ -139,23 +124,19 @@ class Staging:
 
     def void(self, stage: Stage, vv: VersionVector) -> bool:
         """
-        Return whether a multi-part anti-entropy delta must be discarded instead of made
-        visible.
-
-        Either this node has dropped all its data meanwhile, or it has lost writes that
-        the sender left out because this node had them (hole H5).
+        Return whether a stage must be discarded: this node has lost writes that the
+        delta's base assumes (hole H5), or has dropped all its data meanwhile.
         """
         return stage.number <= self._forgotten or not leq(stage.base, vv)
 
     def drop(self, stage: Stage) -> None:
-        """Abandon a partly received anti-entropy delta, and free its disk space."""
+        """Abandon a stage, and free its disk space."""
         self._drop(stage.number)
         self._receiving.discard(stage.number)
 
     def drop_leftovers(self) -> None:
         """
-        Remove the stored parts of abandoned anti-entropy deltas that could not be
-        removed while the disk was full (R6).
+        Drop the abandoned stages that a full disk has kept from being dropped (R6).
         """
         for number in sorted(self._stored - self._receiving):
             self._drop(number)
@@ -171,7 +152,6 @@ class Staging:
 
         A node whose disk was full does this before it accepts writes again (R6).
 
-        :param actor: the writer identity for the dummy version.
         :returns: the commit after which there is certainly room for such a value.
         """
         value = bytes(max(value_bytes, 1))
@@ -185,10 +165,7 @@ class Staging:
         return self._commits.close()
 
     def forget_all(self) -> None:
-        """
-        Record that the replica drops all its data to become a proxy, so that no partly
-        received anti-entropy delta becomes visible afterwards.
-        """
+        """Record that all stages are dropped with all other data, and so are void."""
         self._forgotten = self._last
 
     def committed(self, commit: Commit) -> None:
@@ -205,10 +182,8 @@ class Staging:
 
 def refuse_early(versions: list[Version], claim: VersionVector) -> None:
     """
-    Check that the version vector which a delta claims covers all versions in it; a
-    replica must store no version that its vector does not cover (R6).
-
-    :raises BadPeerMessage: if it does not.
+    Raise ``BadPeerMessage`` unless a delta's claim covers all its versions: a replica
+    must store no version that its vector does not cover (R6).
     """
     for version in versions:
         if not covers(claim, version.dot):
@@ -219,13 +194,10 @@ def refuse_early(versions: list[Version], claim: VersionVector) -> None:
 
 def refuse_floor(delta: Delta) -> None:
     """
-    Check that an anti-entropy delta cannot make this node miss deletes.
+    Raise ``BadPeerMessage`` if a delta could make this node miss deletes.
 
-    The sender has no tombstones below its compaction floor.  A delta that starts below
-    that floor must be a full resynchronisation, which lists all versions that the
-    sender still has, and whose version vector covers the floor (R10).
-
-    :raises BadPeerMessage: if it is not.
+    The sender has no tombstones below its floor.  So a delta whose base does not cover
+    that floor must be a full join whose claim does (R10).
     """
     if not leq(delta.floor, delta.claim if delta.full else delta.base):
         raise BadPeerMessage(

@@ -1,5 +1,5 @@
 """
-The two actors (writer identities) under which one process writes (R1, R3).
+The two actors under which one process writes (R1, R3).
 
 Each write of an actor causally follows the actor's previous write, and so everything
 that the previous one followed.  If a client's payload names writes that are missing
@@ -35,18 +35,16 @@ the limit frees the space if it never returns."""
 
 @dataclass(slots=True)
 class Writer:
-    """Creates versions under one actor (writer identity), with consecutive counters."""
+    """Mints versions under one actor, with consecutive counters."""
 
     actor: Actor
     counter: int = 0
     upto: VersionVector = field(default_factory=dict)
-    """The version vector of this actor's last write and its causal past."""
+    """This actor's last write and its past."""
     known: int = 0
-    """The counter of the last write under this writer identity (actor) that a peer is
-    known to have; later writes may exist only at this node."""
+    """The counter of this actor's last write that a peer is known to have."""
     after_missing: bool = False
-    """Whether this is the writer identity (actor) that the process reserves for writes
-    which causally follow writes that are missing at this node."""
+    """Whether this is the process's second actor."""
 
     def mint(
         self,
@@ -57,11 +55,10 @@ class Writer:
         evicted: Evicted = (),
     ) -> Version:
         """
-        Create a version with this actor's next counter as its dot.
+        Create a version with this actor's next dot.
 
         :param write: the key, its new value and when that expires; see ``Version``.
-        :param past: the causal past of the version; must cover this actor's last write
-            (``upto``).
+        :param past: must cover ``upto``.
         """
         key, value, expires = write
         if value is None and self.after_missing:
@@ -75,15 +72,14 @@ class Writer:
 
 class Writers:
     """
-    The two actors (writer identities) of one process start: the first for normal
-    writes, the second for writes that depend on writes missing at this node.
+    The two actors of one process start.
 
-    Invariant: the node's version vector covers the causal past of every write of the
-    first actor.
+    Invariant: the node's version vector covers the past of every write of the first
+    actor.
     """
 
     def __init__(self, name: Name, rng: random.Random) -> None:
-        """Draw a new random pair of writer identities for the node ``name``."""
+        """Draw a new incarnation."""
         drawn = make_actor(name, rng.getrandbits(INCARNATION_BITS))
         first, second = both_actors(drawn)
         self.first, self.second = Writer(first), Writer(second, after_missing=True)
@@ -92,12 +88,10 @@ class Writers:
         self, past: VersionVector, vv: VersionVector, *, writes: int
     ) -> tuple[Writer, VersionVector]:
         """
-        Choose the actor for a batch of writes, and return it with the batch's causal
-        past.
+        Choose the actor for a batch of writes, and return it with the batch's past.
 
-        :param past: the writes that the batch must causally follow.
-        :param vv: this node's version vector.  If it lacks some of ``past``, the second
-            actor is chosen.
+        :param past: the writes that the batch must follow.  If ``vv`` lacks some, the
+            second actor is chosen.
         """
         writer = self.first if leq(past, vv) else self.second
         past = join(past, writer.upto)
@@ -108,9 +102,7 @@ class Writers:
 
     @property
     def used(self) -> bool:
-        """
-        Whether this process has made any write under its current writer identities.
-        """
+        """Whether either actor has written anything."""
         return self.first.counter > 0 or self.second.counter > 0
 
     def is_unsent(self, version: Version) -> bool:
