@@ -33,21 +33,15 @@ class Stalls:
     LATE_S = 0.5
 
     def __init__(self, now: Callable[[], float], interval_s: float) -> None:
-        """
-        Start a detector of process stalls, which expects a timer to call ``beat`` every
-        ``interval_s`` seconds.
-        """
+        """Expect a call of ``beat`` every ``interval_s`` seconds."""
         self._now, self._gap_s = now, interval_s + self.LATE_S
         self._beaten, self._ended = float("inf"), float("-inf")
 
     def beat(self) -> None:
-        """Record a tick of the periodic timer, which shows that the process runs."""
+        """Record that the process runs."""
         self._ended, self._beaten = self.last(), self._now()
 
     def last(self) -> float:
-        """
-        Return when the last stall of this process (a pause or a blocked reactor) ended,
-        in monotonic seconds; now, if the periodic timer that detects stalls is overdue.
-        """
+        """Return when the last stall ended; now, if the timer is overdue."""
         now = self._now()
         return now if now - self._beaten > self._gap_s else self._ended

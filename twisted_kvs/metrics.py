@@ -33,17 +33,14 @@ class Histogram:
 
     def __init__(self, bounds: Sequence[float]) -> None:
         """
-        Create a histogram with empty buckets.
-
         :param bounds: upper bounds of the buckets, ascending; one more bucket takes
             everything above them.
         """
         self.bounds = bounds
         self.counts = [0] * (len(bounds) + 1)
-        """How many values fell into each bucket of the histogram, not cumulative; the
-        last is the overflow bucket."""
+        """One count per bucket, not cumulative; the last is the overflow bucket."""
         self.total = 0.0
-        """The sum of all values that the histogram has recorded."""
+        """Sum of all observed values."""
 
     def observe(self, value: float) -> None:
         self.counts[bisect_left(self.bounds, value)] += 1
@@ -67,25 +64,21 @@ class Kind(StrEnum):
     DELETE = "delete"
     BATCH = "batch"
     BULK = "bulk"
-    """The metric label of a bulk load of any number of keys; counted when it ends."""
+    """A bulk load of any number of keys; counted when it ends."""
     LIST = "list"
-    """The metric label of a request that lists keys, or the versions of one key."""
+    """A listing of keys, or of the versions of one key."""
     WATCH = "watch"
-    """The metric label of a request for the change feed, or of a blocking Redis
-    command; counted when it ends."""
+    """A request for the change feed, or a blocking command; counted when it ends."""
     VIEW = "view"
-    """The metric label of a request that reads or changes the cluster's membership:
-    roles, replicas, update_view."""
+    """A request that reads or changes the membership: roles, replicas, update_view."""
     HEALTH = "health"
     METRICS = "metrics"
     STATUS = "status"
-    """The metric label of an operator's request for a node's status or activity
-    report."""
+    """A request for an operator's report other than health or metrics."""
     PEER = "peer"
     """A signed message from another node."""
     OTHER = "other"
-    """The metric label of a request that fits no other label, including invalid
-    HTTP."""
+    """A request of no other kind, including invalid HTTP."""
 
 
 _USUAL = {
@@ -103,10 +96,7 @@ class KindMetrics:
     __slots__ = ("seconds", "statuses")
 
     def __init__(self, kind: Kind) -> None:
-        """
-        Start the counters of the usual HTTP statuses at zero, so that Prometheus sees
-        their first increase.
-        """
+        """Start the usual statuses at zero, so that their first increase is visible."""
         self.statuses = dict.fromkeys(_USUAL.get(kind, ()), 0)
         self.seconds = Histogram(SECONDS)
 
@@ -158,19 +148,17 @@ class Outcome(StrEnum):
     """The result of a gossip exchange that this node has started, as a metric label."""
 
     EQUAL = "equal"
-    """The gossip exchange found that both nodes had the same data and membership
-    view."""
+    """Both nodes had the same data and view."""
     EXCHANGED = "exchanged"
-    """The gossip exchange gave each of the two nodes the writes that it lacked; large
-    ones are pulled later."""
+    """Each node received the writes that it lacked, or pulls them later if large."""
     REFUSED = "refused"
     UNREACHABLE = "unreachable"
     TIMED_OUT = "timed_out"
     DISK_FULL = "disk_full"
     BAD = "bad"
-    """The gossip exchange failed because the peer violated the protocol."""
+    """The peer violated the protocol."""
     FAILED = "failed"
-    """The gossip exchange failed because of a bug in this node; see its log."""
+    """A bug in this node; see its log."""
 
 
 class WriteAges:
@@ -185,10 +173,8 @@ class WriteAges:
     STEP_S = 0.05
     PART = 0.02
     MARKS_MAX = 2048
-    """
-    Limit for the write times kept for each incarnation (process start) of the node.
-    Old times are thinned out, so years of writes fill only half of the limit.
-    """
+    """Limit for the times kept for each incarnation.  Old times are thinned out, so
+    years of writes fill only half of the limit."""
 
     def __init__(self) -> None:
         self._last: dict[Actor, int] = {}
@@ -207,10 +193,7 @@ class WriteAges:
             self._marks[actor] = [(1, now)]
 
     def durable(self, minted: Iterable[Version], now: float) -> None:
-        """
-        Record that writes of this node have reached the disk now; a peer's replication
-        lag counts from this time.  ``minted`` lists the writes, oldest first.
-        """
+        """Record that writes of this node have reached the disk now; oldest first."""
         for version in minted:
             actor, counter = version.actor, version.counter
             self._last[actor] = counter
@@ -230,10 +213,7 @@ class WriteAges:
         return [*kept, marks[-1]]
 
     def oldest_lacking_s(self, vv: VersionVector, now: float) -> float:
-        """
-        Return a peer's replication lag: the age of this node's oldest write that the
-        peer's version vector ``vv`` does not cover; 0 if it covers all.
-        """
+        """Return the age of this node's oldest write that ``vv`` lacks; 0 if none."""
         oldest = now
         for actor, last in self._last.items():
             known = vv.get(actor, 0)

@@ -1,5 +1,5 @@
 """
-Maps keys to groups (shards): the hash slots of Redis Cluster, in equal ranges (G1).
+Maps keys to groups: the hash slots of Redis Cluster, in equal ranges (G1).
 
 Invariant: a key keeps its slot for ever, and a group is only ever split into halves.
 So keys with the same slot stay together.
@@ -15,7 +15,7 @@ from .core.rows import head_of
 
 SLOTS = 16384
 COUNTS = (1, 2, 4, 8, 16)
-"""The allowed numbers of groups (shards) in a cluster."""
+"""The allowed numbers of groups in a cluster."""
 _BRACE = ord("{")
 """The byte that opens a hash tag, as an int: ``in`` finds an int many times faster."""
 
@@ -40,14 +40,14 @@ def slot_of_key(key: str) -> int:
 
 
 class SlotRange(NamedTuple):
-    """The hash slots of one group (shard): one of ``groups`` equal ranges."""
+    """The slots of one group: one of ``groups`` equal ranges."""
 
     number: int = 0
     groups: int = 1
 
     @classmethod
     def all_of(cls, groups: int) -> list[SlotRange]:
-        """Return the slot ranges of all groups (shards) of a cluster, in order."""
+        """Return the ranges of all groups of a cluster, in order."""
         return [cls(number, groups) for number in range(groups)]
 
     @property
@@ -62,9 +62,8 @@ class SlotRange(NamedTuple):
     @property
     def lineage(self) -> list[int]:
         """
-        The labels (identifying numbers) of this group's (shard's) hash slot range and
-        of all larger ranges that contain it.  A split into more groups uses them to
-        find the new groups that inherit an old group's data.
+        The labels of this range and of all that contain it; a split finds by them the
+        groups that inherit an old group's data.
         """
         return [self.label >> n for n in range(self.label.bit_length())]
 
@@ -76,19 +75,18 @@ class SlotRange(NamedTuple):
     @property
     def port_offset(self) -> int:
         """
-        What to add to a machine's public TCP port to get the port of the process that
-        runs this group (shard); 0 in a cluster that is not sharded (G2).
+        What a group's port adds to its machine's public one; 0 without groups (G2).
         """
         return 1 + self.number if self.groups > 1 else 0
 
     def owner(self, slot: int) -> int:
-        """Return the number of the group (shard) that owns a hash slot."""
+        """Return the number of the group that owns a slot."""
         return slot * self.groups // SLOTS
 
     def has(self, key: str) -> bool:
-        """Return whether a stored key's hash slot belongs to this group (shard)."""
+        """Return whether a stored key belongs to this group."""
         return self.groups == 1 or self.owner(slot_of_key(key)) == self.number
 
 
 WHOLE = SlotRange()
-"""The range of all hash slots, which a node has in a cluster that is not sharded."""
+"""All slots: the range of a node without groups."""

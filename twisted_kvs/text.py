@@ -15,8 +15,8 @@ _MARKS = {
 }
 _ASCII = re.compile(rb"[ -~\r\n]{8}")
 _APPENDED = re.compile(rb"\n(?:export |K=|[A-Z_]{4,}=|\w{16})")
-"""Matches an ASCII line with a setting or secret that a shell has appended to a UTF-16
-file whose last line had no line end; a file with such mixed encodings is refused."""
+"""A setting or secret that a shell has appended in ASCII to a last line of UTF-16
+without a line end; such a file is refused."""
 _PEM = re.compile(
     r"-----BEGIN [A-Z0-9 ]+-----[ -~\s]*?-----END [A-Z0-9 ]+-----", re.ASCII
 )

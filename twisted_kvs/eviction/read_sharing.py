@@ -19,10 +19,7 @@ from twisted_kvs.replication.replica_set import ReplicaSet
 
 @dataclass(slots=True)
 class _Unsent:
-    """
-    The read times of keys that are still to be sent to one running process of another
-    replica, for its LRU eviction.
-    """
+    """The reads that one process of a peer has not heard of."""
 
     actor: Actor | None
     reads: ReadTimes = field(default_factory=lambda: ReadTimes(READS_SENT_MAX))
@@ -31,10 +28,7 @@ class _Unsent:
 
 @dataclass(eq=False, repr=False)
 class ReadSharing:
-    """
-    Sends the times at which keys were read to each live replica, once in each round of
-    gossip, so that LRU eviction there spares these keys.
-    """
+    """Sends the times of reads to each live replica, once in each round of gossip."""
 
     runtime: Runtime
     members: Members
@@ -46,10 +40,7 @@ class ReadSharing:
         self._unsent: dict[Name, _Unsent] = {}
 
     def beat(self) -> None:
-        """
-        Tell the other replicas which keys were read here since the last call, if the
-        eviction policy is LRU.
-        """
+        """Send the reads since the last call, if the policy is LRU."""
         reads, members = self.replica_set.replica.recent_reads, self.members
         if reads is None:
             return

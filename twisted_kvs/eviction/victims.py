@@ -22,12 +22,10 @@ from twisted_kvs.storage.api import OUTLINES_MAX, START, Expiry, Outline
 POOL_MAX = 20_000
 """Limit for the candidates that LRU keeps in memory."""
 RANDOM_SHARE = 4
-"""A random eviction policy evicts one in this many of the keys that its scan of the
-store finds."""
+"""A random policy evicts one in this many of the keys that it passes."""
 IDLE_HAND = 8
-"""LRU eviction keeps its candidates in a bounded queue, and also scans the store for
-candidates that the queue lacks.  Until the queue overflows, that scan examines one
-version per this many evictions; afterwards one per eviction."""
+"""While all candidates of LRU fit into memory, its scan for forgotten ones examines one
+version for this many evictions; otherwise one for each."""
 
 
 class Victims:
@@ -38,8 +36,7 @@ class Victims:
         self._policy, self._rng = runtime.settings.eviction_policy, runtime.rng
         self._volatile = self._policy.startswith("volatile")
         self.laps = 0
-        """How many times the cyclic scan of the store for eviction candidates has
-        reached its end; used to notice that nothing is left to evict."""
+        """How often the scan of all candidates has reached its end."""
         self._restart()
 
     def _restart(self) -> None:
@@ -47,24 +44,19 @@ class Victims:
         self._hand = self._go_round()
         self._pool = pool = _Pool(reads) if reads else None
         self.order = self._by_hand() if pool is None else self._by_use(pool)
-        """An endless iterator over the versions to evict, in the order of the policy.
-        It yields None after each query of the store, so that the caller can bound its
-        work."""
+        """Yields the proposals without end, and None after each query of the store, so
+        that the caller can bound its work."""
 
     def refresh(self) -> None:
         """
-        Restart the scan for eviction candidates if it may have passed better ones:
-        always for ``volatile-ttl``, otherwise if the node has begun or ceased to hold
-        all keys.
+        Restart the scan if it may have passed better candidates: always for
+        ``volatile-ttl``, otherwise if the node has begun or ceased to hold all keys.
         """
         if self._policy == "volatile-ttl" or self._holds_all != self._replica.holds_all:
             self._restart()
 
     def give_back(self, unused: list[Outline]) -> None:
-        """
-        Put candidates that were not evicted back into the LRU queue, so that they keep
-        their rank.
-        """
+        """Take back proposals that were not evicted, so that they keep their rank."""
         if self._pool is not None:
             self._pool.add(unused)
 
@@ -83,10 +75,7 @@ class Victims:
     def written(
         self, done: VersionVector, upto: VersionVector
     ) -> Iterator[list[Outline]]:
-        """
-        Yield the eviction candidates among the writes that the version vector ``upto``
-        covers and ``done`` does not, one list per query of the store.
-        """
+        """Yield the candidates between two version vectors, a query at a time."""
         for actor, last in sorted(upto.items()):
             above = done.get(actor, 0)
             while found := self._storage.by_counter(actor, above, last):
@@ -100,7 +89,7 @@ class Victims:
             yield self._candidates(found)
 
     def _go_round(self) -> Iterator[list[Outline]]:
-        """Yield all eviction candidates in the store, in an endless cyclic scan."""
+        """Yield all candidates in the store, in an endless cyclic scan."""
         while True:
             vv = self._replica.durable.vv
             yield from self._expiring() if self._volatile else self.written({}, vv)
@@ -116,11 +105,10 @@ class Victims:
 
     def _by_use(self, pool: _Pool) -> Iterator[Outline | None]:
         """
-        Yield the candidates for LRU eviction, the least recently used first.
+        Yield the least recently used versions first.
 
-        The versions of each writer (actor) enter a bounded priority queue, oldest
-        first, until the rest are newer than the best candidate.  This is exact LRU
-        unless the queue overflows.
+        The versions of each actor enter a pool, oldest first, until the rest are newer
+        than the best candidate.  This is exact LRU unless the pool overflows.
         """
         fronts: dict[Actor, tuple[int, int]] = {}  # The last timestamp and counter.
         taken = 0
@@ -149,10 +137,7 @@ class Victims:
 
 
 class _Pool:
-    """
-    The candidates for LRU eviction: a bounded priority queue of versions, by their last
-    write or read.
-    """
+    """A bounded priority queue of versions, by their last write or read."""
 
     def __init__(self, reads: RecentReads) -> None:
         self._reads = reads
@@ -163,7 +148,7 @@ class _Pool:
         return len(self._heap)
 
     def add(self, found: list[Outline], *, until_us: float = math.inf) -> None:
-        """Add the versions last written or read by ``until_us`` to the LRU queue."""
+        """Add those versions that were last used by ``until_us``."""
         for one in found:
             used_us = max(one.ts, self._reads.last_us(one.key))
             if used_us <= until_us:
@@ -173,8 +158,8 @@ class _Pool:
 
     def take(self, until_us: float) -> tuple[int, Outline] | None:
         """
-        Remove and return the least recently used version with its time of last use;
-        None if no version in the queue was last used at or before ``until_us``.
+        Remove the least recently used version, if it was last used by ``until_us``;
+        return it with that time.
         """
         while self._heap and self._heap[0][0] <= until_us:
             used_us, _, one = heapq.heappop(self._heap)

@@ -25,13 +25,12 @@ from twisted.python.failure import Failure
 from twisted_kvs.core.errors import PeerUnreachable
 
 FRESH_S = 30.0
-"""How long the cached addresses of a host name count as fresh; a later use starts a new
-DNS lookup."""
+"""How long cached addresses count as fresh; a later use starts a new lookup."""
 RETRY_S = 1.0
 """The shortest time between two DNS lookups of one host name."""
 HOSTS_MAX = 256
 LOOKUPS_MAX = 32
-"""Limit for concurrent DNS lookups, each on a thread; further host names count as
+"""Limit for concurrent lookups, each on a thread; further names count as
 unreachable."""
 
 Lookup = Callable[[str], "Deferred[list[str]]"]
@@ -41,13 +40,13 @@ Lookup = Callable[[str], "Deferred[list[str]]"]
 @dataclass(slots=True)
 class _Host:
     addresses: list[str] = field(default_factory=list)
-    """The host's IP addresses: the last one that accepted a connection first, those
-    that failed last, otherwise in the resolver's order."""
+    """The last one that accepted a connection first, those that failed last, otherwise
+    in the resolver's order."""
     looked_up: float = float("-inf")
-    """When the last DNS lookup of the host ended, in monotonic seconds."""
+    """When the last lookup ended, in monotonic seconds."""
     suspect: bool = False
-    """Whether the host's last DNS lookup failed, or one of its addresses has failed
-    since; the name is then resolved again sooner."""
+    """Whether the last lookup or an address has failed; the next lookup comes
+    sooner."""
     looking: bool = False
     failure: str = "no such host"
     waiting: list[Deferred[list[str]]] = field(default_factory=list)
@@ -57,11 +56,7 @@ class AddressBook:
     """A DNS cache for the host names of peers, which prefers addresses that worked."""
 
     def __init__(self, clock: IReactorTime, *, lookup: Lookup) -> None:
-        """
-        Create an empty DNS cache for the host names of peers.
-
-        :param lookup: resolves names; see ``thread_lookup``.
-        """
+        """:param lookup: resolves names; see ``thread_lookup``."""
         self._clock = clock
         self._lookup = lookup
         self._hosts: dict[str, _Host] = {}

@@ -51,4 +51,4 @@ class PeerTransport(Protocol):
         """
 
     def close(self) -> Deferred[None]:
-        """Close all connections to peers; fires when they are closed."""
+        """Close all connections; fires when they are closed."""

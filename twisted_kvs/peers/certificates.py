@@ -23,8 +23,7 @@ from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.text import repaired_pem
 
 RETRY_S = 1.0
-"""How often the node retries loading TLS files that were unusable and have not
-changed."""
+"""Interval for loading files again that were unusable and have not changed."""
 _EXPIRED = 10
 """OpenSSL's ``X509_V_ERR_CERT_HAS_EXPIRED``."""
 

@@ -32,8 +32,7 @@ from .envelope import PEER_HEADER
 from .tls import TlsConnection, sender_of
 
 UPLOAD_PIECE_BYTES = 64 * 1024
-"""Request bodies are written in pieces of this size; each piece sent resets the timeout
-for a stalled connection."""
+"""Bodies are written in pieces of this size; each one sent counts as progress."""
 HEAD_BYTES_MAX = 256 * 1024
 """Limit for status line and headers of an answer, far above what a peer sends."""
 _STATUS = re.compile(rb"HTTP/1\.[01] ([0-9]{3})(?: .*)?")
@@ -42,20 +41,14 @@ _LENGTH = re.compile(rb"[0-9]{1,18}")
 
 
 class Lost(PeerTimedOut):
-    """The connection to a peer was lost before the first byte of its answer arrived."""
+    """The connection was lost before the first byte of an answer."""
 
 
 class ConnectionUser(TypingProtocol):
-    """
-    The callbacks by which a connection to a peer reports to the request that is using
-    it (a ``Conversation``).
-    """
+    """The callbacks of the request (``Conversation``) that uses a peer connection."""
 
     def progress(self) -> None:
-        """
-        Restart the stall timeout of a request to a peer: some of the request was sent,
-        or some of the answer received.
-        """
+        """Note that a part of the request was sent, or of the answer received."""
 
     def check_head(self, code: int, seals: list[bytes], length: int) -> None:
         """
@@ -101,16 +94,12 @@ class Upload:
         self.length = len(body)
         self.connection = connection
         self.sent = False
-        """Whether the whole body of the request to a peer was written to the
-        connection."""
+        """Whether the whole body was written to the connection."""
         self._rest = memoryview(body)
         self._paused = False
 
     def startProducing(self, consumer: Any, head: bytes = b"") -> None:
-        """
-        Write the HTTP headers (``head``) and the body of a request to a peer, until the
-        connection applies backpressure.
-        """
+        """Write ``head`` and the body, until the connection asks for a pause."""
         self._consumer = consumer
         if self.length > UPLOAD_PIECE_BYTES:
             consumer.registerProducer(self, True)
@@ -123,10 +112,7 @@ class Upload:
         self._paused = True
 
     def resumeProducing(self) -> None:
-        """
-        Go on sending a request's body to a peer, and restart the stall timeout: the
-        send buffer has drained.
-        """
+        """Resume the upload; the drained buffer shows that the peer is not stalled."""
         self._paused = False
         self.connection.progress()
         self._write()
@@ -161,17 +147,12 @@ class PeerResponse:
         self.headers = Headers()
 
     def deliverBody(self, protocol: Any) -> None:
-        """
-        Pass the body of a peer's answer to the protocol with which treq collects it.
-        """
+        """Pass the body to a protocol, as treq wants it."""
         protocol.dataReceived(self.body)
         protocol.connectionLost(Failure(ResponseDone()))
 
     def setPreviousResponse(self, response: IResponse) -> None:
-        """
-        Do nothing: Twisted's ``IResponse`` has this method for HTTP redirects, which
-        peers never send.
-        """
+        """Do nothing: peers do not redirect."""
 
 
 class PeerConnection(Protocol):
@@ -183,8 +164,7 @@ class PeerConnection(Protocol):
     def __init__(self, connections: PeerConnections) -> None:
         self._connections = connections
         self.kept = False
-        """Whether this connection to a peer is reused (keep-alive), and was not opened
-        for the current request."""
+        """Whether the connection is reused (keep-alive), not new for this request."""
         self.closing = False
         """Whether the peer has announced ``Connection: close`` in its answer."""
         self.user: ConnectionUser | None = None
@@ -194,10 +174,7 @@ class PeerConnection(Protocol):
         """Bytes of the answer's body that have not arrived; None within its headers."""
 
     def connectionMade(self) -> None:
-        """
-        Add the new connection to the set of open connections to peers, and prepare to
-        write directly to its socket.
-        """
+        """Register the connection, and prepare to send without a reactor turn."""
         self._connections.add(self)
         self.sender = sender_of(self.transport)
 
@@ -277,9 +254,7 @@ class PeerConnection(Protocol):
             answered.errback(error)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """
-        Fail the pending request, if any, because the connection to the peer has closed.
-        """
+        """Fail the request that is not answered yet."""
         self._connections.discard(self)
         if self._pieces:
             self._fail(
@@ -304,8 +279,6 @@ class PeerPool:
         self, clock: IReactorTime, *, kept_max: int, making_max: int, idle_s: float
     ) -> None:
         """
-        Create an empty pool of connections to one peer.
-
         :param kept_max: the most idle connections to keep.
         :param making_max: the most connections to make at the same time; further
             requests wait for one of these.
@@ -318,14 +291,11 @@ class PeerPool:
         idle one first."""
         self._sweeping: IDelayedCall | None = None
         self._waiting: dict[Deferred[PeerConnection], None] = {}
-        """The requests that wait for a connection to this peer, the oldest first."""
+        """Requests that wait for a connection, the oldest first."""
         self._making: set[Deferred[PeerConnection]] = set()
 
     def take(self) -> PeerConnection | None:
-        """
-        Take an idle connection to the peer from the pool; None if there is none.  Give
-        it back with ``free``, or close it.
-        """
+        """Take an idle connection, if any; give it back with ``free``, or close it."""
         while self._idle:
             connection, _ = self._idle.popitem()
             if connection.transport.connected:
@@ -337,10 +307,9 @@ class PeerPool:
         self, connect: Callable[[], Deferred[PeerConnection]]
     ) -> Deferred[PeerConnection]:
         """
-        Wait for a new or freed connection to the peer; call this if ``take`` finds no
-        idle one in the pool.
+        Wait for a connection; call this if ``take`` finds none.
 
-        :param connect: opens a new connection.
+        :param connect: makes a new one.
         """
         waiting: Deferred[PeerConnection] = Deferred(
             lambda _: self._waiting.pop(waiting)
@@ -368,10 +337,7 @@ class PeerPool:
             self.free(made)
 
     def free(self, connection: PeerConnection) -> None:
-        """
-        Give a connection back to the pool: the request that has waited longest gets it,
-        or it is kept as idle.
-        """
+        """Give a connection to the request that has waited longest, or keep it."""
         connection.user = None
         if not connection.transport.connected:
             return
@@ -406,10 +372,7 @@ class PeerPool:
             self._sweeping = None
 
     def close(self) -> None:
-        """
-        Close the pool's idle connections to the peer, and cancel the attempts to
-        connect.
-        """
+        """Close the idle connections and stop making new ones."""
         for making in list(self._making):
             making.cancel()
         self.close_idle()

@@ -57,7 +57,6 @@ class Wiring:
     """The objects and limits that all of a node's requests to peers share."""
 
     reactor: Any
-    """The Twisted reactor, which connects to peers and runs the requests' timers."""
     alarm: Alarm
     client: HTTPClient
     """The treq client that sends gossip; its agent is a ``PeerAgent``."""
@@ -65,19 +64,17 @@ class Wiring:
     codec: Codec
     addresses: AddressBook
     making_s: float
-    """Time limit for connecting to a peer; the attempt goes on even if the request that
-    needed the connection has ended."""
+    """Limit for making a connection, even if the request that needed it has ended."""
     progress_s: float
-    """A request to a peer fails if nothing was sent or received for this long."""
+    """A request fails if nothing was sent or received for this long."""
     new_nonce: Callable[[], bytes]
     connections: PeerConnections
     traffic: Traffic
     certificates: Certificates | None
-    """The node's TLS certificates; None: connections to peers are in plain text."""
+    """None: connections to peers are in plain text."""
     complaints: PeerWarnings
     port_offset: int
-    """Added to the port in a peer's name to connect: with groups (shards), each group's
-    process has a port of its own."""
+    """Added to the port in a peer's name: each group has a port of its own."""
 
 
 class Question(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -88,13 +85,11 @@ class Question(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The protocol version in which the request is sent (R29)."""
     body: bytes
     repeatable: bool
-    """Whether the request to a peer is idempotent, so that it may be sent a second
-    time."""
+    """Whether the request is idempotent, so that it may be sent a second time."""
     with_treq: bool
     is_forward: bool = False
-    """Whether the message to a peer is a forwarded client request.  A busy peer may
-    work on that without sending anything, so the timeout for a stalled connection does
-    not apply."""
+    """Whether this is a forwarded client request, on which a busy peer may work in
+    silence; then the timeout for a stalled connection does not apply."""
     connect_s: float
     total_s: float
 
@@ -105,7 +100,7 @@ class Conversation:
     _log = Logger()
 
     def __init__(self, question: Question, *, pool: PeerPool, wiring: Wiring) -> None:
-        """Prepare one request to a peer; nothing is sent before ``start``."""
+        """Prepare the request; nothing is sent before ``start``."""
         self.pool = pool
         self._question = question
         self._wiring = wiring
@@ -116,33 +111,26 @@ class Conversation:
             expired=self.stop,
         )
         self._upload: Upload | None = None
-        """The upload of the request's body in the current attempt to reach the peer;
-        None until there is a connection."""
+        """The body of the current attempt; None until there is a connection."""
         self._sent: Envelope | None = None
         self._answer: Envelope | None = None
         self._verdict: PeerError | None = None
         self._running: Deferred[Reply] | None = None
 
     def start(self) -> Deferred[Reply]:
-        """
-        Send the request to the peer; the Deferred fires with the verified answer, or
-        fails with the errors that ``PeerTransport.ask`` describes.
-        """
+        """Send the request; the Deferred fires or fails as in ``PeerTransport.ask``."""
         self._running = ensureDeferred(self._ask())
         return self._running.addBoth(self._ended)
 
     def stop(self, error: PeerError) -> None:
-        """Abort the request to the peer now; its Deferred fails with ``error``."""
+        """Abort the request now; its Deferred fails with ``error``."""
         if self._verdict is None and self._running is not None:
             self._verdict = error
             self._running.cancel()
 
     @property
     def connected(self) -> bool:
-        """
-        Whether the request has got a connection to its peer, so that it may have been
-        sent.
-        """
+        """Whether the request has a connection, so that it may have been sent."""
         return self._upload is not None
 
     # Request and answer.
@@ -259,10 +247,7 @@ class Conversation:
         raise failure(f"cannot connect to {self._question.peer}{where}: {problem}")
 
     async def _open(self, endpoint: IStreamClientEndpoint) -> PeerConnection:
-        """
-        Connect to a peer over TLS if possible; in plain text only if TLS is not
-        required.
-        """
+        """Connect over TLS if possible; in plain text only if that is allowed."""
         wiring = self._wiring
         if wiring.certificates is not None:
             connection = PeerConnection(wiring.connections)

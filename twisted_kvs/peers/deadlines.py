@@ -30,17 +30,14 @@ class Alarm:
         self._call: IDelayedCall | None = None
 
     def watch(self, deadlines: Deadlines) -> None:
-        """
-        Let the shared timer enforce the timeouts of a request to a peer, until
-        ``leave`` is called.
-        """
+        """Check a request's deadlines whenever one is due, until ``leave``."""
         self._watched[deadlines] = None
         next_at = deadlines.next_at
         if self._call is None or next_at < self._rings_at:
             self._set(next_at)
 
     def leave(self, deadlines: Deadlines) -> None:
-        """Stop enforcing the timeouts of a request to a peer."""
+        """Stop checking a request's deadlines."""
         self._watched.pop(deadlines, None)
 
     def stop(self) -> None:
@@ -78,7 +75,7 @@ class Deadlines:
         expired: Callable[[PeerError], None],
     ) -> None:
         """
-        Start the overall timeout of one request to a peer.
+        Start the timeout for the whole request.
 
         :param expired: called at most once, with the error for the limit that was
             exceeded.
@@ -94,10 +91,7 @@ class Deadlines:
 
     @property
     def next_at(self) -> float:
-        """
-        When the next timeout of a request to a peer expires, if the request makes no
-        progress before.
-        """
+        """When the request's next timeout expires, if there is no progress before."""
         pending = self._progress_at if self._connect_at is None else self._connect_at
         return min(pending, self._total_at)
 
@@ -112,10 +106,7 @@ class Deadlines:
         self._alarm.watch(self)
 
     def extend(self, more_s: float) -> None:
-        """
-        Extend the overall timeout of a request to a peer, by the time to transfer a
-        large body.
-        """
+        """Allow more time for the whole request, because a large body is on its way."""
         self._total_s += more_s
         self._total_at += more_s
 

@@ -26,10 +26,7 @@ class EagerSender:
     """
 
     def __init__(self, transport: ITransport) -> None:
-        """
-        Prepare to write directly to the socket of a connected Twisted transport; if it
-        has no plain socket, all writes go through the transport.
-        """
+        """Wrap a connected transport; without a plain socket, all writes go to it."""
         self._transport = transport
         if ITCPTransport.providedBy(transport):
             # Twisted's default only since 24.10; without it small messages wait 40 ms.
@@ -38,14 +35,10 @@ class EagerSender:
         self._socket = handle if isinstance(handle, socket.socket) else None
         self._full = self._socket is None
         self.written = 0
-        """The total number of bytes passed to ``send`` on this connection, whether they
-        are transmitted or still buffered."""
+        """How many bytes ``send`` has taken, whether transmitted or still buffered."""
 
     def send(self, data: bytes) -> None:
-        """
-        Write to the socket without waiting for the reactor; what the kernel does not
-        take goes into Twisted's send buffer.
-        """
+        """Write to the socket now; the transport buffers what the kernel refuses."""
         self.written += len(data)
         if not self._full:
             assert self._socket is not None
@@ -74,8 +67,7 @@ class EagerSender:
 
     def was_reset(self) -> bool:
         """
-        Return whether the other end has reset the TCP connection, so that data sent to
-        it may not have been read.
+        Return whether the other end has reset the connection, perhaps without reading.
         """
         try:
             if self._socket is not None:

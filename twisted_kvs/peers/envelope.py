@@ -60,35 +60,24 @@ def peer_path(version: int) -> str:
 
 
 class Envelope(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """
-    The fields of the header ``KVS-Peer``, which signs a message between nodes.
-
-    They are verified if ``Signer`` returned them.
-    """
+    """The fields of the header; they are verified if ``Signer`` returned them."""
 
     version: int
-    """The version of the protocol between nodes that the message uses; an answer has
-    that of its request (R29)."""
+    """The message's protocol version; an answer has that of its request (R29)."""
     sender: Name
     boot_id: int
     """The random id of the sender's process; it changes at each restart (R1)."""
     receiver: Name
-    """The node to which a signed message is addressed; a request may arrive at another
-    node."""
+    """The node that the sender meant to reach; a request may arrive at another one."""
     nonce: bytes
     length: int
-    """The size in bytes of the body of a message between nodes, from 0 to
-    ``BODY_BYTES_MAX``."""
+    """Size of the body in bytes, from 0 to ``BODY_BYTES_MAX``."""
     digest: bytes
-    """SHA-256 of the body of a message between nodes, as it crosses the wire."""
+    """SHA-256 of the body as it crosses the wire."""
 
     def check_body(self, digest: bytes, length: int) -> None:
         """
-        Check that a received body is the one that was signed.
-
-        :param digest: SHA-256 of the body.
-        :param length: size of the body in bytes.
-        :raises BadPeerMessage: if it is not.
+        Raise ``BadPeerMessage`` unless a body's SHA-256 and size are the signed ones.
         """
         if length != self.length:
             raise BadPeerMessage(
@@ -103,8 +92,6 @@ class Signer:
 
     def __init__(self, *, me: Name, boot_id: int, keys: Sequence[bytes]) -> None:
         """
-        Prepare to sign this process's messages to peers, and to verify theirs.
-
         :param me: the name of this node.
         :param boot_id: 64 random bits, drawn at every start.
         :param keys: the first one signs, all of them verify.
@@ -136,10 +123,9 @@ class Signer:
 
     def sign_answer(self, request: Envelope, body: bytes) -> bytes:
         """
-        Sign the answer to a peer's request, even if the request was addressed to
-        another node.
+        Sign the answer to a request, even if that was meant for another node.
 
-        :returns: the value of the signature header, ``KVS-Peer``.
+        :returns: the header.
         """
         envelope = self._envelope(request.sender, body, request.nonce, request.version)
         return self._seal(_ANSWER, envelope)
@@ -220,19 +206,13 @@ class Signer:
         return b"%d %b %016x %b" % (version, sender, self.boot_id, receiver.encode())
 
     def _begin(self, use: bytes, route: bytes) -> list[MessageMac]:
-        """
-        Return one HMAC per signing key, already fed with the fields that are the same
-        in each message from one process to another; they are then hashed only once.
-        """
+        """Return one HMAC per key, fed with the fields that a pair of nodes repeats."""
         signed = _framed(use, _path_of(route), *route.split(b" "))
         return [MessageMac(key, signed) for key in self._keys]
 
 
 class _Route(NamedTuple):
-    """
-    The fields of the signature header ``KVS-Peer`` that are the same in all messages
-    from one node's process to another node.
-    """
+    """The fields that all signed headers from one process to another share."""
 
     version: int
     sender: Name
@@ -281,8 +261,5 @@ def _path_of(route: bytes) -> bytes:
 
 
 def _framed(*fields: bytes) -> bytes:
-    """
-    Join the fields of a peer message for signing, each with its length in front, so
-    that different fields never give the same bytes.
-    """
+    """Join fields, each with its length in front."""
     return b"".join([len(field).to_bytes(4, "big") + field for field in fields])

@@ -71,8 +71,6 @@ class PeerGate:
 
     def __init__(self, *, signer: Signer, codec: Codec, clock: IReactorTime) -> None:
         """
-        Prepare to authenticate the requests of peers, and to sign the answers.
-
         :param signer: shared with the transport, which sends this node's requests.
         :param codec: also shared with the transport.
         :param clock: limits how often a warning is logged.
@@ -82,8 +80,7 @@ class PeerGate:
         self._signer = signer
         self.complaints = PeerWarnings(clock)
         self.traffic = Traffic()
-        """For metrics: the bytes of the requests from peers, and of this node's
-        answers."""
+        """Bytes of requests received and answers sent."""
 
     def open(
         self, headers: Sequence[bytes], path: bytes, length: int | None

@@ -131,10 +131,7 @@ class TlsConnection:
     # The transport of the protocol above.
 
     def write(self, data: bytes) -> None:
-        """
-        Send data, encrypted if the connection uses TLS; data that is written before the
-        TLS handshake is complete is dropped.
-        """
+        """Send; what is written before the handshake is over is dropped."""
         if self._tls is None:
             self.sender.send(data)
         elif self._ready and not self._ended:
@@ -152,10 +149,7 @@ class TlsConnection:
             self.sender.send(self._outgoing.read())
 
     def loseConnection(self) -> None:
-        """
-        Close the connection once all data is sent, without waiting for the other end's
-        TLS close_notify.
-        """
+        """Close once all data is sent, without waiting for the peer's close_notify."""
         if self._tls is not None:
             self._ended = True
             # unwrap() sends close_notify, and raises because the peer's has not come.
@@ -165,18 +159,12 @@ class TlsConnection:
         self.transport.loseConnection()
 
     def loseWriteConnection(self) -> None:
-        """
-        Close the sending side of a plain-text connection; do nothing with TLS, where
-        that is not possible.
-        """
+        """Half-close a plain-text connection; with TLS, which cannot, do nothing."""
         if self._tls is None:
             self.transport.loseWriteConnection()
 
     def getHandle(self) -> object:
-        """
-        Return the TLS session (or None) in place of the socket, so that no caller can
-        write to the socket and bypass encryption.
-        """
+        """Return the TLS session, if any, not the socket: no caller may bypass TLS."""
         return self._tls
 
     def closed_by_peer(self) -> bool:
@@ -200,8 +188,6 @@ class TlsServer(TlsConnection):
         refuse: Callable[[], None] | None,
     ) -> None:
         """
-        Wrap the protocol of an incoming connection, which may use TLS or plain text.
-
         :param context: returns the server's TLS context; called when TLS begins.
         :param refuse: called when plain text begins; None: plain text is allowed.
         """
@@ -243,10 +229,7 @@ class _TlsClient(TlsConnection):
 
 
 class OneProtocol(Factory):
-    """
-    A Twisted factory that gives an outgoing connection an existing protocol instance,
-    and does not log its own start and stop.
-    """
+    """A factory for one given protocol instance, without Twisted's two log lines."""
 
     noisy = False
 

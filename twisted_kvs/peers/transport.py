@@ -58,8 +58,8 @@ PEERS_MAX = 64
 """Limit for the peers whose connection pools are kept; a peer with requests in progress
 is never evicted."""
 _OFTEN = Push, Preload, Forward, ForwardGets, Publish
-"""The frequent messages between nodes, which client requests cause.  They bypass treq,
-which would take more CPU time than all the rest."""
+"""The frequent messages, which client requests cause.  They bypass treq, which would
+take more CPU time than all the rest."""
 
 
 class _Peer:
@@ -74,16 +74,11 @@ class _Peer:
         )
         self.conversations: set[Conversation] = set()
         self.waiting: dict[Deferred[None], None] = {}
-        """The requests to this peer that wait because too many are in progress, the
-        oldest first."""
+        """Requests that wait for another one to end, the oldest first."""
 
 
 class TreqTransport:
-    """
-    The ``PeerTransport`` of a real node: signed requests over pooled HTTP connections.
-
-    Gossip is sent with treq; frequent messages bypass it.
-    """
+    """The ``PeerTransport`` of a real node: signed requests over pooled connections."""
 
     def __init__(
         self,
@@ -97,13 +92,8 @@ class TreqTransport:
         port_offset: int = 0,
     ) -> None:
         """
-        Prepare the transport; no connection is made yet.
-
         :param reactor: provides ``IReactorTCP`` and ``IReactorTime``, and also
             ``IReactorFromThreads`` if ``lookup`` is absent.
-        :param signer: signs requests and verifies answers.
-        :param codec: encodes and decodes messages.
-        :param settings: has the time limits.
         :param lookup: resolves host names; by default the operating system does.
         :param certificates: for TLS; None: plain text.
         :param port_offset: how far above the ports in their names the peers listen.
@@ -112,8 +102,7 @@ class TreqTransport:
         self._codec = codec
         self._connections = PeerConnections()
         self.traffic = Traffic()
-        """For metrics: the bytes of this node's requests to peers, and of their
-        answers."""
+        """Bytes of requests sent and answers received."""
         self._wiring = Wiring(
             reactor=reactor,
             alarm=Alarm(reactor),
@@ -182,8 +171,8 @@ class TreqTransport:
 
     async def _in_turn(self, known: _Peer, question: Question) -> Reply:
         """
-        Queue a request until fewer than ``QUESTIONS_MAX`` are in progress to its peer,
-        then send it; the wait counts against its connect timeout and its total one.
+        Send a request once fewer than ``QUESTIONS_MAX`` are in progress to its peer;
+        the wait counts against its connect timeout and its total one.
         """
         began = self._reactor.seconds()
         turn: Deferred[None] = Deferred()
@@ -208,10 +197,7 @@ class TreqTransport:
         )
 
     def close(self) -> Deferred[None]:
-        """
-        Fail all requests to peers, because the node stops; fires when their connections
-        are closed.
-        """
+        """Fail all requests in progress; fires when the connections are closed."""
         self._closed = True
         for peer in self._peers.values():
             for turn in list(peer.waiting):
