@@ -79,16 +79,12 @@ class Committer:
         self._starting: IDelayedCall | None = None
         self._gathering: IDelayedCall | None = None
         self._answered_after_s = 0.0
-        """How many seconds the last writes waited between their commit and the answer
-        to their clients.  The next group commit waits that much longer for the same
-        clients to write again."""
+        """Seconds from the last writes' commit to their answer; see ``answered``."""
         self._crowd = 0
-        """How many writes the next group commit waits for: as many as were not yet
-        durable when the last commit ended.  0 (do not wait) if that commit had fewer
-        than ``CROWD`` writes."""
+        """How many writes the next commit waits for: as many as were in progress at the
+        last commit, or 0 if that had fewer than ``CROWD``."""
         self._urgent = False
-        """Whether the next group commit must start as soon as possible, without waiting
-        for more writes, because a caller of ``durable`` cannot wait."""
+        """Whether the next commit must not wait for more writes."""
         self.prevented: DiskFull | None = None
         """Why commits fail for now: the disk is full, or the database is locked."""
         self.result = self.storage.result
@@ -122,8 +118,7 @@ class Committer:
 
     def gather(self, mint: Callable[[], None]) -> bool:
         """
-        Schedule the callback ``mint``, which turns clients' writes into versions, for
-        the end of this reactor turn, so that the turn's writes form a batch.
+        Defer ``mint`` to the end of this reactor turn, so that writes form a batch.
 
         This happens only if a write would wait anyway: for the commit in progress, or
         for the writes of other clients.
@@ -142,10 +137,9 @@ class Committer:
 
     def answered(self, *, after_s: float) -> None:
         """
-        Record the delay between a commit and the answer to its clients, which wait for
-        other replicas to confirm their writes.
+        Record how long after their commit writes were answered.
 
-        The next group commit waits that much longer for those clients to write again.
+        The next commit waits that much longer for the same clients to write again.
         """
         self._answered_after_s = after_s
 
@@ -171,8 +165,7 @@ class Committer:
 
     def _start(self, waited: int, until: float) -> None:
         """
-        Start a group commit, or delay it by one more reactor turn while the expected
-        writes keep arriving.
+        Start a commit, or wait one more turn while expected writes keep arriving.
 
         :param waited: how many writes were waiting at the previous check.
         :param until: the time after which the commit waits no longer.
@@ -206,8 +199,7 @@ class Committer:
 
     def expect(self, versions: Sequence[Version]) -> None:
         """
-        Count versions that the node writes by itself, as for an eviction, among the
-        writes that wait for the disk.  Unlike ``reserve``, it never refuses them.
+        Count the node's own writes, as for an eviction; unlike ``reserve``, no limit.
         """
         self._expect(sum(len(v.value or b"") for v in versions), len(versions))
 
@@ -236,11 +228,7 @@ class Committer:
         ).addErrback(self._broken)
 
     def fold_soon(self) -> None:
-        """
-        Schedule the merge of the next slice of a received delta, if one is left.
-
-        The store *folds* a staged delta into its ordinary versions in slices (R7).
-        """
+        """Schedule the folding of the next slice of a stage, if one is left (R7)."""
         # In a new turn of the reactor: the in-memory store commits at once, and would
         # otherwise fold all slices in this turn.
         if self.result.unfolded and self._folding is None and not self._dead:
@@ -260,10 +248,7 @@ class Committer:
         return waiter.addErrback(lambda failure: failure.trap(DiskFull) and None)
 
     def stop(self) -> None:
-        """
-        Stop the group commit at shutdown: cancel its timers, and start no more commits.
-        Call it after ``drained``.
-        """
+        """Cancel the timers, and start no more commits; call it after ``drained``."""
         self._dead = True
         for timer in (self._retry, self._folding, self._starting, self._gathering):
             if timer is not None and timer.active():

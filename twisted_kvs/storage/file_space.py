@@ -19,13 +19,11 @@ CHECKPOINT_BYTES = 16_000_000
 the pages are scattered over a file of 40 MB.  Small commits change the same pages again
 and again, so most of them are copied only once."""
 PIECE_WEIGHT = 8
-"""When the size of the write-ahead log is estimated to schedule a checkpoint, the bytes
-of large values, which are stored in pieces, count this many times.  Each of their pages
-must be copied, and 16 MB of them would take 50 ms."""
+"""The pieces of large values count this many times towards a checkpoint: each of their
+pages must be copied, and 16 MB of them would take 50 ms."""
 WAL_BYTES_MAX = 2**30
 CAPPED_WAL_BYTES_MIN = 20 * 2**20
-"""A store with a cap on its data limits its write-ahead log to a share of that cap, but
-never to less than this, which is above the log's usual size."""
+"""The lowest limit for the log of a store with a cap; above the log's usual size."""
 FREE_PAGES = 128
 """A busy store keeps up to this many free pages for new rows; see ``FREE_SHARE``."""
 FREE_SHARE = 10
@@ -51,8 +49,7 @@ class Due(enum.IntEnum):
 
     NOTHING = 0
     SWEEP = 1
-    """Delete the leftover rows of abandoned or finished anti-entropy transfers, to free
-    their disk space."""
+    """Delete the leftover rows of dropped or finished stages."""
     CHECKPOINT = 2
     """Copy the write-ahead log into the database file."""
     GIVE_BACK = 3
@@ -62,8 +59,8 @@ class Due(enum.IntEnum):
     CUT = 5
     """Copy the write-ahead log into the database file, and truncate the log."""
     REST = 6
-    """Maintenance of an idle store: flush the write buffer, and schedule a vacuum and
-    the truncation of the write-ahead log as needed."""
+    """The store is idle: flush the write buffer, and schedule ``GIVE_BACK``, ``PACK``
+    and ``CUT`` as needed."""
     MOVE = 7
     """Move the rows of small commits from the write buffer to the main table."""
     PIECES = 8
@@ -75,8 +72,7 @@ class FileSpace:
 
     def __init__(self, connection: sqlite3.Connection, *, removed: int) -> None:
         """
-        Start counting a database's written pages and removed rows, to schedule
-        checkpoints and vacuums.  The write-ahead log is taken to be empty.
+        Start counting with an empty write-ahead log, as after a checkpoint.
 
         :param connection: the database's writing connection.
         :param removed: rows that may have been removed since the file was rewritten.
@@ -87,8 +83,7 @@ class FileSpace:
         """Pages written to the write-ahead log since the last checkpoint, estimated;
         decides when the next checkpoint is due."""
         self._free_max: int | None = None
-        """The number of free database pages at which the running incremental vacuum
-        stops; None if no vacuum is running."""
+        """The vacuum in progress ends at this many free pages; None: there is none."""
         self._given_back_pages = GIVEN_BACK_PAGES
         self._removed = removed
         """Rows that were removed or became smaller since the file was rewritten;
@@ -107,8 +102,7 @@ class FileSpace:
 
     def count_piece(self, size: int) -> None:
         """
-        Count a written or deleted piece of a large value, of ``size`` bytes, towards
-        the next checkpoint of the write-ahead log.
+        Count a written or deleted piece of a large value towards the next checkpoint.
         """
         self._pages += PIECE_WEIGHT * size // self._page_bytes
 

@@ -23,8 +23,7 @@ FRESH_MAX = 3000
 """The write buffer (``fresh`` and ``replaced``) is flushed to the main table when it
 has this many rows."""
 LARGE_STORE_ROWS = 50_000
-"""A store with at least this many rows counts as large, and flushes its write buffer
-earlier: at ``LARGE_FRESH_MAX`` rows."""
+"""From this many rows on, a store flushes its write buffer at ``LARGE_FRESH_MAX``."""
 LARGE_FRESH_MAX = 1000
 """The write buffer of a large store is flushed at this many rows.  There few rows share
 a page, so a flush takes longer, and commits wait for it."""
@@ -52,9 +51,8 @@ TABLES = (
     "CREATE INDEX IF NOT EXISTS fresh_key ON fresh (key)",
     "CREATE TABLE IF NOT EXISTS replaced (dot INTEGER PRIMARY KEY)",
 )
-"""The SQL that creates the tables of the write buffer, where small commits wait to be
-moved to the main table.  A database of on-disk format 3 may have them already,
-empty."""
+"""The SQL that creates the tables of the write buffer.  A store of format 3 may have
+them already, empty."""
 _MOVE = (
     "DELETE FROM version WHERE dot IN replaced",
     "INSERT INTO version SELECT * FROM fresh WHERE dot NOT IN replaced ORDER BY dot",
@@ -80,9 +78,8 @@ _NO_ROW = (0,) * 9
 ARRIVAL_COLUMNS = len(_NO_ROW) + 2
 _ARRIVAL = f"({', '.join('?' * ARRIVAL_COLUMNS)})"
 _STEP = 8
-"""A commit's INSERT into the write buffer, unless it is short, is padded with empty
-rows to a multiple of this.  So there are few different statements, and Python keeps
-each of them prepared."""
+"""The INSERT of a larger commit is padded with empty rows to a multiple of this, so
+that there are few lengths, and Python keeps a prepared statement for each."""
 
 
 def select_stored(columns: str, where: str) -> str:
@@ -112,10 +109,7 @@ def count_waiting(connection: sqlite3.Connection) -> int:
 
 
 def prepare_arrivals(connection: sqlite3.Connection) -> None:
-    """
-    Create the temporary SQL view and trigger that let a single INSERT store a whole
-    small commit: new rows, removals and metadata.  ``store_small`` uses them.
-    """
+    """Create the temporary view and trigger through which ``store_small`` writes."""
     connection.executescript(_ACCEPT)
 
 
@@ -126,12 +120,11 @@ def store_small(
     record: bytes,
 ) -> int:
     """
-    Write a small commit with one SQL statement to the write buffer, the tables that
-    collect changes before they are moved to the main table.
+    Write a small commit to the write buffer with one SQL statement.
 
     :param rows: the versions to add.
-    :param removed: the dots (primary keys) of stored versions to remove.
-    :returns: by how many rows the buffer has grown; a large value counts as several.
+    :param removed: the dots of stored versions to remove.
+    :returns: by how much ``count_waiting`` has grown.
     """
     values: list[object] = [*_NO_ROW, 0, record]
     for row, dot in zip_longest(rows, removed):

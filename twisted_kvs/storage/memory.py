@@ -40,9 +40,8 @@ from .memory_snapshot import MemorySnapshot
 from .tally import Tally
 
 EXAMINED_PER_REMOVED = 20
-"""Bounds one step of removing the versions that a full resynchronisation found deleted:
-it examines at most this many versions per version that it may remove, since usually
-nearly all of them stay."""
+"""A slice of removing doomed versions examines at most this many for each that it may
+remove, since usually nearly all of them stay."""
 
 
 class MemoryStorage(Storage):
@@ -54,12 +53,10 @@ class MemoryStorage(Storage):
 
     def __init__(self, *, manual: bool = False, content: Durable | None = None) -> None:
         """
-        Create an in-memory store.
-
-        :param manual: whether commits become durable only when a simulation or test
-            calls ``flush``; otherwise they do at once.
-        :param content: the initial data, copied from another store; it must have no
-            partly received anti-entropy transfer.
+        :param manual: whether commits become durable only when ``flush`` is called;
+            otherwise they do at once.
+        :param content: the initial data; it must have no stage that is still being
+            filled.
         """
         self._manual = manual
         self._state: ReplicaState | None = None
@@ -114,8 +111,7 @@ class MemoryStorage(Storage):
 
     def flush(self) -> bool:
         """
-        Simulate the end of a disk write: make the in-memory store's pending commit
-        durable, or fail it if ``fail_next`` was called, and fire its Deferred.
+        Make the pending commit durable, or let it fail, and fire its Deferred.
 
         :returns: whether a commit was pending.
         """
@@ -141,8 +137,7 @@ class MemoryStorage(Storage):
 
     def crash(self) -> None:
         """
-        Simulate a crash of the in-memory store: lose the commit that is not durable
-        yet, and all snapshots.
+        Simulate a crash: lose the pending commit and all snapshots.
 
         The commit's Deferred never fires.  Call ``open`` next.
         """
@@ -518,8 +513,7 @@ class MemoryStorage(Storage):
     @property
     def rows(self) -> Rows:
         """
-        The in-memory store's index of versions, from which its snapshots read.  A
-        commit that empties the store makes a new index, and snapshots keep the old one.
+        The index, for snapshots; after ``Commit.forget_all`` they keep the old one.
         """
         return self._rows
 

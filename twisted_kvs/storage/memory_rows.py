@@ -1,8 +1,8 @@
 """
-The index of the in-memory store: versions by actor (writer), ordered by counter.
+The index of the in-memory store: versions by actor, ordered by counter.
 
-Invariant: the memory in use is proportional to the number of rows.  Room of removed
-rows is reused or released.
+Invariant: the memory in use is proportional to the number of versions.  Room of removed
+versions is reused or released.
 """
 
 from __future__ import annotations
@@ -30,20 +30,17 @@ _DEAD_MIN = 16
 
 @dataclass(slots=True, eq=False)
 class Row:
-    """A version in the in-memory store, with its hash and its staging area, if any."""
+    """A stored version, with its hash and its stage, if any."""
 
     version: Version
     hash: int
     stage: int
     since: int
-    """Number of the commit that made the version visible; 0 while it is hidden because
-    the anti-entropy transfer that brought it is incomplete."""
+    """Number of the commit that made the version visible; 0 until its stage is
+    valid."""
 
     def outline(self, cursor: Cursor) -> Outline:
-        """
-        Return this version's metadata (key, length, timestamp, expiry) for eviction's
-        search for victims; ``cursor`` is its position in the store's scan order.
-        """
+        """Return the version's outline, given its position in a scan."""
         one = self.version
         return Outline(one.key, len(one.value or b""), one.ts, one.expires, cursor)
 
@@ -59,15 +56,13 @@ class Durable(NamedTuple):
 
 @dataclass(slots=True)
 class ActorRows:
-    """The stored versions of one actor (a writing process), by their counter."""
+    """The stored versions of one actor, by their counter."""
 
     number: int
-    """The number of this writer (actor), in the order in which the store first saw the
-    writers.  Scans of the store visit them in that order."""
+    """Position of the actor in the order in which the store first saw them."""
     rows: dict[int, Row] = field(default_factory=dict)
     counters: list[int] = field(default_factory=list)
-    """The sequence numbers (counters) of this writer's stored versions, sorted for
-    range scans.  Those of removed versions stay until there are many of them."""
+    """Ascending; the counters of removed versions stay until there are many of them."""
 
     def add(self, counter: int, row: Row) -> None:
         counters = self.counters
@@ -87,10 +82,7 @@ class ActorRows:
             self.rows = dict(self.rows)
 
     def between(self, above: int, upto: int) -> Iterator[tuple[int, Row]]:
-        """
-        Yield sequence number (counter) and row of this writer's stored versions with
-        ``above < counter <= upto``, ascending.
-        """
+        """Yield the versions with ``above < counter <= upto``, ascending."""
         for place in range(bisect_right(self.counters, above), len(self.counters)):
             counter = self.counters[place]
             if counter > upto:
@@ -102,7 +94,7 @@ class ActorRows:
 
 class Rows:
     """
-    The versions of the in-memory store by dot (write id), in a stable scan order.
+    The versions of the in-memory store by dot, in a stable scan order.
 
     Actors come in the order in which the store first saw them.  An actor that was
     forgotten and returns comes last.
@@ -126,7 +118,7 @@ class Rows:
         of_actor.add(counter, row)
 
     def drop(self, dot: Dot) -> None:
-        """Remove the version with this dot (write id), which must be in the index."""
+        """Remove a version, which must be stored."""
         of_actor = self._actors[dot[0]]
         of_actor.drop(dot[1])
         self._emptied = self._emptied or not of_actor.rows
@@ -136,27 +128,22 @@ class Rows:
             self.drop(dot)
 
     def forget_empty_actors(self) -> None:
-        """
-        Drop the index entries of writers (actors) that have no stored versions left;
-        call it only while no scan cursor is in use.
-        """
+        """Forget actors without versions; call it only while no cursor is in use."""
         if self._emptied:
             self._actors = {a: rows for a, rows in self._actors.items() if rows.rows}
             self._emptied = False
 
     def cursor(self, dot: Dot) -> Cursor:
         """
-        Return the cursor at which a scan of the in-memory store finds the version with
-        this dot (write id).  The version must be stored.
+        Return the scan position of the version with this dot, which must be stored.
         """
         return Cursor(self._actors[dot[0]].number << _COUNTER_BITS | dot[1])
 
     def ordered(self, vector: VersionVector) -> list[tuple[Cursor, Actor, ActorRows]]:
         """
-        Return the writers (actors) of a version vector that have versions in the
-        in-memory store, in the order in which a scan visits them.
+        Return the actors of a vector that have stored versions, in scan order.
 
-        :returns: for each the scan position before its first version, its name, and its
+        :returns: for each the cursor before its first version, its name and its
             versions.
         """
         found = []
@@ -168,10 +155,7 @@ class Rows:
         return sorted(found, key=lambda x: x[0])
 
     def after(self, upto: VersionVector, after: Cursor) -> Iterator[tuple[Cursor, Row]]:
-        """
-        Continue a scan of the in-memory store after the cursor ``after``: yield cursor
-        and row of each version that the version vector ``upto`` covers.
-        """
+        """Yield each version behind ``after`` that ``upto`` covers, with its cursor."""
         for first, actor, of_actor in self.ordered(upto):
             for counter, row in of_actor.between(after - first, upto[actor]):
                 yield Cursor(first | counter), row
@@ -183,11 +167,7 @@ class Rows:
         versions_max: int,
         loses: Callable[[Version], bool],
     ) -> tuple[Pasts | None, Cursor] | None:
-        """
-        Return the next range of versions whose causal history compaction can drop.
-
-        This implements ``Storage.pasts``.
-        """
+        """Implement ``Storage.pasts``."""
         for first, actor, of_actor in self.ordered(upto):
             above = max(after - first, 0)
             rows = (r for _, r in of_actor.between(above, upto[actor]) if not r.stage)
@@ -200,18 +180,12 @@ class Rows:
         return None
 
     def within(self, pasts: Pasts, loses: Callable[[Version], bool]) -> list[Dot]:
-        """
-        Return the dots (write ids) of the versions whose causal history compaction
-        drops in bulk, within ``pasts``, a range of one writer's versions.
-        """
+        """Return the dots of the versions whose pasts a range would drop."""
         of_actor = self._actors.get(pasts.actor, ActorRows(0))
         rows = [row for _, row in of_actor.between(pasts.above, pasts.last)]
         return [r.version.dot for r in rows if loses(r.version) and not r.stage]
 
 
 def without_value(version: Version) -> Version:
-    """
-    Return a version with the placeholder ``UNREAD`` for its value, for a scan that
-    lists only keys.  A tombstone stays one.
-    """
+    """Return a version with the value ``UNREAD``; a tombstone stays one."""
     return replace(version, value=None if version.value is None else UNREAD)

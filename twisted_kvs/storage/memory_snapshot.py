@@ -28,7 +28,7 @@ class MemorySnapshot(Snapshot):
     """
     A read-only view of a ``MemoryStorage`` at one commit.
 
-    It reads the rows of the store itself, and keeps those that are removed later.
+    It reads the store's own index, and keeps the versions that are removed later.
     """
 
     def __init__(
@@ -38,11 +38,7 @@ class MemorySnapshot(Snapshot):
         tally: Tally,
         on_close: Callable[[MemorySnapshot], None],
     ) -> None:
-        """
-        Create a snapshot of the in-memory store at its last commit.
-
-        :param tally: a frozen copy of the store's checksum and counts.
-        """
+        """:param tally: a frozen copy of the store's checksum and counts."""
         self._on_close = on_close
         self._state = state
         self._tally = tally
@@ -96,8 +92,7 @@ class MemorySnapshot(Snapshot):
 
     def keep(self, row: Row) -> None:
         """
-        Save a row that the in-memory store is about to remove or replace, if it is part
-        of this snapshot, so that the snapshot's content does not change.
+        Keep a version that the store removes or replaces, if this snapshot shows it.
         """
         if self._sees(row):
             # Keep the first row: a version may lose its past, and be removed later.

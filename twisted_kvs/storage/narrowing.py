@@ -1,11 +1,10 @@
 """
-Copy a store with only some of its keys, to split it into groups (shards).
+Copy a store with only some of its keys, to split it into groups.
 
-The copy has the whole state record: all version vectors, the view, retired actors, and
-the records of lost writes (cuts).  Of its own keys it has the versions and the records
-of compacted deletes (graves).  It keeps the received deltas that are not merged yet
-(valid stages and their fences).  To its replica the writes of other keys look like
-writes that were overwritten.
+The copy has the whole state record: all version vectors, the view, retired actors and
+cuts.  Of its own keys it has the versions and the graves.  It keeps the valid stages
+and their fences.  To its replica the writes of other keys look like writes that were
+overwritten.
 
 Invariants: checksum and counts of the copy match its rows (R17).  Damage is never
 hidden: a row keeps its hash, and a database whose keys or checksum are wrong is not
@@ -74,10 +73,7 @@ class _Count:
         self._hash ^= version_hash & HASH_MASK
 
     def tally(self, whole: Tally) -> Tally:
-        """
-        Return the checksum and version counts for one part of a split store, from the
-        rows added so far; ``whole`` has those of the original store.
-        """
+        """Return checksum and counts for a store with only these rows of ``whole``."""
         fenced = whole.active_fences
         return Tally(
             serial=whole.serial,
@@ -186,10 +182,7 @@ class _Copy:
         self._execute("INSERT INTO main.gone VALUES (?, ?)", (dot, key))
 
     def add_row(self, dot: int, stage: int, version_hash: int) -> None:
-        """
-        During a split of a store into groups (shards), assign a row of the original
-        database to this new one; the next ``copy_rows`` copies it.
-        """
+        """Select a row of the source database for the next ``copy_rows``."""
         self._dots.append(dot)
         self._count.add(stage, version_hash)
 
@@ -219,9 +212,7 @@ def _fill(
     place_of: Callable[[str], int],
 ) -> Iterator[int]:
     """
-    Split a store into groups (shards): copy each version to the new database that owns
-    its key, except those of partly received anti-entropy transfers.  Yield the number
-    of versions copied in each batch.
+    Copy each visible row to the target for its key; yield the count of each batch.
     """
     # A record has only the version vector (claim) of a full join's fence.  Its list of
     # live dots is in the table "listed", and is not needed here.

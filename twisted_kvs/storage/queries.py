@@ -83,10 +83,7 @@ def insert_rows(
     rows: Sequence[tuple[object, ...]],
     at_once: int,
 ) -> None:
-    """
-    Insert many rows with the SQL prefix ``statement``, at most ``at_once`` in each
-    statement: versions (``INSERT``), or records of compacted deletes (``BURY``).
-    """
+    """Run ``INSERT`` or ``BURY`` for rows, at most ``at_once`` in each statement."""
     for done in range(0, len(rows), at_once):
         chunk = rows[done : done + at_once]
         places = [f"({', '.join('?' * len(chunk[0]))})"] * len(chunk)

@@ -20,10 +20,7 @@ T = TypeVar("T")
 
 
 class DatabaseReader(Protocol):
-    """
-    What the decorator ``reads`` needs of a store or snapshot: a way to report that a
-    read has found the SQLite database damaged, so that the node stops.
-    """
+    """What the decorator ``reads`` needs of a store or snapshot."""
 
     def cannot_read(self, error: sqlite3.DatabaseError) -> None:
         """React to a read that has found the database damaged: the node must stop."""

@@ -1,10 +1,9 @@
 """
 Convert versions to rows of the database and back.
 
-Invariant: the primary key of a row is its dot (the id of the write), ``number of the
-actor << 43 | counter``.  So the versions of an actor are stored next to each other, in
-the order of their counters: deltas are read sequentially, and appending does not split
-pages.
+Invariant: the primary key of a row is its dot, ``number of the actor << 43 | counter``.
+So the versions of an actor are stored next to each other, in the order of their
+counters: deltas are read sequentially, and appending does not split pages.
 
 A store numbers actors from 1 in the order in which it first sees them.  A number is
 never reused, not even after the last version of its actor is gone.
@@ -34,9 +33,8 @@ HASH_MASK = 2**64 - 1
 Row: TypeAlias = tuple[int, str, bytes, int, bytes | None, int, int, int, int]
 """The columns of the table ``version``, in its order."""
 Columns: TypeAlias = tuple[int, bytes | int, int, bytes | None, int, int | None]
-"""The SQLite columns that make a version, without its key: dot (write id), value,
-timestamp, past (causal history), expiry and hash.  An integer in place of the value
-refers to a large value that is stored separately, in pieces."""
+"""The columns that make a version, without its key: dot, value, ts, past, expires and
+hash.  An integer in place of the value refers to its pieces."""
 
 _encode_past = msgspec.msgpack.Encoder().encode
 _decode_past = msgspec.msgpack.Decoder(list[int]).decode
@@ -44,7 +42,7 @@ _decode_past = msgspec.msgpack.Decoder(list[int]).decode
 
 class ActorNumbers:
     """
-    Maps actors (writing processes) to small numbers, and converts versions to rows.
+    Maps actors to small numbers, and converts versions to rows.
 
     Each thread has its own instance, a cache of the table ``actor``.
 
@@ -60,8 +58,7 @@ class ActorNumbers:
         on_damage: Callable[[Dot], None] = lambda dot: None,
     ) -> None:
         """
-        Load the table that maps writers (actors) to the small numbers used in SQLite
-        rows.  It is read through ``connection``, now and when it grows.
+        Read the table of actors through ``connection``, now and when it grows.
 
         :param on_damage: called when a version is read that does not match its hash.
         """
@@ -70,21 +67,15 @@ class ActorNumbers:
         self._numbers: dict[Actor, int] = {}
         self._names: dict[int, Actor] = {}
         self._last = self._stored = self._settled = 0
-        """Rows name a writer (actor) by a small number; these show which numbers still
-        have to be saved in the table ``actor``.  ``_last`` is the greatest assigned,
-        ``_stored`` the greatest in the table, and ``_settled`` the greatest there when
-        ``find_stored`` last checked after a transaction."""
+        """Three actor numbers: the greatest that is assigned, the greatest in the
+        table, and the greatest in the table when ``find_stored`` last looked."""
         self._last_past: tuple[VersionVector, bytes | None] = {}, None
-        """The last past (causal history) that was encoded, and its encoding.  A cache:
-        the versions of a batch have the same past."""
+        """The last past that was encoded, cached: the versions of a batch share one."""
         self._prefetched: Prefetched = {}
         self.refresh()
 
     def offer(self, prefetched: Prefetched) -> None:
-        """
-        Cache large values that another thread has read ahead, so that ``unpack`` need
-        not read them from disk.  They replace the values cached before.
-        """
+        """Let ``unpack`` use these large values, in place of those offered before."""
         self._prefetched = prefetched
 
     def refresh(self) -> None:
@@ -99,30 +90,24 @@ class ActorNumbers:
             self._last = max(number, self._last)
 
     def name(self, number: int) -> Actor:
-        """
-        Return the actor (writing process) for which a number in a stored row stands.
-        """
+        """Return the actor of a number that a stored row contains."""
         if number not in self._names:
             self.refresh()
         return self._names[number]
 
     def named(self, dot: int) -> Dot:
-        """Return the dot (actor, counter) that a row's integer primary key encodes."""
+        """Return the dot that a row's primary key encodes."""
         return self.name(dot >> COUNTER_BITS), dot & STORED_COUNTER_MAX
 
     def find(self, actor: Actor) -> int | None:
-        """
-        Return the small number that stands for a writer (actor) in SQLite rows; None if
-        the store has not given it one.
-        """
+        """Return the number that stands for an actor in rows; None if it has none."""
         if actor not in self._numbers:
             self.refresh()
         return self._numbers.get(actor)
 
     def assign(self, actor: Actor) -> int:
         """
-        Return the small number that stands for a writer (actor) in SQLite rows, and
-        assign one if it has none.  Only the thread that commits may call this.
+        Return an actor's number, a new one if needed; for the writing thread only.
         """
         number = self._numbers.get(actor)
         if number is None:
@@ -136,17 +121,11 @@ class ActorNumbers:
 
     @property
     def has_new(self) -> bool:
-        """
-        Whether a writer (actor) was given a number, for use in SQLite rows, that the
-        next commit still has to save in the table ``actor``.
-        """
+        """Whether actors have been numbered that are not in the database yet."""
         return self._stored < self._last
 
     def store_new(self) -> None:
-        """
-        Save the numbers newly assigned to writers (actors) in the table ``actor``, in
-        the current transaction.  This includes those of a rolled back transaction.
-        """
+        """Insert newly numbered actors in this transaction, also after a rollback."""
         new = range(self._stored + 1, self._last + 1)
         if new:
             self._connection.executemany(
@@ -154,11 +133,7 @@ class ActorNumbers:
             )
 
     def find_stored(self) -> None:
-        """
-        Check which of the numbers assigned to writers (actors) have reached the table
-        ``actor``, so that the rest are saved later.  Call it after a commit or
-        rollback.
-        """
+        """Re-read which actors are in the database; call after a commit or rollback."""
         if self._settled == self._last:
             return
         query = "SELECT ifnull(max(id), 0) FROM actor"
@@ -166,10 +141,7 @@ class ActorNumbers:
         self._settled = self._stored
 
     def dot(self, dot: Dot) -> int | None:
-        """
-        Return the SQLite primary key for a dot (write id); None if no row can have it,
-        because its writer is unknown to this store or its counter is too great.
-        """
+        """Return the primary key for a dot; None if no row can have it."""
         number = self._numbers.get(dot[0])
         if number is None or dot[1] > STORED_COUNTER_MAX:
             return None
@@ -208,11 +180,10 @@ class ActorNumbers:
 
     def _pack_past(self, version: Version) -> bytes | None:
         """
-        Encode a version's causal history for the SQLite column ``past``, as pairs of
-        writer (actor) number and counter.
+        Encode a past as pairs of actor and counter.
 
-        For a tombstone that an eviction wrote, writer, counter and timestamp of each
-        evicted version follow, and then the negated count of those versions.
+        An eviction's tombstone appends actor, counter and timestamp of each evicted
+        version, and their negated count.
         """
         flat: list[int] = []
         for actor, counter in version.past.items():
@@ -267,11 +238,7 @@ class ActorNumbers:
         return msgspec.structs.replace(version, value=DAMAGED)
 
     def unpack_past(self, packed: bytes | None) -> tuple[dict[Actor, int], Evicted]:
-        """
-        Decode the SQLite column ``past``: return the version's causal history and, for
-        a tombstone that an eviction wrote, the ids and timestamps of the evicted
-        versions.
-        """
+        """Return the past of a row, and the versions that it has evicted."""
         if packed is None:
             return {}, ()
         try:
@@ -301,9 +268,7 @@ class ActorNumbers:
         self, wanted: VersionVector, known: VersionVector
     ) -> list[tuple[int, int]]:
         """
-        Return the primary key ranges of writes in ``wanted`` but not in ``known``.
-
-        Both are version vectors.
+        Return the primary key ranges that ``wanted`` covers, but not ``known``.
 
         :returns: pairs of primary keys, ascending and without overlap.  A range begins
             after its first key and includes its last.

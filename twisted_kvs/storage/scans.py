@@ -1,7 +1,4 @@
-"""
-SQL scans of a store: its versions without their values, for eviction (R45); the size of
-its data; and the incoming deltas (stages) that have rows.
-"""
+"""SQL that surveys a store: its outlines (R45), its size and its stages."""
 
 from __future__ import annotations
 
@@ -32,19 +29,13 @@ _SIZES = select_stored(f"CAST(key AS BLOB), {LENGTH}, expires, stage", "1")
 def scan(
     connection: sqlite3.Connection, query: str, bounds: tuple[int, int]
 ) -> list[Outline]:
-    """
-    Run a query that lists version metadata by write id (``BY_DOT``) or by expiry
-    (``BY_EXPIRY``); return its first rows, up to the limits for one query.
-    """
+    """Return the first outlines of ``BY_DOT`` or ``BY_EXPIRY``."""
     with closing(connection.execute(query, bounds)) as rows:
         return first_outlines(Outline(*row) for row in rows)
 
 
 def with_usage(connection: sqlite3.Connection, record: Record) -> Record:
-    """
-    Return a commit's metadata record with the size of the store's versions filled in;
-    if the record lacks it, measure it by reading all rows.
-    """
+    """Return a record with the size of its versions; read all rows if it lacks that."""
     visible = {0, *dict(record.valid)}
     usage = record.usage or measure(
         (key.decode(errors="replace"), length, expires)
@@ -55,7 +46,7 @@ def with_usage(connection: sqlite3.Connection, record: Record) -> Record:
 
 
 def stored_stages(connection: sqlite3.Connection) -> list[int]:
-    """Return the numbers of the incoming deltas (stages) that have rows on disk."""
+    """Return the stages that have rows."""
     # Each query jumps to the next stage in the index.  SELECT DISTINCT would read
     # all rows, and a stage may have a million.
     found: list[int] = []

@@ -44,29 +44,20 @@ _VALUE = select_stored("value", "dot = ?1")
 
 
 class Source(DatabaseReader, Protocol):
-    """
-    What a snapshot needs of the SQLite store that made it: decoding rows and primary
-    keys, reporting damage, and taking back the snapshot's connection.
-    """
+    """The methods of a store that its snapshots use."""
 
     def unpack(
         self, key: str, columns: Columns, snapshot: sqlite3.Connection | None
     ) -> Version:
-        """
-        Convert an SQLite row to a version, and verify its checksum; see
-        ``ActorNumbers.unpack``.
-        """
+        """Convert a row to a version; see ``ActorNumbers.unpack``."""
 
     def named(self, dot: int) -> Dot:
-        """Return the dot (actor, counter) that a row's primary key encodes."""
+        """Return the dot that a row's primary key encodes."""
 
     def spans(
         self, wanted: VersionVector, known: VersionVector
     ) -> list[tuple[int, int]]:
-        """
-        Return the ranges of SQLite primary keys for the writes that the version vector
-        ``wanted`` covers and the version vector ``known`` does not: those a peer lacks.
-        """
+        """Return the primary key ranges that ``wanted`` covers, but not ``known``."""
 
     def give_back(
         self, snapshot: SqliteSnapshot, connection: sqlite3.Connection
@@ -86,8 +77,7 @@ class SqliteSnapshot(Snapshot):
         tally: Tally,
     ) -> None:
         """
-        Make a snapshot of the SQLite store from a connection with an open read
-        transaction; the snapshot owns the connection until it is closed.
+        Take over a connection with an open read transaction.
 
         :param record: the metadata of the commit that the transaction shows.
         :param tally: the store's checksum and counts after that commit.

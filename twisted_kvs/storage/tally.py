@@ -1,9 +1,7 @@
 """
-The checksum of a store, its number of versions, and the progress of incoming deltas.
+The checksum of a store, its number of versions, and the progress of its stages.
 
-Both stores keep these counts in a ``Tally``.  An incoming delta is collected in a
-*stage*, becomes visible when that is *valid*, and is then *folded* into the ordinary
-versions; ``api.py`` explains this, and the *fences* of full joins.
+Both stores keep these counts in a ``Tally``.  ``api.py`` explains stages and fences.
 
 Invariant: after every commit ``live_hash`` is the XOR of ``version_hash`` over all
 visible versions (R17), and the counts match the stored versions.  A version is visible
@@ -23,41 +21,30 @@ from twisted_kvs.core.replica.state import CommitResult
 
 @dataclass(frozen=True, slots=True)
 class Filling:
-    """
-    The counts of the versions received so far in a large anti-entropy transfer.
-
-    They stay out of the store's own counts and checksum until the transfer is complete.
-    """
+    """The counts of a stage that is being filled, kept apart until it is valid."""
 
     rows: int = 0
     usage: Usage = NO_USAGE
     hash: int = 0
-    """XOR of the hashes of the versions received so far in a large anti-entropy
-    transfer; it goes into the store's checksum when the transfer is complete."""
+    """XOR of the versions' hashes; it joins the checksum when the stage is valid."""
     incomplete: bool = False
-    """Whether another anti-entropy transfer has taken over some of the versions
-    received in this one.  This one then has gaps, and must never become visible."""
+    """Whether another stage has taken versions of this one, which then has gaps and
+    must never become valid."""
 
 
 @dataclass(frozen=True, slots=True)
 class ActiveFence:
-    """
-    The unfinished cleanup after a full join, a resync with all of a peer's versions.
-
-    The store removes, in slices, the local versions that the sender has overwritten or
-    deleted.  ``fence`` says which these are; reads skip them meanwhile.
-    """
+    """A fence whose doomed versions the store still removes, in slices."""
 
     fence: Fence
     searched: int = -1
-    """How far the scan has come that removes, after a full resynchronisation from a
-    peer, the local versions that the peer no longer has: a cursor, -1 at the start."""
+    """How far the scan for doomed versions has come: a cursor, -1 at the start."""
 
 
 @dataclass(slots=True)
 class Tally:
     """
-    A store's checksum and version counts, also for each incoming delta.
+    A store's checksum and version counts, also for each stage.
 
     The store changes a copy during a commit, so that a failed commit has no effect.
     """
@@ -67,15 +54,12 @@ class Tally:
     live_hash: int = 0
     visible: int = 0
     usage: Usage = NO_USAGE
-    """The bytes of data and of tombstones in the store, without partly received
-    deltas."""
+    """The size of the visible versions."""
     valid: dict[int, int] = field(default_factory=dict)
-    """For each completely received delta (valid stage), the oldest first: how many of
-    its versions are not merged into the ordinary ones yet."""
+    """For each valid stage, the oldest first: how many versions are left to fold."""
     active_fences: dict[int, ActiveFence] = field(default_factory=dict)
-    """For each full resynchronisation from a peer, by transfer number (stage): the
-    unfinished removal of local versions that the peer no longer has.  Until that ends,
-    the transfer also stays in ``valid``, even if all its versions are merged."""
+    """By stage.  Such a stage stays in ``valid``, even if all its versions are
+    folded."""
     filling: dict[int, Filling] = field(default_factory=dict)
 
     @property
@@ -85,12 +69,12 @@ class Tally:
 
     @property
     def rows(self) -> int:
-        """The number of all stored versions, also those of partly received deltas."""
+        """The number of all stored versions, also the invisible ones."""
         return self.visible + sum(filling.rows for filling in self.filling.values())
 
     @property
     def staged_bytes(self) -> int:
-        """The size of the versions of partly received deltas."""
+        """The size of the versions in stages that are being filled."""
         return sum([x.usage.data + x.usage.tombstones for x in self.filling.values()])
 
     def copy(self) -> Tally:
@@ -106,10 +90,7 @@ class Tally:
 
     def shows(self, stage: int) -> bool:
         """
-        Whether reads see the versions stored under the transfer number ``stage``.
-
-        They see ordinary versions (0) and those of complete anti-entropy transfers,
-        except for versions that a full resynchronisation found deleted.
+        Whether a stage is 0 or valid: reads see its versions, unless they are doomed.
         """
         return not stage or stage in self.valid
 
@@ -118,11 +99,9 @@ class Tally:
 
     def claims(self, dot: Dot) -> bool:
         """
-        Whether the write ``dot`` falls under the unfinished cleanup after a full
-        resynchronisation, because the sender had seen it.
+        Whether the sender of an active fence had seen this dot.
 
-        The stores assert that they insert no such version, which the cleanup could
-        remove.
+        The stores assert that they insert no such version, which the fence could doom.
         """
         return any(covers(s.fence.claim, dot) for s in self.active_fences.values())
 
@@ -130,8 +109,7 @@ class Tally:
         self, stage: int, *, rows: int, joined_hash: int, usage: Usage
     ) -> None:
         """
-        Update the store's counts and checksum for added versions: ordinary ones
-        (``stage`` 0), or those of an anti-entropy transfer that is still arriving.
+        Count added versions: ordinary ones (stage 0), or those of a stage that fills.
 
         :param rows: how many.
         :param joined_hash: the XOR of their hashes, 64 bits.
@@ -145,11 +123,7 @@ class Tally:
             self._fill(stage, rows, joined_hash, usage)
 
     def count_removed(self, stage: int, version_hash: int, usage: Usage) -> None:
-        """
-        Take a removed version out of the store's checksum and counts, or out of those
-        of the anti-entropy transfer (``stage``) that is still arriving with it.  If
-        that transfer was abandoned, its counts are gone already.
-        """
+        """Take a version out of checksum and counts, unless its stage was dropped."""
         if self.shows(stage):
             self.usage += -usage
             self.visible -= 1
@@ -161,25 +135,20 @@ class Tally:
 
     def mark_incomplete(self, stage: int) -> None:
         """
-        Record that another transfer has taken over versions of a partly received delta,
-        which therefore must never become visible.
+        Record that a stage has lost versions to another, and so cannot become valid.
         """
         if stage in self.filling:
             self.filling[stage] = replace(self.filling[stage], incomplete=True)
 
     def count_folded(self, stage: int, rows: int) -> None:
-        """
-        Record progress in merging a received delta into the store: ``rows`` of its
-        versions have become ordinary ones, or were removed.
-        """
+        """Count versions of a valid stage that became ordinary ones or were removed."""
         self.valid[stage] -= rows
         assert self.valid[stage] >= 0
         self._end(stage)
 
     def count_searched(self, stage: int, upto: int | None) -> None:
         """
-        Record how far the store has come in removing the versions that a full
-        resynchronisation found deleted, so that the next slice continues there.
+        Record how far the scan for the versions that a fence dooms has come.
 
         :param upto: a position in the store's order of dots; None: all are removed.
         """
@@ -193,12 +162,11 @@ class Tally:
 
     def validate(self, stage: int, fence: Fence | None = None) -> None:
         """
-        Count a completely received delta as visible: its stage becomes *valid*.
+        Make a stage valid, so that its versions count as visible.
 
         The caller first removes the staged versions that the replica already has.
 
-        :param fence: the sender's list of live versions, if the delta is a full join;
-            active until the obsolete local versions are removed.
+        :param fence: of a full join; active until its doomed versions are removed.
         :raises RuntimeError: if another stage took versions of this one.
         """
         now = self.filling.pop(stage, Filling())
@@ -213,7 +181,7 @@ class Tally:
             self.active_fences[stage] = ActiveFence(fence)
 
     def drop(self, stage: int) -> None:
-        """Forget the counts of a partly received delta that is abandoned."""
+        """Forget the counts of a stage that is abandoned before it is valid."""
         assert stage not in self.valid, "a valid stage is folded, not dropped"
         self.filling.pop(stage, None)
 

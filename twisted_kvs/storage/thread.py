@@ -30,20 +30,13 @@ class CallRunner(Protocol):
     """Runs a store's blocking calls one after the other, in the order given."""
 
     def run(self, call: Callable[[], T]) -> Deferred[T]:
-        """
-        Run a blocking function of the store, such as a commit, after those given
-        earlier.  The Deferred fires on the caller's thread with its result or
-        exception.
-        """
+        """Run ``call``; fires on the caller's thread with its result or exception."""
 
     def run_beside(self, call: Callable[[], T]) -> Deferred[T]:
         """Run ``call`` on a separate thread, so that other calls do not wait for it."""
 
     def stop(self) -> Deferred[None]:
-        """
-        Shut down the runner of a store's blocking functions: accept no more.  The
-        Deferred fires when those given to ``run`` have returned.
-        """
+        """Accept no more calls; fires when those given to ``run`` have returned."""
 
 
 class StoreThread:
@@ -70,10 +63,7 @@ class StoreThread:
         return done
 
     def stop(self) -> Deferred[None]:
-        """
-        End the store's writing thread once its queued functions have run; a later
-        ``run`` would start a new thread.
-        """
+        """End the thread after the calls so far; another call would start a new one."""
         thread, self._thread = self._thread, None
         if thread is None:
             return succeed(None)
@@ -112,19 +102,13 @@ class CallersThread:
     """Runs every function at once on the caller's thread, for tests and simulations."""
 
     def run(self, call: Callable[[], T]) -> Deferred[T]:
-        """
-        Run a blocking function of the store at once, without a thread, for tests and
-        simulations.  The returned Deferred has fired already.
-        """
+        """Run ``call`` now; the Deferred has fired already."""
         return maybeDeferred(call)
 
     def run_beside(self, call: Callable[[], T]) -> Deferred[T]:
-        """
-        Run at once what a real store runs on an extra thread, for tests and
-        simulations.  The returned Deferred has fired already.
-        """
+        """Run ``call`` now; the Deferred has fired already."""
         return maybeDeferred(call)
 
     def stop(self) -> Deferred[None]:
-        """Do nothing: this runner for tests and simulations has no thread to stop."""
+        """Do nothing: all calls have returned."""
         return succeed(None)

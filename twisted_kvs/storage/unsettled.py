@@ -1,7 +1,5 @@
 """
-SQL for compaction: find tombstones and rows with causal history, and drop the history.
-
-A version's causal history is its *past*, a version vector (R9, R11).
+SQL for compaction: find tombstones and rows with a past, and drop pasts (R9, R11).
 """
 
 from __future__ import annotations
@@ -28,17 +26,15 @@ _LOSES_BY_RANGE = (
     f" OR {LENGTH} BETWEEN 1 AND {RANGE_VALUE_BYTES_MAX}"
     f" AND substr(value, 1, 1) != x'{CRDT.hex()}')"
 )
-"""The SQL condition for rows whose causal history can be dropped without a look at
-their key: short rows that hold no CRDT.  It mirrors ``compaction.loses_by_range``."""
+"""The SQL condition for rows whose past can be dropped without a look at their key:
+short rows that hold no CRDT.  It mirrors ``compaction.loses_by_range``."""
 _TOMBSTONES = select_stored("1", "key = own.key AND length(value) = 0")
 _NO_EVICTION = (
     "CASE WHEN EXISTS (SELECT 1 FROM meta WHERE name = 'evictions')"  # noqa: S608  # constant
     f" THEN NOT EXISTS ({_TOMBSTONES}) ELSE 1 END"
 )
-"""An SQL condition for compaction's bulk removal of causal history: the row's key has
-no tombstone, which might be one that an eviction wrote.  Other rows are left out.  The
-row has the alias ``own``.  A store that never had an eviction's tombstone skips the
-search (R45)."""
+"""The SQL condition that the key of the row ``own`` has no tombstone that might name
+evicted versions (R45).  A store that never had such a tombstone saves the search."""
 
 
 def _select(columns: str, where: str) -> str:
@@ -62,7 +58,7 @@ _FORGET_DOTS = (
 
 
 class UnsettledRows:
-    """Compaction's queries for rows that have causal history or are tombstones."""
+    """Compaction's queries for rows that have a past or are tombstones."""
 
     def __init__(self, connection: sqlite3.Connection, actors: ActorNumbers) -> None:
         self._execute, self._actors = connection.execute, actors
@@ -76,11 +72,9 @@ class UnsettledRows:
         self, upto: VersionVector, after: Cursor, stages: Sequence[int], limit: int
     ) -> Iterator[tuple[int, str, int]]:
         """
-        Yield primary key, key and value length of the rows that compaction still has to
-        clean up: tombstones, and versions with causal history.
+        Yield primary key, key and value length of the rows that need compaction.
 
-        :param limit: the most rows for each writer (actor) in each of ``stages``, the
-            numbers of anti-entropy transfers; 0 stands for the ordinary versions.
+        :param limit: the most rows for each actor and stage.
         """
         for span in self._spans(upto, after):
             yield from heapq.merge(
@@ -93,11 +87,7 @@ class UnsettledRows:
     def pasts(
         self, upto: VersionVector, after: Cursor, versions_max: int
     ) -> tuple[Pasts | None, Cursor] | None:
-        """
-        Return the next range of versions whose causal history compaction can drop.
-
-        This implements ``Storage.pasts``.
-        """
+        """Implement ``Storage.pasts``."""
         for above, last in self._spans(upto, after):
             (end,) = self._execute(_END, (0, above, last, versions_max)).fetchone()
             if end is None:
@@ -112,14 +102,12 @@ class UnsettledRows:
 
     def note_evictions(self) -> None:
         """
-        Record in the database that it may have tombstones written by eviction.  From
-        then on, compaction's bulk removal of causal history skips keys with a
-        tombstone.
+        Record that the store may have tombstones of evictions; see ``_NO_EVICTION``.
         """
         self._execute("INSERT OR IGNORE INTO meta VALUES ('evictions', x'')")
 
     def forget_range(self, pasts: Pasts) -> int:
-        """Drop the causal history of a range of versions; return how many had one."""
+        """Drop the pasts of a range of versions; return how many had one."""
         span = [self._actors.dot((pasts.actor, n)) for n in (pasts.above, pasts.last)]
         return sum(
             self._execute(_FORGET_RANGE % table, (0, *span)).rowcount
@@ -128,7 +116,7 @@ class UnsettledRows:
 
     def forget(self, dots: bytes) -> int:
         """
-        Drop the causal history of rows, and return how many had one.
+        Drop the pasts of rows, and return how many had one.
 
         :param dots: their primary keys, as a JSON list.
         """
