@@ -30,25 +30,18 @@ class Moment(NamedTuple):
     wall_us: float
 
     def before(self, other: Moment) -> bool:
-        """
-        Return whether this point in time is earlier than ``other`` by the monotonic
-        clock or by the wall clock.
-        """
+        """Return whether this moment is earlier than ``other`` by either clock."""
         return self.steady_s < other.steady_s or self.wall_us < other.wall_us
 
 
 NEVER = Moment(-math.inf, -math.inf)
 NO_AUTH_FILE = (b"",)
-"""The auth file fingerprints (``Runtime.auth_marks``) of a node without an auth file,
-whose clients need no token."""
+"""The ``Runtime.auth_marks`` of a node whose clients need no token."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Runtime:
-    """
-    The identity, settings, clocks and random generator of one node's process; given to
-    every part of the node.
-    """
+    """The environment of one node's process; given to every part of the node."""
 
     me: Name
     boot_id: int
@@ -66,23 +59,20 @@ class Runtime:
     """The newest protocol version that this program speaks; simulated nodes may have an
     older one."""
     holds: Callable[[str], bool] | None = None
-    """Returns whether a key belongs to this node's group (shard); None: every key
-    does."""
+    """Returns whether a key belongs to this node's group; None: every key does."""
     auth_marks: Callable[[], Sequence[bytes]] = lambda: NO_AUTH_FILE
     """Returns fingerprints of this node's auth file, to detect peers with a different
     one.  The first is sent as ``Header.auth``; the others are what a node with the same
     file sends if it signs with another of the cluster's secrets."""
     now: Callable[[], float] = field(init=False)
-    """The function that returns this node's monotonic time, in seconds."""
+    """Returns monotonic seconds."""
     turn: TurnBudget = field(init=False)
     """The time budget for clients' commands in each turn of the reactor."""
     stalls: Stalls = field(init=False)
 
     def __post_init__(self) -> None:
         """
-        Create the node's time budget per reactor turn and its detector of process
-        stalls.  ``now`` is bound directly to the clock's method for speed, as every
-        request calls it.
+        Bind ``now`` directly to the clock's method, because every request calls it.
         """
         object.__setattr__(self, "now", self.clock.seconds)
         object.__setattr__(self, "turn", TurnBudget(self.clock))
@@ -90,18 +80,11 @@ class Runtime:
         object.__setattr__(self, "stalls", stalls)
 
     def moment(self, ago_s: float = 0.0) -> Moment:
-        """
-        Return the time ``ago_s`` seconds ago by both the monotonic and the wall clock,
-        so that an age measured from it includes pauses of a virtual machine.
-        """
+        """Return the present moment, or an earlier one."""
         return Moment(self.now() - ago_s, self.wall_us() - ago_s * 1e6)
 
     def passed_s(self, since: Moment) -> float:
-        """
-        Return the seconds that have passed since a point in time, by the monotonic or
-        the wall clock, whichever shows more.  Only the wall clock shows a pause of a
-        virtual machine.
-        """
+        """Return the seconds since a moment, by the clock that shows more."""
         return max(
             self.now() - since.steady_s, (self.wall_us() - since.wall_us) / 1e6, 0.0
         )

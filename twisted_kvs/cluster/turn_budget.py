@@ -15,8 +15,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 TURN_BUDGET_S = 0.03
-"""The seconds that clients' commands may take in one turn of the reactor (event loop).
-It is long enough for a pipeline of 500 commands, which should share one commit."""
+"""Long enough for a pipeline of 500 commands, which should share one commit."""
 REST_SHARE, REST_MAX_S = 0.1, 0.01
 """After a reactor turn that took over twice its budget, commands pause for this share
 of the turn's duration, up to the maximum.  An answer to a peer needs several turns,
@@ -26,20 +25,15 @@ LAG_WINDOW_S = 2.0
 
 
 class TurnBudget:
-    """
-    Limits the time that clients' commands take in one reactor turn, and queues the work
-    that must wait for a later turn.
-    """
+    """The budget of the current turn, and the work that waits for a later one."""
 
     def __init__(self, clock: IReactorTime) -> None:
         self._clock, self._now = clock, clock.seconds
         self._began: float | None = None
-        """When the first work for clients' commands began in this reactor turn; the
-        turn's time budget runs from then.  None if the budget is unused."""
+        """When the first work of this turn began; None if the budget is unused."""
         self._queue: deque[Callable[[], object]] = deque()
         self._held: list[Callable[[], object]] | None = None
-        """The clients' work that was enqueued while ``hold`` pauses all such work; None
-        if it is not paused."""
+        """The work that was enqueued since ``hold``; None if work may begin."""
         self._lag_s = self._lag_until = 0.0
 
     @property
@@ -51,10 +45,7 @@ class TurnBudget:
         return self._lag_s if self._now() < self._lag_until else 0.0
 
     def has_time(self) -> bool:
-        """
-        Return whether this reactor turn has budget left for a piece of work; if not,
-        call ``enqueue``.
-        """
+        """Return whether a piece of work may begin now; if not, call ``enqueue``."""
         if self._held is not None:
             return False
         if self._began is not None:
@@ -65,20 +56,18 @@ class TurnBudget:
 
     def enqueue(self, work: Callable[[], object]) -> None:
         """
-        Call a function in a later reactor turn; use only after ``has_time`` has
-        returned False.
+        Call a function in a later turn; only after ``has_time`` has returned False.
         """
         (self._queue if self._held is None else self._held).append(work)
 
     def hold(self) -> None:
         """
-        Pause clients' commands: none begins until ``release``.  Work that is enqueued
-        meanwhile then runs before the work that was already waiting.
+        Let no work begin until ``release``; work enqueued meanwhile then runs first.
         """
         self._held = []
 
     def release(self) -> None:
-        """Let clients' commands begin again after ``hold`` has paused them."""
+        """Let work begin again after ``hold``."""
         self._queue.extendleft(reversed(self._held or ()))
         self._held = None
         if self._began is None:
@@ -95,8 +84,7 @@ class TurnBudget:
 
     async def keep(self) -> None:
         """
-        Wait for a later reactor turn if the time budget of this one is spent; call this
-        before each piece of work.
+        Wait for a later turn if the budget is spent; call before each piece of work.
         """
         if not self.has_time():
             await self.next_turn()
@@ -113,10 +101,7 @@ class TurnBudget:
         return lambda: now() <= until
 
     def clear(self) -> None:
-        """
-        Drop the clients' commands that are queued for a later reactor turn, as when the
-        simulator kills the node.
-        """
+        """Drop the work that waits for a later reactor turn."""
         self._queue.clear()
         self._held = None
 

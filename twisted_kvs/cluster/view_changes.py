@@ -1,6 +1,6 @@
 """
-Changes of a node's view (the list of members): merging the views of peers, and adding,
-removing and reordering members (R16).
+Changes of a node's view: merging the views of peers, and adding, removing and
+reordering members (R16).
 
 Nothing here sends messages or waits; for ``update_view``, ``requests.view`` does.
 """
@@ -22,11 +22,10 @@ from .members import Members
 
 
 class ViewChange(NamedTuple):
-    """A change of this node's view (list of members) or of the replication factor K."""
+    """A change of this node's view or of K."""
 
     commit: int
-    """The sequence number of the storage commit after which this change of the
-    cluster's members is on disk."""
+    """The number of the commit that makes the view change durable."""
     joined: bool
     """Whether this node was added to the view, and so lacks what the members have
     written."""
@@ -34,18 +33,16 @@ class ViewChange(NamedTuple):
     """Whether other nodes were removed from the view; they may have writes that no
     member has."""
     moved: bool
-    """Whether the order of the cluster's members has changed, or the replication factor
-    K was raised.  Several nodes without data may then become replicas at once, and must
-    not assume that the others have caught up."""
+    """Whether members have changed places, or K was raised.  Several nodes without
+    data may then be replicas at once, and must not take each other for caught up."""
 
 
 class ViewChanges:
-    """Changes a node's view (list of members) and its replication factor K."""
+    """Changes the view and K that a replica stores."""
 
     _log = Logger()
 
     def __init__(self, members: Members, replica: Replica) -> None:
-        """Change the view and K that ``replica`` stores."""
         self._members = members
         self._replica = replica
 
@@ -53,8 +50,7 @@ class ViewChanges:
         self, stored: ReplicaState | None, *, first_view: View, k_given: int | None
     ) -> None:
         """
-        At a node's start, reconcile the options VIEW (the list of members) and K (the
-        replication factor) with the values that the node has stored.
+        Apply the options VIEW and K of this start to the stored view and K.
 
         A stored view takes precedence over VIEW.  A K that differs from the option of
         the last start is a change by the operator: it becomes the K of all members.
@@ -100,8 +96,8 @@ class ViewChanges:
 
     def adopt(self, theirs: View, count: ReplicaCount | None) -> ViewChange | None:
         """
-        Merge a peer's view (list of members) and replication factor K into this node's,
-        unless the peer belongs to another cluster (R16).
+        Merge the view and K of a peer into this node's, unless the peer belongs to
+        another cluster (R16).
 
         :returns: the change; None if nothing has changed.
         """

@@ -18,18 +18,16 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Version
 
 LOOK_S = 0.01
-"""How often replicated writes from another site, held back to keep causal order, are
-checked for whether the writes that they depend on have arrived."""
+"""How often a push that is held back checks whether the writes before it have come."""
 
 
 async def in_causal_order(
     runtime: Runtime, replica: Replica, versions: list[Version], *, limit_s: float
 ) -> AsyncIterator[list[Version]]:
     """
-    Yield the versions that a peer has pushed, in consecutive groups, each as soon as
-    this replica has all writes that the group causally depends on.
+    Yield pushed versions in runs, each once the replica has all that it comes after.
 
-    The first versions do not wait for the last: a missing write may in turn depend on
+    The first ones do not wait for the last: a missing write may in turn come after
     them.  Versions that still wait after ``limit_s`` are left out.
     """
     until = runtime.now() + limit_s
@@ -42,10 +40,7 @@ async def in_causal_order(
 
 
 def _count_ready(versions: Sequence[Version], vv: VersionVector) -> int:
-    """
-    Count the leading versions of a peer's push that can be applied now: all writes that
-    they causally depend on are covered by ``vv`` or are part of the push.
-    """
+    """Count the leading versions of a push whose past is in ``vv`` or in the push."""
     known = join(vv, dict(version.dot for version in versions))
     # The writes of a batch have one past, so they are never divided (R21).
     waiting = (at for at, one in enumerate(versions) if not leq(one.past, known))

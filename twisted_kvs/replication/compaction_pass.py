@@ -26,40 +26,33 @@ from twisted_kvs.storage.api import START, Cursor, Expiry
 from .replica_set import ReplicaSet
 
 VISITS_PER_WRITE = 4
-"""How many keys a compaction pass must read for each new write in order to keep up.  A
-value with a TTL is read up to three times until it is gone."""
+"""How many keys a pass must read for each new write in order to keep up.  A value with
+a TTL is read up to three times until it is gone."""
 RANGE_SHARE = 10
-"""For the pacing of compaction: deleting the pasts (causal histories) of this many
-versions as one range counts as the work of reading one key; it takes less time than
-that."""
+"""Dropping the pasts of this many versions as one range counts as reading one key; it
+takes less time than that."""
 BEHIND_TURN_S = 0.25
-"""How long a compaction pass that has fallen behind the writes may keep the event loop:
-enough for a batch of 500 writes on a slow machine."""
+"""How long a pass that has fallen behind the writes may keep the event loop: enough for
+a batch of 500 writes on a slow machine."""
 SLICE_S_MAX = 0.5
-"""The most that one slice adds to the measured duration of a compaction pass.  A longer
-time means that the machine was suspended."""
+"""The most that one slice adds to the measured duration of a pass.  A longer time means
+that the machine was suspended."""
 
 
 class CompactionGoal(NamedTuple):
     """The inputs that decide what one compaction pass may remove."""
 
     stable: VersionVector
-    """The version vector of the writes that every member has confirmed (R12)."""
+    """The writes that every member has reported (R12)."""
     seal: bool
-    """Whether this node is the one that finishes deletes: it replaces tombstones that
-    every member has, and expired values, by final tombstones (seals), which every
-    replica drops later (R9)."""
+    """Whether this node is the one that writes seals (R9)."""
     due: Expiry | None
-    """The limit up to which a compaction pass replaces values whose TTL has run out by
-    tombstones: the expiry of the most recently expired version.  None: the pass does
-    not look for expired values."""
+    """The expiry of the most recently expired version, up to which the pass removes
+    values.  None: the pass does not look for expired values."""
 
 
 class Interrupted(Exception):
-    """
-    A compaction pass must end early: its inputs are outdated, or the node cannot
-    compact now.
-    """
+    """A pass must end early: its goal is outdated, or the node cannot compact now."""
 
 
 class CompactionPasses:
@@ -69,13 +62,12 @@ class CompactionPasses:
         self._runtime = runtime
         self._replica_set = replica_set
         self._versions = runtime.settings.compact_versions
-        """The limit for the versions that the next slice (one unit of work) of a
-        compaction pass reads; it adapts to how long the slices take."""
+        """Limit for the versions of the next slice; adapts to how long slices take."""
         self._resting: Deferred[None] | None = None
         self._pause: IDelayedCall | None = None
         self._writes = 0
-        """The node's count of applied writes when the compaction pass began.  The pass
-        paces itself by the writes since then."""
+        """``_count_writes`` when the pass began; it paces itself by the writes
+        since."""
         self._visits = 0.0
         self._valid: Callable[[], bool] = lambda: True
         self._turn_ends = self._slice_began = self._counted_at = 0.0
@@ -83,21 +75,18 @@ class CompactionPasses:
         """The duration of the last compaction pass."""
         self.stopped = False
         self.done: CompactionGoal | None = None
-        """The inputs of the last compaction pass that ran to its end, so that the next
-        pass can skip what has not changed; None if there is no such pass to build
-        on."""
+        """The goal of the last compaction pass that ran to its end; None if there is
+        none to build on."""
         self.examined = 0
         self.compacted = 0
-        """The work that compaction has done, for status and metrics: versions that have
-        lost their causal history, plus keys whose final tombstone (seal) was written or
-        dropped."""
+        """Pasts dropped, plus keys whose seal was written or dropped; for the
+        metrics."""
         self.seals = 0
 
     @property
     def able(self) -> bool:
         """
-        Whether compaction may run now.  It needs room on the disk, and must not run
-        while a large delta is being merged into the store.
+        Whether compaction may run now: the disk has room, and no stage is being folded.
         """
         committer = self._replica_set.committer
         return (
@@ -116,8 +105,7 @@ class CompactionPasses:
         valid: Callable[[], bool],
     ) -> None:
         """
-        Run one compaction pass: remove tombstones, expired values and causal history
-        that no member needs any more.
+        Run one pass.
 
         :param passed_us: a time that the wall clocks of all members have passed.
         :param kept_from_us: CRDTs that were emptied since this time are kept (R34).
@@ -154,8 +142,7 @@ class CompactionPasses:
 
     async def _forget_pasts(self, stable: VersionVector) -> None:
         """
-        Delete the pasts (causal histories) of small non-CRDT values that every member
-        has confirmed, a range of dots at a time (R11).
+        Drop the stable pasts of small plain values, a range of dots at a time (R11).
         """
         replica, after = self._replica_set.replica, START
         covered: list[Pasts] = []
@@ -175,11 +162,7 @@ class CompactionPasses:
 
     async def _forget(self, covered: list[Pasts]) -> None:
         """
-        Pause compaction, then delete the pasts (causal histories) of the ranges of
-        versions in ``covered``.
-
-        First wait until the raised floor is on disk: the version vector that records up
-        to where history is forgotten.
+        Pause until the raised floor is durable, then drop the pasts in ``covered``.
         """
         replica = self._replica_set.replica
         if covered:
@@ -197,10 +180,10 @@ class CompactionPasses:
         self, goal: CompactionGoal, before: CompactionGoal | None
     ) -> Iterator[list[str]]:
         """
-        Yield the keys that may have something to compact, in small batches.
+        Yield the keys that may have something to compact, a slice at a time.
 
-        :param before: the inputs of an earlier compaction pass; if given, yield only
-            keys whose values have expired since that pass.
+        :param before: the goal of an earlier pass; if given, yield only keys whose
+            values have expired since that pass.
         """
         storage, settings = self._replica_set.storage, self._runtime.settings
         after = START if before is None else None
@@ -223,12 +206,7 @@ class CompactionPasses:
             yield list(dict.fromkeys(key for _, key in found))
 
     def _count_writes(self) -> int:
-        """
-        Return a counter of the writes that this node has applied, by which compaction
-        paces itself.
-
-        The tombstones that its own compaction writes do not count.
-        """
+        """Return how many writes this node has applied, without its own seals."""
         return sum(self._replica_set.replica.applied.vv.values()) - self.seals
 
     @property
@@ -237,8 +215,7 @@ class CompactionPasses:
 
     def _hurries(self, visits: float) -> bool:
         """
-        Account for a finished slice of compaction; return whether the next slice
-        follows without a pause, because the pass is behind the writes.
+        Count a finished slice; return whether the pass is too far behind to pause.
         """
         now = self._runtime.now()
         self._fit(now - self._slice_began)
@@ -249,10 +226,7 @@ class CompactionPasses:
         return now < self._turn_ends and self._is_behind
 
     def _fit(self, took_s: float) -> None:
-        """
-        Adapt the size of the next compaction slice to the duration of the last one:
-        versions with long causal histories take longer.
-        """
+        """Adapt the next slice to the duration of the last: long pasts take longer."""
         settings = self._runtime.settings
         if took_s > settings.compact_turn_s:
             self._versions = max(1, self._versions // 2)
@@ -262,9 +236,8 @@ class CompactionPasses:
 
     async def _rest(self, commit: int) -> None:
         """
-        Pause between two slices (units of work) of compaction, after waiting until
-        ``commit`` is durable.  The wait ends early if new writes come faster than
-        compaction proceeds.
+        Wait for a commit, and pause between two slices.  New writes end the wait if the
+        pass falls behind.
         """
         self._resting = resting = Deferred[None]()
 
@@ -290,8 +263,7 @@ class CompactionPasses:
 
     def keep_pace(self) -> None:
         """
-        Resume a paused compaction pass if it has fallen behind the writes; call this
-        after writes were applied.
+        Resume a paused pass if it has fallen behind; call after writes were applied.
         """
         if self._resting is not None and self._is_behind:
             self._wake()

@@ -44,14 +44,12 @@ from .row_sweeper import RowSweeper
 from .standing import OwnStanding
 
 USEFUL_SHARE = 10
-"""A compaction pass counts as wasted if it changes fewer than one in this many of the
-keys that it reads."""
+"""A pass is wasted if it changes fewer than one in this many of the keys it reads."""
 VAIN_REST = 9
-"""Backoff after a wasted compaction pass, as a multiple of the duration of that
-pass."""
+"""Backoff after a wasted pass, as a multiple of its duration."""
 TOMBSTONE_SHARE = 4
-"""On a node that evicts keys, compaction stops waiting for absent members when
-tombstones take more than the data size limit divided by this number."""
+"""A node that evicts stops waiting for absent members when its tombstones take more
+than its cap divided by this number."""
 
 
 class Compactor:
@@ -67,7 +65,7 @@ class Compactor:
         *,
         standing: OwnStanding,
     ) -> None:
-        """Set up compaction; no pass runs before the first call of ``beat``."""
+        """Do nothing before the first ``beat``."""
         self._runtime = runtime
         self._members = members
         self._replica_set = replica_set
@@ -80,29 +78,22 @@ class Compactor:
         )
         self.keep_pace = self._passes.keep_pace
         self._unreported: dict[Name, tuple[VersionVector, float]] = {}
-        """To detect members that block compaction: for each that is behind, a version
-        vector of this node whose writes the member has not reported to have, and since
-        when this node has that vector."""
+        """For each member that is behind: a vector of this node that the member has not
+        reported, and since when this node has that vector."""
         self._blocking_logged: set[Name] = set()
         self._missing: dict[Actor, tuple[int, float]] = {}
-        """Writes that this node has heard of but not received.  For each actor: the
-        counter up to which they are missing, and since when."""
+        """For each actor with missing writes: up to which counter, and since when."""
         self._missing_logged: set[Actor] = set()
         self.passes = 0
         self.doubted = 0
-        """How many CRDT versions arrived so late that a merge may have ignored their
-        increments or members: the history needed to merge them was already
-        garbage-collected (R34)."""
+        """How many CRDT versions may have had increments or members ignored in a merge,
+        because they were older than the history that their keys still had (R34)."""
         self._holds = False
         self._bypassed_at = runtime.now()
 
     @property
     def compacted(self) -> int:
-        """
-        The work that compaction has done, for status and metrics: versions that have
-        lost their causal history, plus keys whose final tombstone (seal) was written or
-        dropped.
-        """
+        """Pasts dropped, plus keys whose seal was written or dropped."""
         return self._passes.compacted
 
     @property
@@ -112,8 +103,7 @@ class Compactor:
     @property
     def stable(self) -> VersionVector:
         """
-        The version vector of the writes that every member has confirmed; compaction
-        works only below it (R12).
+        The writes that every member has reported; compaction stays below it (R12).
         """
         return self._stable_without(frozenset())
 
@@ -132,8 +122,7 @@ class Compactor:
         """
         Return the members that block compaction, and for how many seconds.
 
-        Such a member has not confirmed that it has writes which have been durable here
-        for that long.
+        Such a member has not reported writes that have been durable here for that long.
         """
         now = self._runtime.now()
         return {
@@ -194,9 +183,8 @@ class Compactor:
 
     def _bypass(self) -> frozenset[Name]:
         """
-        Choose and record the unreachable members that this compaction pass does not
-        wait for, although they will miss deletes.  There are any only if this node
-        evicts keys like a cache, and tombstones take too much of its size limit (R45).
+        Return the absent members for which this pass does not wait, because the
+        tombstones of a cache would fill the disk; record them (R45).
         """
         settings, replica = self._runtime.settings, self._replica_set.replica
         budget = (settings.data_bytes_max or 0) // TOMBSTONE_SHARE
@@ -224,9 +212,8 @@ class Compactor:
 
     def has_heard_bypassed(self) -> bool:
         """
-        Whether this node has all that members wrote while they were unreachable and
-        compaction did not wait for them: each has reported its version vector since
-        (R45).
+        Whether this node has all that bypassed members wrote meanwhile: each has
+        reported since (R45).
         """
         bypass, of = self._replica_set.replica.bypass, self._replica_set.of
         names = self._members.peers.intersection(bypass.members if bypass else ())
@@ -234,9 +221,8 @@ class Compactor:
 
     def _tell_editor(self) -> None:
         """
-        Tell the component that changes CRDTs (``CrdtEditor``) which of their metadata
-        it may garbage-collect.  Log the CRDT versions that arrived so late that a merge
-        may have ignored their changes (R34).
+        Tell the CRDT editor which metadata it may garbage-collect, and log the CRDT
+        versions whose changes a merge may have ignored (R34).
         """
         editor, stable_vv = self._replica_set.replica.editor, self.stable
         ended = lru_cache(maxsize=1)(partial(self._ended_writers, stable_vv))
@@ -259,9 +245,8 @@ class Compactor:
 
     def _kept_from_us(self) -> int:
         """
-        Return the wall-clock time from which on CRDTs must keep their records of
-        removed elements, because a node that was removed from the cluster may still
-        return with old writes; ``COUNTER_MAX`` if no such node exists.
+        Return the time since which removals in CRDTs are kept, because a removed node
+        may still return; ``COUNTER_MAX`` if no such node exists.
         """
         if not (self._members.unaware() or self._lacks_last_writes()):
             return COUNTER_MAX
@@ -269,8 +254,8 @@ class Compactor:
 
     def _lacks_last_writes(self) -> bool:
         """
-        Whether a node that was removed from the cluster in the last day has writes that
-        this replica lacks; CRDTs then keep the history needed to merge those.
+        Whether a node removed in the last day has writes that this replica lacks; CRDTs
+        then keep the history needed to merge those.
         """
         members, replica = self._members, self._replica_set.replica
         since = self._runtime.now() - self._runtime.settings.removed_dial_s
@@ -281,8 +266,8 @@ class Compactor:
 
     def _ended_writers(self, stable_vv: VersionVector) -> set[bytes]:
         """
-        Return the ids under which ended processes appear in CRDT metadata, if every
-        member has all their writes; that metadata may then be garbage-collected.
+        Return the CRDT writer ids of processes that have ended, and whose writes every
+        member has confirmed.
         """
         applied = self._replica_set.replica.applied
         done = meet(applied.retired.entries(applied.retired.head), stable_vv)
@@ -290,10 +275,7 @@ class Compactor:
         return {writer_of(a) for a in done if not self._may_run(a)} - writing
 
     def _may_run(self, actor: Actor) -> bool:
-        """
-        Whether the process behind a retired actor (writer identity) may still run and
-        write, as that of a removed node can.
-        """
+        """Whether a retired actor may still write, as that of a removed node can."""
         name, members = actor_name(actor), self._members
         if name == members.me:
             return actor in both_actors(self._replica_set.replica.actor)
@@ -304,12 +286,11 @@ class Compactor:
 
     def _retire(self, stable_vv: VersionVector) -> None:
         """
-        Retire the actors (writer identities) of processes that have ended, so that
-        messages and payloads no longer list them (R20).
+        Retire the actors of processes that have ended (R20).
 
         One node does this, the one that writes seals; a second one would do no harm.
-        Actors are collected for ``retire_interval_s``, because each state (generation)
-        of the set of retired actors is stored forever.
+        Actors are collected for ``retire_interval_s``, because each generation is
+        stored forever.
         """
         replica, now = self._replica_set.replica, self._runtime.now()
         peers = [self._replica_set.of(peer) for peer in sorted(self._members.peers)]
@@ -329,10 +310,8 @@ class Compactor:
 
     def _seals(self) -> bool:
         """
-        Whether this node is the one that finishes deletes, by replacing tombstones that
-        every member has with final ones (seals) that can be dropped.
-
-        The replica with the lowest name does, once it has caught up (R9).
+        Whether this node writes the seals: the replica with the lowest name does, once
+        it has caught up (R9).
         """
         members = self._members
         return (
@@ -343,8 +322,7 @@ class Compactor:
 
     def _passed_us(self, absent: frozenset[Name] = frozenset()) -> int:
         """
-        Return a time that the wall clocks of all members, except the ``absent`` ones,
-        have passed; compaction removes only values that have expired by then (R27).
+        Return a time that the wall clocks of all but ``absent`` have passed (R27).
         """
         told = [
             self._replica_set.of(peer).wall_us

@@ -5,7 +5,7 @@ more (R28).
 Their node has lost its disk, or was removed while it was partitioned.  A replica gives
 them up, so that reads and compaction do not wait for them forever.  It records a *cut*
 for each actor: the last counter before the lost writes.  If a node returns with writes
-above a cut, it rewrites them under new dots.
+above a cut, it writes *copies* of them under new dots.
 """
 
 from __future__ import annotations
@@ -38,28 +38,21 @@ from .replica_set import ReplicaSet
 from .standing import OwnStanding
 
 EXAMINED_MAX = 100
-"""How many versions a node examines in one reactor turn while it rewrites writes that
-the cluster had given up as lost."""
+"""How many versions a node examines in one turn while it writes copies."""
 BYTES_MAX = 2**20
-"""Bounds the memory for rescuing writes that the cluster has wrongly declared lost: the
-node that writes them again waits for the disk when more than this many bytes are
-uncommitted."""
+"""A node that writes copies waits for the disk when more than this is uncommitted."""
 
 
 class _Copied(NamedTuple):
     cuts: VersionVector
-    """For each actor (writer identity), the counter above which peers had declared its
-    writes lost; this node has written those writes again under new ids."""
+    """The cuts above which this node has copied its versions."""
     returned: ReturnedWrites
     at: float
 
 
 @dataclass(eq=False, repr=False)
 class LostWrites:
-    """
-    Gives up writes that no member has any more, and rewrites under new dots the writes
-    that this node still has although others gave them up (R28).
-    """
+    """Gives up lost writes, and copies those that this node still has (R28)."""
 
     _log = Logger()
 
@@ -71,19 +64,15 @@ class LostWrites:
 
     def __post_init__(self) -> None:
         self._read: VersionVector = EMPTY
-        """A version vector of the writes that clients had seen, and that their causal
-        reads could not get in time.  These writes are declared lost if no member has
-        them."""
+        """The writes that reads have waited for in vain, as the join of their causal
+        payloads.  They are declared lost if no member has them."""
         self._named: tuple[float, VersionVector] | None = None
-        """The candidates for being declared lost: a time, and the vector of all writes
-        that members and clients had heard of by then.  None unless this node lacks one
-        of those writes."""
+        """A time, and the vector of all writes that members and clients had heard of by
+        then; None unless this node lacks one of those writes."""
         self._writing = False
-        """Whether this node is rescuing writes that it still has although peers have
-        declared them lost, by writing them again under new ids."""
+        """Whether this node is writing copies."""
         self._copied: _Copied | None = None
-        """The finished rescue of writes that peers had declared lost, while this node
-        waits for other replicas to receive the copies."""
+        """The finished copies, while this node waits for other replicas to get them."""
         self.given_up = 0
 
     def wanted(self, vector: VersionVector) -> None:
@@ -95,12 +84,7 @@ class LostWrites:
 
     def learn(self, peer: Name, cuts: VersionVector) -> bool:
         """
-        Record which writes a peer has declared lost and no longer waits for (its cuts):
-        for each actor, those after a counter.
-
-        This node must come to agree before the two exchange data.
-
-        Call this before anything else of the peer's message is used.
+        Record a peer's cuts; call this before anything else of its message is used.
 
         :returns: whether the rest of the message may be used: both nodes know the same
             cuts.
@@ -112,10 +96,7 @@ class LostWrites:
         return known.known == cuts
 
     def _take_over(self) -> None:
-        """
-        Come to agree with peers on which writes are lost: at once if this node has none
-        of them, else after it has rescued them by writing them again under new ids.
-        """
+        """Adopt the cuts of peers, after copying the versions above them, if any."""
         replica = self.replica_set.replica
         cuts, vv = replica.cuts, replica.applied.vv
         if cuts.settled or self._writing:
@@ -132,8 +113,7 @@ class LostWrites:
 
     def _write_below_cuts(self) -> None:
         """
-        Take a new writer identity (incarnation) if peers have declared writes of the
-        present one lost; they would ignore its next writes.
+        Take a new incarnation if the present one has a cut: peers would ignore it.
         """
         replica = self.replica_set.replica
         if any(actor in replica.cuts.heard for actor in both_actors(replica.actor)):
@@ -141,10 +121,8 @@ class LostWrites:
 
     def _leads(self) -> bool:
         """
-        Return whether this node is the one that rescues, under new ids, writes that
-        were declared lost although several replicas still have them.
-
-        If each of these replicas did, there would be as many copies.
+        Return whether this node is the one that copies writes which several replicas
+        still have.  If each of them did, there would be as many copies.
         """
         replica_set, members = self.replica_set, self.members
         known = replica_set.replica.cuts.known
@@ -158,12 +136,7 @@ class LostWrites:
         return min(alike, key=name_order) == members.me
 
     async def _write_again(self) -> None:
-        """
-        Rescue all versions here that peers have declared lost, and so ignore: write
-        them again under new ids (dots).
-
-        ``_finish`` then accepts the old ids as lost.
-        """
+        """Copy all versions above the new cuts; ``_finish`` then adopts the cuts."""
         replica, committer = self.replica_set.replica, self.replica_set.committer
         if committer.full or committer.result.unfolded or replica.antichains.validating:
             return  # The next beat tries again.
@@ -188,9 +161,8 @@ class LostWrites:
 
     def _finish(self, copied: _Copied) -> None:
         """
-        End the rescue of writes that peers had declared lost, and accept their old ids
-        as lost: once the other replicas that hold those writes have the copies, or
-        after ``dead_after_s``.
+        Adopt the cuts once the other replicas that hold writes above them have the
+        copies, or after ``dead_after_s``.
         """
         replica_set, members, runtime = self.replica_set, self.members, self.runtime
         late = runtime.now() >= copied.at + runtime.settings.dead_after_s
@@ -214,10 +186,7 @@ class LostWrites:
             )
 
     def beat(self) -> None:
-        """
-        Declare writes lost that no member has, so that reads and compaction stop
-        waiting for them; call in every round of gossip.
-        """
+        """Give up the writes that no member has; call in every round of gossip."""
         self._take_over()
         replica, now = self.replica_set.replica, self.runtime.now()
         if not (
@@ -257,8 +226,8 @@ class LostWrites:
 
     def _is_lost(self, since: float) -> bool:
         """
-        Return whether the writes that this node has heard of but not received may be
-        declared lost: it has waited long enough, and no member has them.
+        Return whether the missing writes are lost: this node has waited long enough,
+        and no member has them.
 
         :param since: when this node noted that they are missing.
         """

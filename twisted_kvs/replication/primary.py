@@ -21,10 +21,7 @@ from .standing import OwnStanding
 
 
 class PrimaryOrder:
-    """
-    The failover order, as this node sees it: the queue of replicas whose first one
-    becomes the primary.
-    """
+    """The failover order, as this node sees it."""
 
     def __init__(
         self, members: Members, replica_set: ReplicaSet, *, standing: OwnStanding
@@ -39,22 +36,17 @@ class PrimaryOrder:
         self._resigned = self._may_return = False
         self._has_taken_over = self._is_primary = False
         self._was_first = True
-        """Whether this node was first in the failover order when ``is_first`` last
-        checked.  If not, it cannot be the primary: no takeover begins without that
-        check."""
+        """The last result of ``is_first``.  If False, this node is not the primary: no
+        takeover begins without that call."""
         self.term = 0
         """A counter that grows whenever this node is found not to be first in the
-        failover order.  An attempt to become the primary that began under an earlier
-        value is void."""
+        failover order; a takeover that began under an earlier value is void."""
         self.last_decision = 0
         """The number of this node's latest commit when it last stopped being the
         primary.  It objects to a new primary until that commit is durable."""
 
     def of(self, site: str) -> PrimaryOrder:
-        """
-        Return the failover order of the named site's primary, or that of the whole
-        cluster if ``site`` is empty.
-        """
+        """Return the failover order of a site; that of the cluster for no name."""
         if not site:
             return self
         if site not in self._of_sites:
@@ -95,9 +87,8 @@ class PrimaryOrder:
 
     def _candidates(self) -> Sequence[Name]:
         """
-        List the candidates for primary: the replicas, or all live members while a
-        replica has given no sign of life yet.  If that one is dead, the member that
-        replaces it as a replica may be the primary.
+        List the replicas, or all live members while a replica is only presumed alive:
+        if it is dead, the member that stands in for it may be the primary.
         """
         members = self._members
         replicas, order = members.replicas(), members.view.order
@@ -118,10 +109,7 @@ class PrimaryOrder:
         )
 
     def is_first(self) -> bool:
-        """
-        Return whether this node is first in the failover order; if not, it steps down
-        as the primary.
-        """
+        """Return whether this node is first; if not, it steps down as the primary."""
         self._was_first = self.queue()[:1] == [self._members.me]
         if not self._was_first:
             self._step_down()
@@ -141,10 +129,7 @@ class PrimaryOrder:
 
     @property
     def answers(self) -> bool:
-        """
-        Whether this node knows a primary, and has not marked it as silent after an
-        unanswered request.
-        """
+        """Whether this node knows a primary, and has not marked it as silent."""
         return any(not self._members.peer(name).silent for name in self.queue()[:1])
 
     def reconsider(self) -> None:
@@ -158,10 +143,8 @@ class PrimaryOrder:
 
     def take_over(self, term: int) -> None:
         """
-        Complete a failover: become the primary, if this node has been first in the
-        failover order all the time since it began to take over.
-
-        :param term: the value of ``self.term`` at that beginning.
+        Become the primary, if this node has been first ever since its takeover began in
+        ``term``.
         """
         self._has_taken_over = self.is_first() and term == self.term
 
@@ -177,18 +160,14 @@ class PrimaryOrder:
 
     def return_if_needed(self) -> None:
         """
-        Let a node that is shutting down, but still answers, be a candidate for primary
-        again if no other is left.  That happens when replicas are told to stop at the
-        same time, and each resigns in favour of the others.
+        Let a draining node enter the failover order again if that is empty: replicas
+        that are told to stop at the same time resign in favour of each other.
         """
         if self._may_return and not self.queue():
             self._resigned = self._may_return = False
 
     def last_decision_anywhere(self) -> int:
-        """
-        Return the number of this node's latest commit when it last stopped being the
-        primary of the cluster or of any site.
-        """
+        """Return the latest ``last_decision`` of the cluster and of all sites."""
         return max(order.last_decision for order in (self, *self._of_sites.values()))
 
     def _step_down_everywhere(self) -> None:

@@ -38,8 +38,7 @@ class Probes:
 
     def start(self, peer: Name, *answered: Deferred[bool]) -> None:
         """
-        Send a peer a liveness probe, unless one is under way; each of ``answered``
-        fires with whether the peer has answered.
+        Probe a peer unless a probe is under way; ``answered`` fire with the result.
         """
         if peer in self._waiting:
             self._waiting[peer] += answered
@@ -58,10 +57,7 @@ class Probes:
                 answered.callback(answer is not None)
 
     async def ask(self, peer: Name, hello: Hello) -> HelloAnswer | None:
-        """
-        Send a peer this ``Hello`` message as a separate liveness probe, even if another
-        is under way; return the answer, or None if there is no proper one.
-        """
+        """Send a probe that is not shared; return None if there is no proper answer."""
         settings = self._runtime.settings
         try:
             answer = await self._messenger.ask(

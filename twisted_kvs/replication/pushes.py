@@ -39,17 +39,15 @@ class _Queue:
     """Writes that wait to be pushed to one peer; without gaps within an actor."""
 
     versions: deque[tuple[Version, int]] = field(default_factory=deque)
-    """The versions that wait to be pushed, each with its size in bytes."""
+    """Each with its size in bytes."""
     size_bytes: int = 0
     flying: bool = False
     """Whether a push to the peer is under way."""
     urgent: bool = False
-    """Whether the writes that are queued for this peer are pushed as soon as possible,
-    instead of waiting for ``push_interval_s`` to collect more."""
+    """Whether the waiting versions leave without pacing."""
     sent_at: float = -math.inf
     pause: IDelayedCall | None = None
-    """The timer that ends the pause in which writes are collected for the next push to
-    this peer; None if no pause is running."""
+    """The timer of the next paced push."""
 
 
 @dataclass(slots=True, eq=False)
@@ -64,10 +62,7 @@ class _Waiter:
 
 
 class Pushes:
-    """
-    Pushes this node's new writes to the other replicas, and waits for their
-    acknowledgement.
-    """
+    """Pushes new writes to the other replicas, and waits for their acknowledgement."""
 
     _log = Logger()
 
@@ -90,16 +85,14 @@ class Pushes:
         """The writes that wait for a replica's acknowledgement, by actor; each list is
         ordered by deadline."""
         self._expiring: IDelayedCall | None = None
-        """One shared timer for the timeouts of all writes that wait for a replica's
-        acknowledgement.  A timer for each would wake the process even after it was
-        cancelled."""
+        """One timeout for all writes that wait for an acknowledgement.  A timer for
+        each would wake the process even after it was cancelled."""
         self.forwarders: list[Name] = []
-        """For each forwarded write that this node is executing: the node that forwarded
-        it.  That node waits for the write to be replicated back, so its push is not
-        delayed."""
+        """The sender of each forwarded write in progress.  It waits for the push, so
+        that is not paced."""
         self._fastest: Name | None = None
-        """The replica that was first to acknowledge the last pushed write.  New writes
-        are pushed to it without delay, so that their clients are answered soon."""
+        """The replica that was first to acknowledge the last write.  Pushes to it are
+        not paced, so that clients are answered soon."""
         self._last: Dot | None = None
         self._paces = True
 
@@ -128,11 +121,7 @@ class Pushes:
                 self._kick(peer, queue)
 
     def _awaited(self, peers: list[Name], versions: tuple[Version, ...]) -> list[Name]:
-        """
-        Choose the replicas to which new writes are pushed at once, because clients wait
-        for these copies; the pushes to the others may be delayed to collect more
-        writes.
-        """
+        """Choose the replicas that get new writes at once, because clients wait."""
         if not self._paces:
             return peers
         if self._runtime.settings.write_copies == 1:
@@ -148,26 +137,19 @@ class Pushes:
         return peers
 
     def _may_confirm(self, peer: Name) -> bool:
-        """
-        Whether a write may wait for this peer to acknowledge its copy: the peer is
-        neither distant nor avoided after a recent failure.
-        """
+        """Whether a write may wait for a peer: it is neither distant nor skipped."""
         return not (self._members.skipped(peer) or self._members.sites.is_distant(peer))
 
     def flush(self) -> None:
-        """
-        Push all queued writes to the other replicas now, without the usual pause for
-        collecting more.
-        """
+        """Send the writes that wait for a paced push now."""
         for peer, queue in list(self._queues.items()):
             queue.urgent = bool(queue.versions)
             self._kick(peer, queue)
 
     async def finish(self) -> None:
         """
-        Before the node stops, push all writes to the other replicas without pauses.  If
-        clients are answered before replication (``write_copies`` is 1), also wait
-        briefly until a replica acknowledges the last write.
+        Before a stop: end pacing.  If clients do not wait for a copy (``write_copies``
+        is 1), also wait briefly for one of the last write.
         """
         self._paces = False
         self.flush()

@@ -1,6 +1,9 @@
 """
 The replica set as this node sees it: its own replica and store, and which writes each
 peer has.
+
+A peer's *report* is the vector of the writes that it has confirmed for compaction
+(R12).
 """
 
 from __future__ import annotations
@@ -33,21 +36,15 @@ from twisted_kvs.storage.committer import Committer
 
 @dataclass(slots=True)
 class CaughtUp:
-    """
-    Tracks how fresh this node's copy of one peer's writes is: the latest moment at
-    which the peer had nothing that this node lacks now.
-    """
+    """The latest moment at which one peer had nothing that this node lacks now."""
 
     _until: Moment = NEVER
     _ahead: list[tuple[Moment, VersionVector]] = field(default_factory=list)
-    """The freshness points that this node has yet to reach: a moment, and the peer's
-    version vector at that moment.  The node is up to date with the peer as of that
-    moment as soon as it has all writes of the vector."""
+    """Moments that this node has yet to reach, each with the peer's vector then."""
 
     def told(self, asked_at: Moment, had: VersionVector, mine: VersionVector) -> None:
         """
-        Record which writes a peer had (the version vector ``had``) when this node asked
-        it; once this node has them, it is up to date with the peer as of ``asked_at``.
+        Record the vector ``had`` that the peer had when this node asked it.
 
         :param mine: this node's durable version vector.
         """
@@ -59,8 +56,8 @@ class CaughtUp:
 
     def until(self, mine: VersionVector) -> Moment:
         """
-        Return the latest moment at which the peer had no write that the version vector
-        ``mine`` lacks; ``NEVER`` if that is unknown.
+        Return the latest moment at which the peer had no write that ``mine`` lacks;
+        ``NEVER`` if that is unknown.
         """
         if reached := [at for at, had in self._ahead if leq(had, mine)]:
             self._until = max(self._until, *reached)
@@ -73,67 +70,55 @@ class PeerState:
     """What a peer has last reported about its data, role and process."""
 
     actor: Actor | None = None
-    """The actor (writer identity of a process) under which the peer writes now."""
+    """The actor under which the peer writes now."""
     retired: str = NOTHING
-    """The name of the set of retired actors (writers that have ended) that the peer
-    uses: its generation (R20)."""
+    """The generation of retired actors that the peer uses (R20)."""
     log: str = ""
-    """A hash of all generations (states of the set of retired actors) that the peer
-    knows; if it differs from this node's, gossip sends them."""
+    """The peer's ``Retired.log``; if it differs, gossip sends the generations."""
     clock_ahead_s: float = 0.0
     """Clock skew: how far the peer's wall clock is ahead of this node's.  The transit
     time of its last message makes this too small."""
     wall_us: int = 0
     """The peer's wall clock in its last message, in microseconds since the epoch."""
     release: str | None = None
-    """The release of twisted-kvs that the peer runs; None until it has sent a
-    header."""
+    """None until the peer has sent a header."""
     auth: bytes | None = None
     """The fingerprint of the peer's auth file: ``Header.auth`` of its last message."""
     cap: Cap | None = None
-    """The peer's size limit for stored data, with its eviction policy; None if it has
-    no limit (R45)."""
+    """The peer's cap on its data; None if it has none (R45)."""
     bypass: Bypass | None = None
-    """The peer's record of the absent members that its compaction has stopped waiting
-    for, so that they may have missed deletes; None if there are none (R45)."""
+    """The members for which the peer's compaction has not waited (R45)."""
     purged: Bypass | None = None
-    """The peer's last notice that it has dropped tombstones while this node was away
-    (``bypass``) that this node has dealt with, by evicting the values that may have
-    been deleted meanwhile."""
+    """The peer's last ``bypass`` whose outdated values this node has evicted."""
     lag_s: float = 0.0
     """The event loop lag that the peer has last reported (R40)."""
     hears_double: bool = False
-    """Whether the peer gets messages from two processes that both use this node's name;
-    no writes are declared lost meanwhile (R28)."""
+    """Whether the peer hears a second process under this node's name; no writes are
+    given up meanwhile (R28)."""
     standing: Standing = Standing.LAGGING
     place: int = 0
-    """The peer's place in the failover order of the primary; 0: it cannot be the
-    primary (R23)."""
+    """The peer's place in the failover order; 0: it cannot be the primary (R23)."""
     redis: RedisAddress | None = None
     """The address at which the peer accepts Redis clients; None if it accepts none."""
     holds_all: bool = False
     vv: VersionVector = field(default_factory=dict)
     """The peer's last known version vector; empty after it has restarted."""
     report: VersionVector | None = None
-    """The version vector of the writes that the peer has confirmed to have; compaction
-    waits for it (R12).  None if it has confirmed none since any peer restarted."""
+    """None if the peer has made no report since any peer restarted."""
     reported_at: float = -math.inf
-    """When this node last accepted the peer's report of the writes that it has, which
-    compaction waits for; in monotonic seconds."""
+    """When this node accepted the peer's last report, in monotonic seconds."""
 
     acknowledged: CaughtUp = field(default_factory=CaughtUp)
-    """Tracks the latest moment as of which this node has all writes that the peer had
-    acknowledged to clients; bounds the staleness of reads (R25)."""
+    """Until when this node has all writes that the peer had acknowledged to clients;
+    bounds the staleness of reads (R25)."""
     stored: CaughtUp = field(default_factory=CaughtUp)
-    """Tracks the latest moment as of which this node has all writes that the peer had
-    on its disk; used to detect lost writes (R28)."""
+    """Until when this node has all writes that the peer had on its disk; used to detect
+    lost writes (R28)."""
     cuts: VersionVector = field(default_factory=dict)
-    """The lost writes that the peer has stopped waiting for: for each actor, the last
-    counter before them.  Shows whether the peer agrees with this node on what is lost
-    (R28)."""
+    """The cuts that the peer has adopted (R28)."""
     named: VersionVector = field(default_factory=dict)
-    """The version vector of all writes that the peer has heard of, received or not,
-    with all that they causally depend on; used to detect lost writes (R28)."""
+    """The causally closed vector of all writes that the peer has heard of, received or
+    not (R28)."""
 
     def restarted(self) -> None:
         """Forget what the peer may have lost by restarting."""
@@ -181,15 +166,13 @@ class ReplicaSet:
         return found
 
     def forget_strangers(self) -> None:
-        """Drop the recorded state of nodes that were never members of this cluster."""
+        """Forget peers that were never in the view."""
         for name in [n for n in self._states if not self._members.view.knows(n)]:
             del self._states[name]
 
     def restarted(self, peer: Name) -> None:
         """
-        After a peer's restart, forget the state that it may have lost.  Also forget
-        which writes all peers have confirmed to have, so that compaction waits for new
-        confirmations (R12).
+        Forget what a restarted peer may have lost, and the reports of all peers (R12).
         """
         self.of(peer).restarted()
         for state in self._states.values():
@@ -197,8 +180,8 @@ class ReplicaSet:
 
     def forget_reports(self) -> None:
         """
-        When this node drops its data, forget which writes the peers have confirmed to
-        have, and how far this node had caught up with them; both are invalid then.
+        Forget the peers' reports, and how far this node has caught up with them; both
+        are valid only while this node keeps its data.
         """
         for state in self._states.values():
             state.report = None
@@ -206,9 +189,8 @@ class ReplicaSet:
 
     def bypassed_by(self) -> PeerState | None:
         """
-        Return a peer whose compaction went on while this node was away, and so may have
-        dropped the tombstones of values that this node still stores.  Until this node
-        has evicted those values, it exchanges no deltas (missing writes) (R45).
+        Return a peer that may have dropped the tombstones which hide values of this
+        node.  This node exchanges no deltas until it has evicted these values (R45).
         """
         members, vv = self._members, self.replica.durable.vv
         if not self._runtime.settings.evicts or self.committer.full or members.removed:
@@ -224,11 +206,7 @@ class ReplicaSet:
         return None
 
     def serving_peers(self) -> list[Name]:
-        """
-        List the other live replicas that have caught up (are serving), in view order.
-
-        Peers that clients' requests avoid after a recent failure are left out.
-        """
+        """List the other live, serving replicas in view order, without skipped ones."""
         members = self._members
         return [
             name
@@ -247,10 +225,7 @@ class ReplicaSet:
         return [n for n in self._members.replicas() if covers(self.vv_of(n), dot)]
 
     def vv_of(self, name: Name) -> VersionVector:
-        """
-        Return the version vector of the writes that a node, maybe this one, is known to
-        have on disk.
-        """
+        """Return the writes that a node, maybe this one, is known to have on disk."""
         return self.replica.durable.vv if name == self._members.me else self.of(name).vv
 
     def told(
@@ -285,10 +260,8 @@ class ReplicaSet:
 
     def digest(self) -> bytes:
         """
-        Return the hash that gossip compares to see whether two nodes are in sync.
-
-        It covers the current view and K, and the durable version vector, retired actors
-        and cuts (starts of lost writes).
+        Return the hash that gossip compares: of the current view and K, and of the
+        durable version vector, retired actors and cuts.
         """
         durable, view = self.replica.durable, self._members.reported_view
         count = self.replica.membership.replica_count if view.entries else None
@@ -319,8 +292,7 @@ class ReplicaSet:
 
     def share_generation(self) -> None:
         """
-        Start to abbreviate the current generation (set of retired actors) by one marker
-        in clients' causal payloads (R20).
+        Start to use the marker of the current generation in causal payloads (R20).
 
         That happens once every member has reported that it knows the generation.  A
         member never forgets a generation, unless it loses its disk: then it marks its
@@ -335,8 +307,8 @@ class ReplicaSet:
 
     def learn_report(self, peer: Name, vectors: Vectors) -> None:
         """
-        Record a peer's version vector as its confirmation of those writes, which
-        compaction waits for; but only if this node has all of them, too (R12).
+        Accept a peer's vectors as its report, if this node has all that they cover
+        (R12).
 
         Otherwise writes that the peer made earlier may still be under way (hole H17).
         This node must also have the writes that the peer has dropped, because all
@@ -352,16 +324,16 @@ class ReplicaSet:
 
     def keeps(self, vector: VersionVector) -> bool:
         """
-        Return whether this node has the writes of ``vector`` on disk, and no pending
-        commit drops them, as when a replica becomes a proxy.
+        Return whether this node has the writes of ``vector`` on disk, and is not about
+        to drop them.
         """
         replica = self.replica
         return leq(vector, replica.durable.vv) and leq(vector, replica.applied.vv)
 
     def notice_clash(self, peer: Name, vv: VersionVector) -> None:
         """
-        Take a new writer identity (incarnation) if a peer has writes under the present
-        one that this node never made, as after cloning a machine (R1).
+        Take a new incarnation if a peer has writes under the present one that this node
+        never made, as after cloning a machine (R1).
         """
         clashes = self.replica.writers.clash(vv)
         if clashes:

@@ -1,10 +1,9 @@
 """
-Garbage collection of the rows (internal keys that hold the elements of a list or
-stream) that no list or stream refers to any more (R42).
+Garbage collection of the rows that no list or stream refers to any more (R42).
 
 A pop removes its own rows.  DEL, an expiry or a large trim change only the key's value,
-and leave the rows to this sweeper, at the replica that writes final tombstones (seals,
-R9).  A node at its data size limit cannot wait for that, and sweeps for itself (R45).
+and leave the rows to this sweeper, at the replica that writes seals (R9).  A node at
+its cap cannot wait for that, and sweeps for itself (R45).
 """
 
 from __future__ import annotations
@@ -37,47 +36,34 @@ from twisted_kvs.core.versions import has_any_value
 from .replica_set import ReplicaSet
 
 SLICE_ROWS, SEEK_ROWS = 200, 4
-"""The work limit for one slice of the garbage collection of list and stream elements,
-in rows (internal keys that hold elements) examined; and how many rows one seek in the
-store counts as."""
+"""Limit for the rows that one slice examines, and how many a seek counts as."""
 NOTED_MAX = 50_000
-"""How many changed lists and streams are remembered for the garbage collection of their
-removed elements.  With more, the stored elements of all lists and streams are scanned
-instead."""
+"""With more changed lists than this, the sweeper goes through all rows instead."""
 
 
 class RowSweeper:
     """
-    Garbage-collects the removed elements of lists and streams: deletes their rows (the
-    internal keys that hold them) in slices, and skips the rows in use.
+    Seals the rows of removed elements, in slices; it skips the rows that are in use.
     """
 
     def __init__(
         self, runtime: Runtime, replica_set: ReplicaSet, able: Callable[[], bool]
     ) -> None:
         """
-        Schedule a first garbage collection that scans the stored elements of all lists
-        and streams for unused ones.
+        The first sweep goes through all rows.
 
-        :param able: returns whether this node may write final tombstones (seals) now.
+        :param able: returns whether this node may write seals now.
         """
         self._runtime, self._replica_set, self._able = runtime, replica_set, able
         self._due: dict[str, tuple[VersionVector, str]] = {ROWS: (EMPTY, ROWS)}
-        """The lists and streams whose removed elements await garbage collection, by the
-        prefix of their internal keys.  For each: a version vector of the writes that
-        all members must have before the collection starts, and the key at which its
-        scan of the store continues."""
+        """For each prefix of rows to sweep: the writes that every member must have
+        first, and the key at which the sweep goes on."""
         self._running = False
         self._hurried = {ROWS: ROWS}
-        """The lists and streams whose removed elements are garbage-collected at once
-        (by ``hurry``) if the node reaches its data size limit.  Maps the prefix of each
-        one's internal keys to the key at which the scan of the store continues."""
+        """The same for ``hurry``, which waits for no member."""
 
     def committed(self, commit: Commit) -> None:
-        """
-        Schedule garbage collection for the lists and streams in which a durable commit
-        may have left stored elements unused.
-        """
+        """Note the lists whose rows a durable commit may have left unused."""
         vv = commit.state.vv
         if commit.validate is not None or len(self._due) > NOTED_MAX:
             self._due = {ROWS: (vv, ROWS)}
@@ -95,10 +81,7 @@ class RowSweeper:
         self._due[prefix] = self._due.get(prefix, (vv,))[0], prefix
 
     def changed(self, head: str) -> None:
-        """
-        Note that elements may have been removed from a list or stream, so that they are
-        garbage-collected at once if the node reaches its data size limit.
-        """
+        """Note for ``hurry`` that a list may have lost elements."""
         if len(self._hurried) > NOTED_MAX:
             self._hurried = {ROWS: ROWS}
         elif self._runtime.settings.data_bytes_max:
@@ -106,10 +89,9 @@ class RowSweeper:
 
     def hurry(self) -> bool:
         """
-        Garbage-collect one slice of removed list and stream elements now, without
-        waiting for other members, because the node is at its data size limit.
+        Sweep one slice without waiting for other members: the node is at its cap.
 
-        :returns: whether stored elements were deleted, or more are to be examined.
+        :returns: whether rows were removed, or more are to be examined.
         """
         replica, room, freed = self._replica_set.replica, SLICE_ROWS, False
         while self._hurried and room > 0:
@@ -122,10 +104,7 @@ class RowSweeper:
         return freed or bool(self._hurried)
 
     def start(self, stable: VersionVector) -> None:
-        """
-        Start the garbage collection of removed elements for the lists and streams whose
-        changes every member has (``stable``), unless it is running already.
-        """
+        """Sweep the lists whose changes every member has, unless a sweep is running."""
         due = [prefix for prefix, (vv, _) in self._due.items() if leq(vv, stable)]
         if due and not self._running:
             self._running = True
@@ -158,12 +137,11 @@ class RowSweeper:
         self, prefix: str, first: str, stable: VersionVector
     ) -> tuple[list[str], str | None, int]:
         """
-        Scan the rows (internal keys that hold elements) of one list or stream for
-        unused ones, from the key ``first`` until a long run of rows in use or the work
-        limit.
+        Scan the rows of one list from ``first``, until a long run of rows in use or the
+        work limit.
 
-        :returns: the unused rows; the key at which to continue, None at the end; and
-            the work done, in rows.
+        :returns: the unused rows; where to go on, None at the end; and the work done,
+            in rows.
         """
         replica = self._replica_set.replica
         unused, own, states, count = list[str](), "", None, SEEK_ROWS

@@ -29,10 +29,7 @@ LOG_AGAIN_S = 60.0
 
 
 class SeedJoin:
-    """
-    Joins a cluster: asks one seed (``KVS_JOIN``) after the other to add this node,
-    until it has a view.
-    """
+    """Asks one seed after the other to add this node, until it has a view."""
 
     _log = Logger()
 
@@ -101,10 +98,7 @@ class SeedJoin:
         self._ask_at = self._runtime.now() + RETRY_S
 
     async def _join_through(self, seed: Name) -> str:
-        """
-        Ask a seed (a member named by ``KVS_JOIN``) to add this node to its cluster;
-        return the problem to report if this node has still not joined afterwards.
-        """
+        """Ask a seed to add this node; return the reason if no view has arrived."""
         me, header = self._members.me, self._messenger.header
         try:
             answer = await self._ask(seed, Join(header()))

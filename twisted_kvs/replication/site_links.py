@@ -1,9 +1,10 @@
 """
 Saves bandwidth on the links between sites (R41).
 
-One node of a site at a time fetches large deltas from other sites, and idle nodes
-gossip with other sites only as often as the failure detector needs.  Neither rule is
-needed for safety: if one fails, bytes cross a link twice.
+One node of a site at a time has the *turn* to fetch large deltas from other sites.  A
+peer at another site is *idle* while it knows this node's present state.  Idle sites
+gossip only as often as the failure detector needs, through one node each, their
+*gateways*.  Neither rule is needed for safety: if one fails, bytes cross a link twice.
 """
 
 from __future__ import annotations
@@ -25,57 +26,41 @@ from .probes import Probes
 from .replica_set import ReplicaSet
 
 SMALL_BYTES = 16 * 1024
-"""The size limit for a delta that any node may get from another site at any time.  For
-a larger one, the receiver must hold its site's lock for such transfers (R41)."""
+"""A larger delta crosses a link between sites only in its receiver's turn (R41)."""
 ENTRY_BYTES = 64
-"""The estimated bytes of one entry of a delta beside key and value: a version, or the
-record of an executed request.  Used to decide whether a delta is small enough to be
-sent between sites without coordination."""
+"""The rough size of a version without key and value, or of a request's record."""
 PART_SCALE = 4
-"""The factor by which the parts of a multi-part delta are larger between sites than
-within one, because the link is unused for a round trip after each part."""
+"""The parts of a delta have this many times the bytes between sites, where the link is
+unused for a round trip after each part."""
 TURN_RETRY_S = 0.1
-"""How often a node retries to get its site's lock for fetching a large delta from
-another site."""
+"""How often a node asks its site again for the turn to fetch."""
 HEARTBEAT = 0.25
-"""The heartbeat interval between two sites that have no writes to exchange, as a share
-of ``dead_after_s``.  One node of each site (its gateway) gossips with the other in the
-first round after that time."""
+"""The gateways of idle sites gossip in the first round after this share of
+``dead_after_s``."""
 SITE_SILENT, MEMBER_SILENT = 0.55, 0.7
-"""Failure detection across sites while gossip between them is reduced: a node gossips
-with all such members of another site at once if all of them have been silent for the
-first share of ``dead_after_s``, or any one for the second.  The shares allow for the
-delay of heartbeats, which one node of each site relays."""
+"""A node gossips with all members of an idle site at once if all of them, or any one,
+have been silent for this share of ``dead_after_s``.  The shares allow for the delay of
+signs of life, which two gateways relay."""
 REFRESH_S = 25.0
-"""How often a replica gossips with each member at another site even if there are no
-writes to exchange.  This keeps their connection from being closed as unused, since a
-TLS handshake costs more than gossip."""
+"""An idle replica gossips with each member at another site this often: before
+their connection is closed as unused, since a TLS handshake costs more than gossip."""
 
 
 def crosses_sites(members: Members, peer: Name) -> bool:
-    """
-    Whether this node and a peer are at different sites; False if either has no site
-    name.
-    """
+    """Whether this node and a peer both name a site, and not the same one."""
     sites = members.sites
     return bool(sites.own and sites.of(peer)) and sites.is_remote(peer)
 
 
 def is_small(delta: Delta) -> bool:
-    """
-    Whether a delta is small enough to be sent to another site directly, without the
-    lock that lets only one node of that site fetch at a time.
-    """
+    """Whether a delta may cross a link between sites without the turn."""
     size = sum([len(v.key) + len(v.value or b"") for v in delta.versions])
     entries = len(delta.versions) + len(delta.executed)
     return size + entries * ENTRY_BYTES <= SMALL_BYTES
 
 
 def neighbours(members: Members) -> list[Name]:
-    """
-    List the other live members of this node's site, except those to which its messages
-    currently fail.
-    """
+    """List the other live members of this node's site that answer it."""
     return [
         name
         for name in sorted(members.alive() & members.peers)
@@ -85,10 +70,8 @@ def neighbours(members: Members) -> list[Name]:
 
 def detours(members: Members) -> list[Name]:
     """
-    List the extra members to gossip with in every round while this node's link to a
-    live member at another site fails; empty if no such link fails.  That member's
-    heartbeats must then reach this node through up to two other nodes, in time to keep
-    it from being believed dead.
+    List the members to gossip with in every round, because the link to a live member
+    at another site fails: signs of life must pass up to two other nodes in time.
     """
     live = [name for name in sorted(members.alive()) if crosses_sites(members, name)]
     working = [name for name in live if members.peer(name).failed_since is None]
@@ -109,10 +92,7 @@ class FetchTurn:
         self._asking = self._yielded = self._held = False
 
     async def take(self) -> bool:
-        """
-        Acquire this site's lock for fetching a large delta from another site; wait up
-        to ``gossip_progress_s``, and return whether this node has got the lock.
-        """
+        """Wait up to ``gossip_progress_s`` for the turn; return whether it came."""
         runtime = self._runtime
         until = runtime.now() + runtime.settings.gossip_progress_s
         while self._asking or self._held or not await self._ask():
@@ -139,20 +119,15 @@ class FetchTurn:
 
     def objects(self, asker: Name) -> bool:
         """
-        Whether to refuse ``asker`` the lock that lets one node of this site at a time
-        fetch a large delta from another site.  It is refused if this node holds the
-        lock, or is asking for it too and has not yielded to a node whose name sorts
-        first.
+        Whether to refuse ``asker`` the turn: this node has it, or is asking for it too
+        and has not yielded to a node whose name sorts first.
         """
         self._yielded |= asker < self._members.me
         return self._held or (self._asking and not self._yielded)
 
 
 class _Exchanged(NamedTuple):
-    """
-    The last successful gossip exchange with a peer at another site: its start time, and
-    the hash of the peer's state.  Used to skip gossip while nothing changes.
-    """
+    """When a successful gossip exchange began, and the peer's digest in it."""
 
     at: float = -math.inf
     digest: bytes = b""
@@ -175,38 +150,28 @@ class IdleLinks:
         self._exchanged: dict[Name, _Exchanged] = {}
 
     def exchanged(self, peer: Name, began_at: float, digest: bytes) -> None:
-        """
-        Record a successful gossip exchange that this node has started, if the peer is
-        at another site; gossip with it is reduced while neither state changes.
-        """
+        """Record a successful exchange that this node has started."""
         if crosses_sites(self._members, peer):
             self._exchanged[peer] = _Exchanged(began_at, digest)
 
     def has_no_news(self, peer: Name, digest: bytes) -> bool:
         """
-        Whether a peer at another site and this node have nothing new for each other:
-        this node's state and the peer's state hash (``digest``) are unchanged since
-        their last gossip exchange.
+        Whether neither an idle peer nor this node has changed since their exchange.
         """
         return peer in self._idle_peers() and self._exchanged[peer].digest == digest
 
     def to_tell(self, peer: Name) -> list[Name]:
         """
-        List the members of this site to which this node should at once relay a
-        heartbeat of ``peer``.  Empty unless ``peer`` is at another site, and gossip
-        with it is reduced because there are no writes to exchange.
+        List the members of this site that get an idle peer's signs of life at once.
 
-        Relayed only in the next gossip round, the heartbeat may be so old that these
-        members would probe the other site themselves.
+        By the next round these may be so old that the members would probe the other
+        site themselves.
         """
         is_idle = peer in self._exchanged and peer in self._idle_peers()
         return neighbours(self._members) if is_idle else []
 
     def thin_out(self, targets: list[Name]) -> list[Name]:
-        """
-        Reduce the targets of a gossip round: drop the peers at other sites that already
-        know this node's state, and add the members with which a heartbeat is due.
-        """
+        """Replace the idle peers among the targets of a round by those that are due."""
         idle, sites = self._idle_peers(), self._members.sites
         chosen = [name for name in targets if name not in idle]
         for site in sorted({sites.of(name) or "" for name in idle}):
@@ -215,11 +180,9 @@ class IdleLinks:
 
     def _due(self, peers: list[Name]) -> list[Name]:
         """
-        List the members to gossip with in this round so that this site and another one,
-        with no writes to exchange, still know that each other's members are alive.
+        List the members to gossip with so that two idle sites hear of each other.
 
-        :param peers: the members of the other site that know this node's present state,
-            in view order.
+        :param peers: the idle members of the other site, in view order.
         """
         members, now = self._members, self._runtime.now()
         dead_after_s = self._runtime.settings.dead_after_s
@@ -239,11 +202,7 @@ class IdleLinks:
         return due
 
     def _idle_peers(self) -> list[Name]:
-        """
-        List the live members at other sites with which gossip can be reduced: this node
-        has gossiped with them since its own state (writes, view and so on) last
-        changed.
-        """
+        """List the live members at other sites that know this node's present state."""
         members = self._members
         if not self._exchanged or members.removed:
             return []

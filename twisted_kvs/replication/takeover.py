@@ -41,10 +41,7 @@ from .replica_set import ReplicaSet
 
 @dataclass(eq=False, repr=False)
 class Takeover:
-    """
-    Failover: makes this node the primary when it is first in the failover order, and
-    hands the role over when the node stops.
-    """
+    """Makes this node the primary when it is first, and hands over when it stops."""
 
     _log = Logger()
 
@@ -60,10 +57,9 @@ class Takeover:
 
     def __post_init__(self) -> None:
         self._asking: dict[Name, Deferred[bool]] | None = None
-        """The members that the running takeover as primary has asked for consent; None
-        if no takeover is running."""
+        """The members that the running takeover has asked; None if none is running."""
         self._next_at = 0.0
-        """The earliest time for the next attempt to take over as the primary."""
+        """The earliest time for the next takeover."""
         self.objector: Name | None = None
         """A member that objected to this node's last attempt to become the primary."""
         self._vacant_since: float | None = None
@@ -73,10 +69,7 @@ class Takeover:
         """This node's place in the failover order, and since when it has had it."""
 
     def of(self, site: str) -> Takeover:
-        """
-        Return the object that runs the failover of the named site's primary, or of the
-        cluster's primary if ``site`` is empty.
-        """
+        """Return the failover of a site's primary; the cluster's for no name."""
         if not site:
             return self
         if site not in self._of_sites:
@@ -85,10 +78,7 @@ class Takeover:
         return self._of_sites[site]
 
     def beat(self) -> None:
-        """
-        Take over as the primary or step down where that is due, both for the whole
-        cluster and for the sites, each of which has a primary of its own.
-        """
+        """Take over or step down where that is due, in the cluster and in the sites."""
         self.advance()
         if own := self.members.sites.own:
             self.of(own).advance()
@@ -103,10 +93,7 @@ class Takeover:
         return 0.0 if since is None else self.runtime.now() - since
 
     def advance(self) -> None:
-        """
-        Begin to take over as the primary if that is due, or stop waiting for the
-        consent of members that are gone.
-        """
+        """Begin a takeover if one is due, or stop waiting for members that are gone."""
         self.primary_order.return_if_needed()
         first = next(iter(self.primary_order.queue()), self.members.me)
         if self.primary_order.site and self.primary_order.place != self._placed[0]:
@@ -147,13 +134,11 @@ class Takeover:
 
     def _is_within_site(self) -> bool:
         """
-        Whether this node can become its site's primary without asking the members at
-        other sites for consent.
+        Whether this node can become its site's primary without asking other sites.
 
-        Its place in the failover order must have been unchanged for ``dead_after_s``,
-        so that the other sites know it and none of their replicas stands in as this
-        site's primary.  This node must also reach all live replicas of its site: other
-        sites might still reach one that it does not.
+        Its place must have been unchanged for ``dead_after_s``, so that they know it
+        and none of their replicas stands in.  It must also reach all live replicas of
+        its site: other sites might still reach one that it does not.
         """
         order, sites = self.primary_order, self.members.sites
         placed_s = self.runtime.now() - self._placed[1]
@@ -213,10 +198,7 @@ class Takeover:
         return True
 
     async def _fetch(self, peer: Name, vv: VersionVector) -> bool:
-        """
-        Before a takeover as the primary, pull the writes of a peer's version vector
-        ``vv`` that this node lacks; return whether it then has all of them on disk.
-        """
+        """Pull from a peer; return whether this node then has all of ``vv`` on disk."""
         if not leq(vv, self.replica_set.replica.durable.vv):
             connect_s = self.runtime.settings.gossip_connect_s
             await self.pulls.pull(peer, connect_s=connect_s)
@@ -238,17 +220,14 @@ class Takeover:
         )
 
     def _probe_s(self) -> float:
-        """
-        Return the time limit for a liveness probe or a handover during a failover:
-        ``probe_s`` plus an allowance for the network delay to the farthest member.
-        """
+        """Return the time in which every live member can answer a message."""
         delay_s = self.members.longest_delay_s()
         return self.runtime.settings.probe_s + ANSWER_TRIPS * delay_s
 
     def _before(self, asker: Name) -> Name | None:
         """
-        Return the replica that is first in the failover order, if ``asker``, which
-        wants to become the primary, comes later in that order; else None.
+        Return the first replica in the failover order, if ``asker`` has a later place
+        in it.
         """
         queue = self.primary_order.queue()
         return queue[0] if asker in queue[1:] else None
@@ -317,10 +296,7 @@ class Takeover:
     async def _pass_writes(
         self, order: PrimaryOrder, written: VersionVector, until: float
     ) -> None:
-        """
-        Gossip with the replica that will succeed this node as the primary until it has
-        the writes of the version vector ``written``, or time is up.
-        """
+        """Gossip with the next primary until it has ``written``, or time is up."""
         members, replica_set, runtime = self.members, self.replica_set, self.runtime
         while runtime.now() < until:
             successor = next(iter(order.queue()), members.me)
