@@ -43,8 +43,7 @@ MESSAGE_BYTES_MAX = 2 * VALUE_BYTES_MAX + 4 * 2**20
 """Limit for one peer message, packed and unpacked.  Parts of deltas (R7) and batches of
 pushes (R8) have one large value at most, the reply to a Redis command two."""
 READS_SENT_MAX = 50_000
-"""Limit for the keys whose last read time one message reports to a peer, for LRU
-eviction (R45)."""
+"""Limit for the keys whose last read one message reports, for LRU eviction (R45)."""
 AWAITED_MAX = 1024
 RequestIds: TypeAlias = Annotated[list[str], msgspec.Meta(max_length=AWAITED_MAX)]
 
@@ -68,11 +67,9 @@ class RedisAddress(
     """How Redis clients reach a node (R23)."""
 
     name: Name | None = None
-    """Host and port of the node's Redis port; None if the node knows no address that it
-    could give to clients."""
+    """None if the node knows no address that it could give to clients."""
     announced: bool = False
-    """Whether the operator has configured this address of the node's Redis port, so
-    that clients in any network may be sent to it."""
+    """Whether the operator has configured this address, so that all clients get it."""
     plain: bool = True
     """Whether the Redis port accepts connections without TLS."""
     tls: bool = False
@@ -86,10 +83,7 @@ class Cap(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @classmethod
     def of(cls, settings: Settings) -> Cap | None:
-        """
-        Return the data size limit and eviction policy in a node's settings; None if the
-        node has no limit.
-        """
+        """Return the cap of a node with these settings; None if it has none."""
         size = settings.data_bytes_max
         return cls(size, settings.eviction_policy) if size else None
 
@@ -100,23 +94,19 @@ class Cap(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 class Bypass(msgspec.Struct, frozen=True, kw_only=True):
     """
-    A record of the absent members for whose confirmation compaction no longer waits
-    before it drops tombstones, because these take too much space (R45).
+    The record that compaction has gone on without some absent members, because the
+    tombstones took too much space (R45).
     """
 
     members: list[Name]
     had: WireVector
-    """The version vector of the absent members' writes that this replica had when its
-    compaction stopped waiting for them; their other writes count as late."""
+    """The writes of these members that the replica had before; all others are late."""
     until_us: Natural
-    """Wall-clock time of the last compaction that did not wait for absent members.
-    Their late writes up to it are evicted: they might undo compacted deletes (R45)."""
+    """The wall clock at the last pass without them.  Their late writes up to it are
+    evicted: they might undo compacted deletes (R45)."""
 
     def writes_in(self, vv: VersionVector) -> VersionVector:
-        """
-        Return the part of a version vector that was written by the absent members whose
-        confirmation compaction no longer awaits before it drops tombstones.
-        """
+        """Return the entries of a version vector that belong to these members."""
         return {a: n for a, n in vv.items() if actor_name(a) in self.members}
 
 
@@ -127,26 +117,21 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     """
 
     actor: Actor
-    """The sender's actor (writer identity); its name and boot id are in the signed
-    envelope."""
+    """The sender's name and boot id are in the signed envelope."""
     lamport: Natural
     """The sender's Lamport counter, as in causal payloads (R18)."""
     standing: Standing
     holds_all: bool
-    """Whether the sender replicates all keys.  False for a proxy, whose version vector
-    names only its own writes (R13)."""
+    """False for a proxy, whose version vector names only its own writes (R13)."""
     digest: Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]
-    """Hash of the sender's version vector, view, replica count and retired actors.  If
-    two nodes have equal digests, gossip has nothing to exchange."""
+    """From ``gossip.digest``: if two nodes have the same, they exchange nothing."""
     live_hash: Annotated[int, msgspec.Meta(ge=0)] | None
-    """Checksum of all versions that the sender stores, to detect diverged replicas
-    (R17).  None while it means nothing: at a proxy, or while a multi-part delta is
-    still being merged into the store."""
+    """Checksum of the sender's versions, to detect diverged replicas (R17).  None while
+    it means nothing: at a proxy, or while a stage is being folded."""
     ages_ms: dict[Name, Natural]
     """How long ago the sender heard of each member, milliseconds."""
     retired: Annotated[str, msgspec.Meta(max_length=16)] = ""
-    """Names the set of retired actors (writer identities of ended processes) that the
-    sender abbreviates to one entry in its version vectors (R20)."""
+    """The generation of retired actors by which the sender shortens vectors (R20)."""
     whole: bool = True
     """False if the sender dropped its data to become a proxy, and still lacks writes
     that it made (R15).  Compaction must then not rely on its version vector alone
@@ -162,15 +147,12 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     protocol: Protocol = PROTOCOL_MIN
     """The protocol version that the sender's cluster has agreed on."""
     place: Natural = 0
-    """The sender's place in the failover order, whose first replica is the primary; 0:
-    it has none (R23)."""
+    """The sender's place in the failover queue; 0: it has none (R23)."""
     uses: Natural = 0
     """The protocol version that the sender uses, agreed or assumed (R29)."""
     redis: RedisAddress | None = None
-    """The address at which Redis clients reach the sender; None if it has no Redis
-    port, or is about to close it."""
+    """None if the sender has no Redis port, or is about to close it."""
     release: Annotated[str, msgspec.Meta(max_length=32)] = ""
-    """The release number of the sender's program."""
     auth: Annotated[bytes, msgspec.Meta(max_length=16)] | None = None
     """A keyed hash of the secrets in the sender's auth file (``Secrets.marks``), to
     detect differing files; empty if its clients need no token.  From protocol version 6
@@ -178,76 +160,55 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     site: SiteName = ""
     """The name of the sender's site; empty if it has none (R39)."""
     cap: Cap | None = None
-    """The sender's data size limit and eviction policy, to detect differing settings;
-    None: it has no limit."""
+    """The sender's cap on its data, to detect differing settings; None: it has none."""
     bypass: Bypass | None = None
     """The absent members without which the sender compacts its tombstones (R45)."""
     lag_ms: Natural = 0
-    """The sender's event loop lag in milliseconds, so that the receiver does not
-    mistake slow answers under load for network distance (R40)."""
+    """The sender's event loop lag, so that its load is not taken for distance (R40)."""
     doubled: tuple[Name, ...] = ()
-    """The members under whose address the sender has lately got messages from two
-    different processes (R28)."""
+    """The members under whose names the sender hears two processes (R28)."""
 
 
 class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
-    """
-    A node's version vectors and view, which a gossip exchange compares when the digests
-    of the two nodes differ.
-    """
+    """A node's vectors and view, which an exchange compares if the digests differ."""
 
     vv: WireVector
     clock: WireVector
     view: dict[Name, Member]
     replica_count: ReplicaCount | None
-    """The replication factor K as the sender knows it; None if the sender has no
-    view."""
+    """None if the sender has no view."""
     retired: bytes = b""
     """All generations of retired actors, encoded, that the sender knows; empty if the
     receiver knows the same (R20)."""
     dropped: WireVector = {}
-    """The version vector of the writes that the sender made, and dropped with its data
-    when it turned from replica to proxy (R15).  A receiver may use the sender's vectors
-    for compaction only if it has these writes, too (R12)."""
+    """The writes that the sender made, and dropped on becoming a proxy (R15).  A
+    receiver may use the sender's vectors for compaction only if it has them (R12)."""
     cuts: Cuts = {}
-    """The lost writes (on no member's disk) that the sender has stopped waiting for:
-    for each actor, the last counter before them.  Nodes exchange data only if they
-    agree on these (R28)."""
+    """Nodes exchange data only if they agree on their cuts (R28)."""
 
 
 class Delta(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
-    """
-    An anti-entropy transfer: the versions that the receiver lacks, or the first part of
-    them (R7).
-    """
+    """The versions that the receiver lacks, or the first part of them (R7)."""
 
     base: WireVector
-    """The version vector from which the delta starts; the receiver may apply the delta
-    only if it has all these writes."""
+    """The receiver may apply the delta only if it covers this."""
     claim: WireVector
-    """The version vector that the receiver covers once it has applied the whole
-    delta."""
+    """What the receiver covers once it has applied the whole delta."""
     lamport: Natural
     standing: Standing
-    """Whether the sender had caught up itself when it made this anti-entropy delta."""
+    """The sender's standing when it made the delta."""
     versions: list[Version]
     session: Natural = 0
-    """The id under which the receiver requests the further parts of a multi-part delta;
-    0: this is the whole delta."""
+    """The id under which the receiver asks for further parts; 0: there are none."""
     floor: WireVector = {}
-    """The version vector below which the sender has compacted causal history and
-    tombstones (R10, R11)."""
+    """The sender's floor (R10, R11)."""
     full: bool = False
-    """Whether this is a full join, for a receiver that may have missed compacted
-    deletes: the parts then also list the dots of all the sender's live versions, and
-    the receiver removes the others.  Only in a multi-part delta (R10)."""
+    """Whether this is a full join; only in a multi-part delta (R10)."""
     executed: list[Executed] = []
-    """The records of the requests that made this delta's writes, so that the receiver
-    recognises their retries (R22)."""
+    """The requests that made these writes, to recognise their retries (R22)."""
     cuts: Cuts = {}
-    """The lost writes (on no member's disk) that the sender has stopped waiting for:
-    for each actor, the last counter before them.  ``claim`` covers them, so the
-    receiver applies the delta only if it agrees on them (R28)."""
+    """``claim`` covers the writes that were given up, so the receiver applies the delta
+    only if it agrees on the cuts (R28)."""
 
 
 class Hello(PeerMessage, frozen=True, tag="Hello"):
@@ -260,13 +221,12 @@ class Hello(PeerMessage, frozen=True, tag="Hello"):
     takes_over: bool = False
     """Whether the sender wants to become the primary (R38)."""
     awaits: RequestIds = []
-    """The ids of requests that the sender has forwarded, and whose answers it waits for
-    (R30)."""
+    """The requests that the sender has forwarded, and still waits for (R30)."""
     site: SiteName = ""
     """The site whose primary the sender wants to become; empty: the cluster (R39)."""
     fetches: bool = False
-    """Whether the sender asks to be the one node of its site that now pulls a large
-    batch of missing writes from another site, which saves bandwidth (R41)."""
+    """Whether the sender wants its site's turn to pull a large delta from another site;
+    one node at a time does that, to save bandwidth (R41)."""
     blocks: bool = False
     """Whether a long transaction or script is about to block the sender (R30)."""
     reads: Annotated[
@@ -276,17 +236,15 @@ class Hello(PeerMessage, frozen=True, tag="Hello"):
 
 
 class HelloAnswer(PeerMessage, frozen=True, tag="HelloAnswer"):
-    """Answers the first message of a gossip exchange, or a liveness probe."""
+    """Answers ``Hello``."""
 
     header: Header
     vectors: Vectors | None
-    """The peer's version vectors and view; None if gossip has nothing to exchange."""
+    """None if gossip has nothing to exchange."""
     objects: bool = False
-    """Whether the answering node objects to the asker becoming the primary now (R38),
-    or to its fetching from another site (R41)."""
+    """Whether the sender objects to ``takes_over`` (R38) or ``fetches`` (R41)."""
     works_on: RequestIds = []
-    """The ids in ``Hello.awaits`` of forwarded requests that the answering node is
-    still working on."""
+    """The requests in ``Hello.awaits`` that the sender is still working on."""
 
 
 class Exchange(PeerMessage, frozen=True, kw_only=True, tag="Exchange"):
@@ -300,8 +258,7 @@ class Exchange(PeerMessage, frozen=True, kw_only=True, tag="Exchange"):
     delta: Delta | None
     """The writes that the gossip partner lacks, if they fit into one message."""
     pull_me: bool = False
-    """Whether the gossip partner should request the writes that it lacks with a
-    separate ``Pull``, because they do not fit into this message."""
+    """Whether the receiver should pull, because its delta exceeds one message."""
     one_part: bool = False
     """Whether the delta in the answer must fit into one message, because the sender is
     already receiving a multi-part delta."""
@@ -311,8 +268,7 @@ class Exchange(PeerMessage, frozen=True, kw_only=True, tag="Exchange"):
 
 class ExchangeAnswer(PeerMessage, frozen=True, kw_only=True, tag="ExchangeAnswer"):
     """
-    Ends a gossip exchange; sent when the writes that came with ``Exchange`` are on
-    disk.
+    Ends a gossip exchange, once the writes that came with ``Exchange`` are on disk.
     """
 
     header: Header
@@ -332,8 +288,7 @@ class Pull(PeerMessage, frozen=True, kw_only=True, tag="Pull"):
     base: WireVector
     one_part: bool = False
     staged: WireVector = {}
-    """When an interrupted multi-part delta is resumed: the version vector of the writes
-    that the asker has already received, and that can be left out."""
+    """To resume an interrupted delta: what the asker has staged, and needs no more."""
 
 
 class PullAnswer(PeerMessage, frozen=True, tag="PullAnswer"):
@@ -341,8 +296,7 @@ class PullAnswer(PeerMessage, frozen=True, tag="PullAnswer"):
 
     header: Header
     delta: Delta | None
-    """The writes that the asker lacks, or their first part.  None if it asked for a
-    single part and they do not fit."""
+    """None if the asker wants a single part, and the delta does not fit."""
     dropped: WireVector = {}
     """The writes that the sender made and still lacks, having dropped its data when it
     turned from replica to proxy (R15).  From protocol version 6 on."""
@@ -350,9 +304,7 @@ class PullAnswer(PeerMessage, frozen=True, tag="PullAnswer"):
 
 class NextPart(PeerMessage, frozen=True, kw_only=True, tag="NextPart"):
     """
-    Asks for part ``index`` (from 1) of a multi-part anti-entropy delta.
-
-    The part that was sent last may be asked for again.
+    Asks for part ``index`` (from 1) of a delta; the last one sent may be repeated.
     """
 
     session: Natural
@@ -365,9 +317,7 @@ class PartAnswer(PeerMessage, frozen=True, kw_only=True, tag="PartAnswer"):
     versions: list[Version]
     more: bool
     live: LiveDots = {}
-    """In a full resynchronisation: ids (dots) of versions that the sender still has.
-    The receiver keeps these, and removes the others that the sender has seen.  Each dot
-    is in one part only (R10)."""
+    """In a full join: dots that are live at the sender, each in one part only (R10)."""
 
 
 class Push(PeerMessage, frozen=True, kw_only=True, tag="Push"):
@@ -379,31 +329,24 @@ class Push(PeerMessage, frozen=True, kw_only=True, tag="Push"):
     lamport: Natural
     versions: list[Version]
     executed: list[Executed] = []
-    """The records of the requests that made the pushed versions, so that the receiver
-    recognises their retries (R22)."""
+    """The requests that made these writes, to recognise their retries (R22)."""
     cuts: Natural = 0
-    """A hash (``cuts_id``) of the lost writes that the sender has stopped waiting for.
-    The receiver takes the push only if it agrees on them: else the push could replace
-    versions that its sender wrongly takes for lost (R28)."""
+    """The sender's ``cuts_id``.  The receiver takes the push only if it agrees: else
+    the push could replace versions that its sender wrongly takes for lost (R28)."""
 
 
 class PreloadedPush(Push, frozen=True, kw_only=True, tag="PreloadedPush"):
-    """
-    Replicates new writes to another replica, but leaves out the large values that were
-    sent to it in advance (``Preload``).
-    """
+    """A push without the large values that the receiver has got by ``Preload``."""
 
     tickets: dict[Natural, Natural] = {}
-    """For each pushed version whose large value was sent in advance, by its index in
-    the push: the random number (ticket) that names this value."""
+    """For the index of each version without its value, the ticket of that value."""
 
 
 class Preload(PeerMessage, frozen=True, tag="Preload"):
     """Sends a piece of a large value to a replica, before the value is written (R8)."""
 
     ticket: Natural
-    """A random number that names the large value that is sent in advance; the later
-    push of the write refers to the value by it."""
+    """A random number that names the value, here and in the later push."""
     key: str
     length: Annotated[int, msgspec.Meta(ge=1, le=STORED_BYTES_MAX)]
     position: Natural
@@ -411,17 +354,14 @@ class Preload(PeerMessage, frozen=True, tag="Preload"):
 
 
 class PreloadAnswer(PeerMessage, frozen=True, tag="PreloadAnswer"):
-    """
-    Acknowledges a piece of a large value that was sent to a replica ahead of its write;
-    does not promise that the replica keeps the piece.
-    """
+    """Acknowledges ``Preload``; does not promise that the replica keeps the piece."""
 
 
 class PushAnswer(PeerMessage, frozen=True, tag="PushAnswer"):
     """Acknowledges pushed writes, once the accepted versions are on disk."""
 
     vv: WireVector
-    """Confirms replicated writes: the replica's version vector for their actors."""
+    """The replica's version vector for the actors of the push."""
 
 
 class Tell(PeerMessage, frozen=True, kw_only=True, tag="Tell"):
@@ -431,12 +371,12 @@ class Tell(PeerMessage, frozen=True, kw_only=True, tag="Tell"):
     view: dict[Name, Member]
     replica_count: ReplicaCount
     dead: list[Name]
-    """The members that did not answer the sender's liveness probe for a view change.
-    The receiver believes them dead at once, which may turn proxies into replicas."""
+    """The members that did not answer the probe.  The receiver believes them dead at
+    once, which may change roles."""
 
 
 class TellAnswer(PeerMessage, frozen=True, tag="TellAnswer"):
-    """Acknowledges a view change that was sent with ``Tell``."""
+    """Acknowledges ``Tell``."""
 
     header: Header
 
@@ -448,10 +388,7 @@ class Join(PeerMessage, frozen=True, tag="Join"):
 
 
 class JoinAnswer(PeerMessage, frozen=True, tag="JoinAnswer"):
-    """
-    Confirms a node's request to join the cluster, after the new view was sent to all
-    members, including that node.
-    """
+    """Confirms ``Join``, after the new view was sent to all members and the asker."""
 
     header: Header
 
@@ -460,32 +397,29 @@ class Publish(PeerMessage, frozen=True, kw_only=True, tag="Publish"):
     """Carries a batch of pub/sub messages from Redis clients to another node (R36)."""
 
     number: Natural
-    """The sequence number of this batch of pub/sub messages within the sender's
-    process; the receiver drops duplicate and late batches by it."""
+    """The sequence number of the batch within the sender's process; the receiver drops
+    duplicate and late batches by it."""
     messages: list[tuple[bytes, bytes]]
-    """The pub/sub messages, each as channel and content."""
+    """Each as channel and content."""
     vector: WireVector
-    """The version vector of what the sender's Redis clients have read or written, so
-    that subscribers can read these writes."""
+    """What the sender's Redis clients have read or written, so that subscribers can
+    read these writes."""
     lamport: Natural
 
 
 class PublishAnswer(PeerMessage, frozen=True, tag="PublishAnswer"):
-    """
-    Acknowledges a batch of pub/sub messages, after the receiving node has sent them to
-    its subscribers.
-    """
+    """Acknowledges ``Publish``, after the messages were sent to the subscribers."""
 
     counts: list[Natural]
-    """For each pub/sub message sent to the node, how many of its subscriptions got it;
-    empty if it dropped them as duplicate or late."""
+    """For each message, how many subscriptions got it; empty if the batch is
+    dropped."""
 
 
 class CountSubscribers(PeerMessage, frozen=True, kw_only=True, tag="CountSubscribers"):
     """Asks a node for the subscriber counts of its pub/sub channels (R36)."""
 
     names: list[bytes] = []
-    """The pub/sub channels whose subscribers are to be counted; empty: all."""
+    """Count only these channels; empty: all."""
     matching: bytes = b"*"
     """Count only the channels that match this glob pattern."""
     of_patterns: bool = False
@@ -497,47 +431,38 @@ class SubscriberCounts(PeerMessage, frozen=True, tag="SubscriberCounts"):
 
     counts: dict[bytes, Natural]
     complete: bool = True
-    """False if the subscriber counts omit pub/sub channels, to fit one message."""
+    """False if not all channel names fit into one message."""
 
 
 class Served(PeerMessage, frozen=True, tag="Served"):
-    """
-    Carries the outcomes of blocking Redis commands, such as BLPOP, from the primary to
-    the node at which their clients wait (R44).
-    """
+    """Carries the outcomes of blocked commands from the primary to their node (R44)."""
 
     outcomes: list[tuple[Ticket, bytes]]
     vector: WireVector
-    """The causal context (version vector) of the replies to blocked Redis clients."""
+    """The version vector of what these commands have read and written."""
     lamport: Natural
 
 
 class ServedAnswer(PeerMessage, frozen=True, tag="ServedAnswer"):
-    """Acknowledges the outcomes of blocking commands, such as BLPOP, to the primary."""
+    """Acknowledges the outcomes of blocked commands."""
 
     boot_id: int
-    """The boot id of the process that received the replies for blocked Redis clients.
-    If the node has restarted since they blocked, the replies count as undelivered."""
+    """The process that has got the outcomes.  If the node has restarted since the
+    commands blocked, they count as undelivered."""
 
 
 class AskReceipts(PeerMessage, frozen=True, tag="AskReceipts"):
     """
-    The primary asks a node about list pops whose replies the node has not confirmed as
-    sent to its clients.  The primary pushes the elements back unless the node may still
-    confirm them (R43).
+    Asks a node which of its clients' pops it may still confirm.  The primary pushes the
+    elements of the others back (R43).
     """
 
     ages_s: dict[str, float]
-    """For each list pop not yet confirmed as delivered to its client, by the key of the
-    stored copy of its elements (receipt): the seconds since the primary first saw
-    that key."""
+    """For the key of each receipt, how long the primary has known it."""
 
 
 class HeldReceipts(PeerMessage, frozen=True, tag="HeldReceipts"):
-    """
-    Names the list pops that the primary must not undo yet by pushing the elements back,
-    because this node may still confirm that its clients have got them.
-    """
+    """Names the receipts whose pops the primary must not undo yet."""
 
     keys: list[str]
 

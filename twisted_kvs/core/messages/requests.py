@@ -28,19 +28,19 @@ class Operation(enum.StrEnum):
     DELETE = "DELETE"
     BATCH = "BATCH"
     KEYS = "KEYS"
-    """A request for a key listing: one page of keys by prefix, or named keys."""
+    """Lists keys."""
     VERSIONS = "VERSIONS"
-    """A request for all siblings of a key, including those that reads do not show."""
+    """Reads all siblings of a key, including those that reads do not show."""
     WATCH = "WATCH"
     """Reads a page of the change feed (R26)."""
     QUERY = "QUERY"
-    """Runs Redis commands that only read (R30)."""
+    """Runs steps that only read (R30)."""
     STEPS = "STEPS"
-    """Runs Redis commands that may write; a step is one command or one transaction."""
+    """Runs steps that may write."""
 
     @property
     def reads(self) -> bool:
-        """Whether a client's request of this kind only reads."""
+        """Whether the operation is read-only."""
         return self in _READS
 
 
@@ -65,19 +65,14 @@ class Write(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The condition: the key must have one of these ETags; ``ANY_VALUE``: any value;
     empty: no value.  None: there is no condition."""
     checks_only: bool = False
-    """Whether this key only adds its condition (``expects``) to a write request, and is
-    not written itself."""
+    """Whether only the condition is checked, and nothing is written to this key."""
     ttl_s: Annotated[int, msgspec.Meta(ge=0, le=TTL_S_MAX)] = 0
-    """The written value's TTL in seconds, counted from the write's timestamp; 0: the
-    absolute time in ``expires`` applies."""
+    """The TTL in seconds, counted from the write's timestamp; 0: use ``expires``."""
     expires: Annotated[int, msgspec.Meta(ge=0, le=COUNTER_MAX)] = 0
     """When the value expires, microseconds since the epoch; 0: never."""
 
     def expires_at(self, ts: int) -> int:
-        """
-        Return the expiry time of this write's value, given the write's timestamp, from
-        which a TTL counts; 0: never.
-        """
+        """Return when the value expires if it gets this timestamp; 0: never."""
         return ts + self.ttl_s * 1_000_000 if self.ttl_s else self.expires
 
     def made_version(self, status: int) -> bool:
@@ -89,13 +84,10 @@ class Write(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Hidden(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """
-    A sibling that reads do not show because it lost against a concurrent version, in
-    the form that backups export and import (R21).
-    """
+    """A losing sibling, in the form that backups export and import (R21)."""
 
     value: Value | None = None
-    """The sibling's value in stored form; None for a tombstone."""
+    """In stored form; None for a tombstone."""
     expires: Natural = 0
 
 
@@ -143,17 +135,16 @@ class Selection(
     """The parameters of a key listing: which keys, how many, with or without values."""
 
     keys: Annotated[tuple[str, ...], msgspec.Meta(max_length=KEYS_MAX)] = ()
-    """The keys to return, if the client of a key listing names them instead of giving a
-    prefix.  If there are any, all other fields but ``values`` are ignored."""
+    """If not empty, list exactly these keys; all other fields but ``values`` are then
+    ignored."""
     prefix: str = ""
     after: str = ""
     """The cursor: list only what sorts after this key or folder.  With neither cursor
     nor prefix, the keys that only Redis clients can name are left out (R35)."""
     delimiter: Annotated[str, msgspec.Meta(max_length=DELIMITERS_MAX)] = ""
-    """The folder separators of a key listing: keys that contain one of these characters
-    after the prefix are grouped into folders."""
+    """Keys with one of these characters after the prefix are grouped into folders."""
     limit: Annotated[int, msgspec.Meta(ge=1, le=LISTED_MAX)] = 100
-    """The page size of a key listing: limit for keys and folders together."""
+    """The page size: limit for keys and folders together."""
     values: bool = True
 
 
@@ -173,8 +164,7 @@ class ExpiryPlace(msgspec.Struct, frozen=True, array_like=True, gc=False):
     done_us: Natural = 0
     upto_us: Natural = 0
     below_us: Natural = 0
-    """The expiry time at which the search for keys to report as ``expired`` continues,
-    backwards through the expiry index; 0: this round of the search has ended."""
+    """The expiry time at which the current backward scan continues; 0: it has ended."""
     below_row: Annotated[int, msgspec.Meta(ge=-1, le=2**63 - 1)] = 0
 
     @property
@@ -182,10 +172,7 @@ class ExpiryPlace(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return not self.below_us
 
     def is_ahead(self, expires: int) -> bool:
-        """
-        Return whether the search for ``expired`` keyspace notifications has yet to
-        reach the expiry time ``expires``, for this reader.
-        """
+        """Return whether the reader's scan has yet to reach this expiry time."""
         return expires > self.upto_us or self.done_us < expires <= self.below_us
 
 
@@ -201,18 +188,17 @@ class WatchOptions(
 
     prefix: str = ""
     since: str = ""
-    """The checkpoint from which the change feed resumes.  Empty: begin with a listing
-    of all keys; ``NOW``: only future changes."""
+    """The checkpoint to resume from.  Empty: begin with a listing of all keys; ``NOW``:
+    only future changes."""
     values: bool = True
     all: bool = False
     """Whether the change feed also has what only a backup needs: losing siblings, and
     the keys of all Redis databases."""
     hidden: bool = True
-    """Whether a change feed for a backup (``all``) includes the losing siblings; if
-    False, it adds only the keys of the other Redis databases."""
+    """Whether ``all`` includes the losing siblings; False: only the other databases."""
     may_reset: bool = False
-    """Whether the change feed restarts from scratch if this node lacks writes that the
-    reader has already received; if False, the node refuses the request."""
+    """Whether the feed restarts from scratch if this node lacks writes that the reader
+    has received; if False, the node refuses the request."""
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
     """How long to wait for a change if there is none (long polling)."""
     events: ExpiryPlace | None = None
@@ -225,9 +211,8 @@ EVERYTHING = WatchOptions()
 
 class Needs(enum.IntEnum):
     """
-    The routing class of a Redis command or transaction: where it may run, and whether
-    it may be retried.  Each member is stricter than the one before, and can be used in
-    its place (R30).
+    Where a step may run, and whether it may be retried.  Each member is stricter than
+    the one before, and can be used in its place (R30).
     """
 
     READS = enum.auto()
@@ -251,49 +236,39 @@ class Ticket(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 class Wait(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """
-    The identity and timing of a blocking Redis command, such as BLPOP, which the
-    primary needs to queue it until there is data for it (R44).
+    What the primary needs to keep a blocking command until it can be served (R44).
     """
 
     ticket: Ticket
     waited_s: Annotated[float, msgspec.Meta(ge=0)]
-    """How long the client of a blocking command, such as BLPOP, has waited; a new
-    primary orders the waiting clients by this."""
+    """How long the client has waited; a new primary orders the clients by this."""
     lease_s: Annotated[float, msgspec.Meta(ge=0, le=3600)]
-    """The lease of a blocking command, such as BLPOP: the primary drops the command if
-    the client's node does not send it again within this time."""
+    """The primary drops the command if it is not sent again within this time."""
     again: bool = False
-    """Whether a blocking command, such as BLPOP, has already waited; it then ignores
-    keys of another type instead of failing with WRONGTYPE."""
+    """Whether the command has blocked before; it then ignores keys of another type."""
     last: bool = False
-    """Whether the client of a blocking command, such as BLPOP, waits no longer, so that
-    this request only asks if the command has been served."""
+    """Whether the client waits no longer, and only asks if it has been served."""
 
 
 class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """
-    The unit that a replica runs atomically: one Redis command, or the commands of one
-    transaction.
-    """
+    """What a replica runs atomically: one Redis command, or one transaction."""
 
     commands: list[tuple[bytes, list[bytes], Natural]]
-    """The Redis commands: name, arguments and database number of each."""
+    """Name, arguments and database number of each."""
     value_bytes_max: Natural
-    """The limit for value sizes at the node to which the client is connected."""
+    """The limit for values at the client's node."""
     watched: dict[str, str] = {}
     """The keys under ``WATCH``, each with a fingerprint of its state at that time.  The
     commands run only if none has changed."""
     token: AccessToken | None = None
-    """The client's access token, already verified by the node that the client uses."""
+    """Already verified by the client's node."""
     whole: bool = False
-    """Whether the first failing command aborts the whole transaction, so that nothing
-    is written."""
+    """Whether the first failing command aborts the step, so that nothing is written."""
     divisible: bool = False
     """Whether the client's node can run this command or script in parts, if it is too
     large for one turn of the event loop.  Nodes of protocol version 5 ignore this."""
     wait: Wait | None = None
-    """What the primary needs to keep the client waiting, if this is a single blocking
-    command, such as BLPOP; otherwise None."""
+    """Set if the step is one blocking command whose client waits."""
 
 
 class RequestOptions(
@@ -318,50 +293,45 @@ class RequestOptions(
     copies: Annotated[int, msgspec.Meta(ge=1)] = 1
     """How many replicas should have the write on disk before it is answered."""
     unless: tuple[str, ...] = ()
-    """For an HTTP GET, the ETags of ``If-None-Match``: if the key has one of them, the
-    client already has the value, and the answer need not carry it."""
+    """For GET, the ETags of ``If-None-Match``: a match needs no value in the answer."""
     tried: tuple[Name, ...] = ()
     """The replicas that were sent this write before and did not answer; for a
     conditional write, also unreachable ones that should have been the primary.  The
     node that runs the write first pulls from them, as they may have executed it or a
     conflicting one (R23)."""
     selection: Selection = ALL_KEYS
-    """For a key listing (``Operation.KEYS``): which keys to list."""
+    """For KEYS: which keys to list."""
     following: WatchOptions = EVERYTHING
-    """For a request to the change feed (``Operation.WATCH``): which keys it follows,
-    and where it resumes."""
+    """For WATCH: which keys the change feed follows, and where it resumes."""
     dot: Dot | None = None
-    """For a request for a key's siblings (``Operation.VERSIONS``): the id of a write;
-    the answer also says whether that write is shown, hidden or replaced."""
+    """For VERSIONS: the id of a write; the answer also says whether that write is
+    shown, hidden or replaced."""
     max_staleness_s: Annotated[float, msgspec.Meta(ge=0)] | None = None
     """Bounded staleness for a read: pull from the other members first if this node may
     lack writes that were acknowledged more than this many seconds ago (R25)."""
     hidden: dict[str, tuple[Hidden, ...]] | None = None
-    """For a batch write that restores a backup: by key, the siblings that had lost a
-    conflict, highest rank first.  They are recreated so that they lose against the
-    restored value."""
+    """For a BATCH that restores a backup: by key, the siblings to recreate as losers
+    against the written value, highest rank first."""
     bare: bool = False
     """Whether the HTTP client wants the raw value in its own media type, not wrapped in
     JSON.  Only ``web/`` reads this."""
     steps: tuple[Step, ...] = ()
-    """The Redis commands and transactions that the request runs, if it is of such a
-    kind (QUERY, STEPS).  Its ``writes`` then only list their keys, without values."""
+    """For QUERY and STEPS: the Redis commands to run.  The request's ``writes`` then
+    only list their keys, without values."""
     decided: bool = False
-    """Whether the Redis commands include a conditional write, so that only the primary
-    may run them (R23)."""
+    """Whether the steps have a condition, so that only the primary runs them (R23)."""
     once: bool = False
-    """Whether the Redis commands change a CRDT and must run at most once: if a replica
-    got them and is silent, they are not simply run at another node (R33)."""
+    """Whether the steps change a CRDT and must run at most once: if a replica got them
+    and is silent, they are not simply run at another node (R33)."""
     ordered: bool = False
     """Whether the request goes to the primary first, as long as the primary answers, so
     that Redis clients see one order of commands (R30)."""
     skipped: tuple[Name, ...] = ()
-    """The replicas that have just failed, so that a request meant for the primary was
-    routed past them.  The node that runs its Redis commands first pulls from the other
-    replicas, which may have the last writes of these (R30)."""
+    """The replicas that a request for the primary has bypassed, because they have just
+    failed.  The node that runs it first pulls from the other replicas, which may have
+    their last writes (R30)."""
     patient: bool = False
-    """For a forwarded read: whether the forwarding node uses a time limit that is long
-    enough for an answer of many megabytes."""
+    """For a read: whether the sender waits long enough for many megabytes."""
     repeats_after_s: Annotated[float, msgspec.Meta(ge=0)] | None = None
     """For retried Redis commands: how long ago a replica got them and did not answer;
     None on the first try.  A retry runs only commands that cannot count twice (R33).
@@ -392,22 +362,16 @@ class Executed(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Hash of the request's writes, if a client chose the id: the same id with another
     request is an error."""
     first: Dot
-    """The dot (write id) of the first version that the executed write request created;
-    its other versions have the following counters."""
+    """The dot of the request's first version; the others have the next counters."""
     ts: Natural
-    """The timestamp of the versions that the executed write request created, in
-    microseconds since the epoch."""
+    """The timestamp of the request's versions, microseconds since the epoch."""
     statuses: list[Natural]
-    """The HTTP status of each key's write in the executed request, kept to answer a
-    retry: ``CREATED``, ``DONE`` or ``NOTHING_TO_DELETE``."""
+    """The result of each write of the request: ``CREATED``, ``DONE`` or
+    ``NOTHING_TO_DELETE``."""
     replies: list[bytes] = []
-    """For Redis commands: the packed reply of each command or transaction that has run;
-    empty for a reply that was too long to keep."""
+    """The packed reply of each step that has run; empty for one too long to keep."""
 
     @property
     def last(self) -> Dot:
-        """
-        The dot (write id) of the last version that the executed request created.  Valid
-        only for a request of Redis commands, which has one status for each version.
-        """
+        """The last version's dot.  Only for STEPS, which has a status per version."""
         return self.first[0], self.first[1] + len(self.statuses) - 1
