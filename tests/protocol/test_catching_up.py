@@ -125,7 +125,7 @@ class ServingTests(SynchronousTestCase):
         cluster.network.partition([A], [B, C])
         node.standing.lag()
         cluster.advance(0.31)
-        node.standing.completed(C, Standing.LAGGING)
+        node.standing.completed(C, Standing.LAGGING, node.runtime.now())
         node.members.skip(B)
         node.replica_set.of(C).standing = Standing.LAGGING
         node.standing.settle()

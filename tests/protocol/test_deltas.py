@@ -224,7 +224,7 @@ class DeltaTests(ReplicaCase):
         simulation.injector.start(receiver)
         node = simulation.cluster.nodes[simulation.names[receiver]]
         peer = simulation.names[1 - receiver]
-        taking = ensureDeferred(node.receiver.take(peer, delta))
+        taking = ensureDeferred(node.receiver.take(peer, delta, None))
         self.assertFalse(simulation.cluster.wait(taking))
 
 

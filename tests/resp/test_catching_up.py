@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from twisted.internet.defer import ensureDeferred
+
 from tests.resp.redis_case import RedisCase
-from twisted_kvs.core.messages.peer import Standing
+from twisted_kvs.core.messages.peer import Exchange, Hello, Standing
 
 REPLIES: dict[str, object] = {
     "GET text": b"old",
@@ -77,6 +79,43 @@ class CatchingUpTests(RedisCase):
         self.assertFalse(standing.serves)
         standing.completed(self.names[1], Standing.SERVING, now())
         self.assertTrue(standing.serves)
+
+    def miss_a_write(self) -> None:
+        """Cut the second node off, write at the first, and let the second lag."""
+        self.cluster.network.partition(self.names[:1], self.names[1:])
+        self.assertEqual(self.connect(0).ask("SET", "text", "new"), "OK")
+        self.node(1).standing.lag()
+        self.cluster.advance(0.5)
+
+    def assert_catches_up(self) -> None:
+        """Check that the second node serves only when it has the write it missed."""
+        standing = self.node(1).standing
+        self.assertFalse(self.cluster.advance(0.2, until=lambda: standing.serves))
+        self.cluster.network.heal()
+        self.assertTrue(self.cluster.advance(5, until=lambda: standing.serves))
+        self.assertEqual(self.connect(1).ask("GET", "text"), b"new")
+
+    def test_late_hello(self) -> None:
+        """Equal digests that a replica has not asked for do not end its catch-up."""
+        self.begin(2, k=2)
+        hello = Hello(self.node(0).messenger.header())
+        self.miss_a_write()
+        self.node(1).exchanges.heard_hello(self.names[0], hello)
+        self.assert_catches_up()
+
+    def test_late_delta(self) -> None:
+        """A delta that a replica has not asked for does not end its catch-up."""
+        self.begin(2, k=2)
+        peer, name = self.node(0), self.names[1]
+        exchange = Exchange(
+            header=peer.messenger.header(),
+            vectors=peer.messenger.vectors(name),
+            delta=peer.exchanges.sender.make(name, {}, one_part=True),
+        )
+        self.miss_a_write()
+        answering = self.node(1).exchanges.answer_exchange(peer.me, exchange)
+        self.cluster.wait(ensureDeferred(answering))
+        self.assert_catches_up()
 
     def test_all_replicas_are_removed(self) -> None:
         """The new ones do not take each other's empty stores for the data."""

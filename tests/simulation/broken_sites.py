@@ -10,6 +10,7 @@ from tests.simulation.mutation import Mutation
 
 _ORDER_OF = "def of(self, site: str) -> PrimaryOrder:\n"
 _TAKEOVER_OF = "def of(self, site: str) -> Takeover:\n"
+_CATCHING_UP = "tests.resp.test_catching_up.CatchingUpTests"
 
 
 def _broken(rule: str, says: str, old: str, new: str, *, test: str = "") -> Mutation:
@@ -23,8 +24,19 @@ SITES = (
         "R15",
         "a delta that was asked for before a promotion ends the catching up",
         (("if asked_s < self._lagging_since:", "if False:"),),
-        test="tests.resp.test_catching_up.CatchingUpTests"
-        ".test_delta_asked_for_before_a_promotion",
+        test=f"{_CATCHING_UP}.test_delta_asked_for_before_a_promotion",
+    ),
+    Mutation(
+        "R15",
+        "a Hello that this node has not asked for ends the catching up",
+        (("vv, view, asked_s=None)", "vv, view, asked_s=math.inf)"),),
+        test=f"{_CATCHING_UP}.test_late_hello",
+    ),
+    Mutation(
+        "R15",
+        "a delta that this node has not asked for ends the catching up",
+        (("request.vectors, asked_s=None)", "request.vectors, asked_s=math.inf)"),),
+        test=f"{_CATCHING_UP}.test_late_delta",
     ),
     _broken(
         "R39",

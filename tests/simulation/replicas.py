@@ -369,7 +369,7 @@ class ReplicaWorld:
                     state.holds_all = message.source.replica.holds_all
                     target.replica_set.learn_report(peer, told)
 
-        taking = ensureDeferred(target.receiver.take(peer, delta))
+        taking = ensureDeferred(target.receiver.take(peer, delta, None))
         taking.addBoth(done).addErrback(self.failures.append)
 
     # Roles.

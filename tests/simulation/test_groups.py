@@ -136,7 +136,7 @@ class MoveTests(ExcuseCase):
         self.assertTrue(cluster.wait(successor.exchanges.start(one)))
         self.assertEqual(cluster.versions(three), {"early": "v"})
         # As at the end of a delta that the first node made while it served.
-        successor.standing.completed(one, Standing.SERVING)
+        successor.standing.completed(one, Standing.SERVING, successor.runtime.now())
         self.assertFalse(successor.standing.serves)
         cluster.network.heal()
         self.assertTrue(cluster.advance(5, until=lambda: successor.standing.serves))
@@ -145,7 +145,8 @@ class MoveTests(ExcuseCase):
     def test_equal_hashes_from_before_a_move_confirm_nothing(self) -> None:
         """The successor still waits for the last writes of the former replica (R15)."""
         cluster = SimulatedCluster(0, k=1)
-        one, two = names = [parse_name(f"10.0.0.{n}:80") for n in (1, 2)]
+        # The answer of the third member would let the successor serve first.
+        one, two, _ = names = [parse_name(f"10.0.0.{n}:80") for n in (1, 2, 3)]
         cluster.start(names)
         cluster.advance(2)
         successor = cluster.nodes[two]
@@ -243,7 +244,7 @@ class MoveTests(ExcuseCase):
         # Without rounds, nothing settles its role before the exchange ends.
         self.patch(former, "beat", lambda: None)
         self.assertTrue(cluster.advance(5, until=lambda: former.members.is_replica))
-        former.standing.completed(names[3], Standing.LAGGING)
+        former.standing.completed(names[3], Standing.LAGGING, former.runtime.now())
         self.assertIsNot(former.standing.level, Standing.SERVING)
 
     def test_no_node_catches_up_with_an_earlier_delta(self) -> None:
@@ -261,8 +262,8 @@ class MoveTests(ExcuseCase):
         cluster.client().put(three, "later", "v")
         moving = cluster.nodes[three].update_view("last", two)
         self.assertTrue(cluster.advance(3, until=lambda: former.members.is_replica))
-        # As at the end of an old delta that the peer has sent without being asked.
-        former.standing.completed(three, Standing.SERVING)
+        # As at the end of a pull that the peer answered before it knew of the move.
+        former.standing.completed(three, Standing.SERVING, former.runtime.now())
         self.assertFalse(former.standing.serves)
         self.assertTrue(cluster.advance(3, until=lambda: former.standing.serves))
         self.assertEqual(cluster.versions(one), {"later": "v", "pulled": "v"})

@@ -185,7 +185,7 @@ class ReceiverTests(ClusterCase):
             session=1,
             floor={make_actor(peer, 1): 1},
         )
-        taking = ensureDeferred(node.receiver.take(peer, bad))
+        taking = ensureDeferred(node.receiver.take(peer, bad, None))
         self.assertRaises(BadPeerMessage, self.cluster.wait, taking)
         self.assertIsNone(node.receiver.receiving)
 

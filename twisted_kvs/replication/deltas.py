@@ -11,7 +11,6 @@ than one part in memory.
 
 from __future__ import annotations
 
-import math
 from dataclasses import KW_ONLY, dataclass
 
 from twisted.internet.defer import Deferred, ensureDeferred
@@ -311,12 +310,12 @@ class DeltaReceiver:
         """
         return self.lost_writes.learn(peer, delta.cuts)
 
-    async def take(self, peer: Name, delta: Delta, asked_s: float = math.inf) -> bool:
+    async def take(self, peer: Name, delta: Delta, asked_s: float | None) -> bool:
         """
         Apply a delta (missing writes from a peer), after fetching its other parts if it
         has any.
 
-        :param asked_s: when this node asked for the delta, by the monotonic clock.
+        :param asked_s: when this node asked for the delta; None if it did not (R15).
         :returns: whether it was applied and is durable; False if this node lacks writes
             that the delta builds on, disagrees with the peer about lost writes, must
             evict outdated values first, or is receiving another multi-part delta.
@@ -341,7 +340,9 @@ class DeltaReceiver:
         self.standing.completed(peer, delta.standing, asked_s)
         return True
 
-    async def _take_parts(self, peer: Name, delta: Delta, asked_s: float) -> bool:
+    async def _take_parts(
+        self, peer: Name, delta: Delta, asked_s: float | None
+    ) -> bool:
         replica, committer = self.replica_set.replica, self.replica_set.committer
         # Begin first: it raises for a bad delta, which must not count as under way.
         stage = replica.staging.begin(delta)

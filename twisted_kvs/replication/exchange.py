@@ -12,7 +12,6 @@ from __future__ import annotations
 import math
 from dataclasses import KW_ONLY, dataclass
 
-from msgspec.structs import replace
 from twisted.internet.defer import Deferred, ensureDeferred, gatherResults
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -371,18 +370,9 @@ class Exchanges:
         if not request.awaits:
             self._pass_on_signs_of_life(peer)
         mine = self.messenger.header()
-        # Before any answer, the Hello may be older than this process and its disk, so
-        # it cannot show that this node has caught up with a serving replica.  The Hello
-        # of a distant peer may well be older than this node's promotion.  One that
-        # lacks writes which the peer has reported was overtaken by that report.
-        vv = self.replica_set.replica.durable.vv
-        is_doubtful = request.header.standing is Standing.SERVING and (
-            self.members.peer(peer).answered_at == -math.inf
-            or (self.members.sites.is_distant(peer) and self.standing.catches_up)
-            or (self.standing.catches_up and not leq(self.replica_set.of(peer).vv, vv))
-        )
-        if request.header.digest == mine.digest and not is_doubtful:
-            self._equal(peer, mine, request.header, vv, self.members.reported_view)
+        if request.header.digest == mine.digest:
+            vv, view = self.replica_set.replica.durable.vv, self.members.reported_view
+            self._equal(peer, mine, request.header, vv, view, asked_s=None)
 
     async def answer_exchange(self, peer: Name, request: Exchange) -> ExchangeAnswer:
         """
@@ -391,12 +381,9 @@ class Exchanges:
         """
         messenger = self.messenger
         self._learn(peer, request.vectors)
-        if (delta := request.delta) is not None:
-            if self.members.sites.is_distant(peer) and self.standing.catches_up:
-                # The delta may be older than this node's start or promotion (R15).
-                delta = replace(delta, standing=Standing.PROVISIONAL)
+        if request.delta is not None:
             try:
-                await self._take(peer, delta, request.vectors, self.runtime.now())
+                await self._take(peer, request.delta, request.vectors, asked_s=None)
             except KVSError as error:
                 self.warn(peer, error)
         if request.pull_me and crosses_sites(self.members, peer):
@@ -411,7 +398,7 @@ class Exchanges:
         )
 
     async def _take(
-        self, peer: Name, delta: Delta, vectors: Vectors, asked_s: float
+        self, peer: Name, delta: Delta, vectors: Vectors, asked_s: float | None
     ) -> None:
         """
         Apply a peer's delta, then record the vectors sent with it as the writes that
@@ -548,11 +535,11 @@ class Exchanges:
         vv: VersionVector,
         view: View,
         *,
-        asked_s: float = math.inf,
+        asked_s: float | None,
     ) -> None:
         """
         Record that gossip has found a peer in sync, by equal state hashes: the peer has
-        exactly the writes ``vv``, and this node has caught up with it.
+        exactly the writes ``vv``, which counts as an empty delta.
 
         :param view: the membership view that went into the hash; the peer may not know
             a later one (R15).

@@ -319,29 +319,36 @@ class OwnStanding:
             self.lag()
         self.settle()
 
-    def completed(
-        self, peer: Name, standing: Standing, asked_s: float = math.inf
-    ) -> None:
+    def completed(self, peer: Name, standing: Standing, asked_s: float | None) -> None:
         """
-        Record that a complete delta from a peer is durable here, which may end this
-        replica's catch-up.
+        Record that a complete delta from a peer is durable here.
 
-        :param standing: the peer's catch-up state when it made the delta.
-        :param asked_s: when this node asked for the delta, by the monotonic clock.
+        Only the answer to a question of this catch-up counts: any other message may be
+        older than this node's start or promotion.  It makes this node ask (R15).
+
+        :param standing: the peer's standing when it made the delta.
+        :param asked_s: when this node asked for the delta; None if it did not.
         """
         members = self._members
         if not self.catches_up:
             return
         if peer in members.peers:
-            if asked_s < self._lagging_since:
-                # The search for a serving replica has only joined that old exchange.
-                self._announce_soon()
-            elif standing is Standing.SERVING and not self._may_predate_move(peer):
-                self._serve(f"caught up with {peer}")
-                return
+            is_enough = standing is _SERVING and not self._may_predate_move(peer)
             # With K=1 no other member is among the first K, but all know which one is.
             others = members.first if members.k > 1 else members.peers
-            self._may_serve_first |= members.me in members.first and peer in others
+            would_know = members.me in members.first and peer in others
+            if asked_s is None:
+                # Ask only if it helps: else two lagging nodes would never stop.
+                if is_enough or (would_know and not self._may_serve_first):
+                    self._announce_soon()
+            elif asked_s < self._lagging_since:
+                # The search for a serving replica has only joined that old exchange.
+                self._announce_soon()
+            elif is_enough:
+                self._serve(f"caught up with {peer}")
+                return
+            elif would_know:
+                self._may_serve_first = True
         self._settle_standing()
 
     def _may_predate_move(self, peer: Name) -> bool:
@@ -354,7 +361,8 @@ class OwnStanding:
             return False
         vv = self._must_cover.get(peer)
         has_all = vv is not None and leq(vv, self._replica_set.replica.durable.vv)
-        # A former replica says that it serves until it hears of the move.
+        # A former replica says that it serves until it hears of the move, and a pull
+        # does not tell it.
         return not (has_all and peer in self._members.replicas())
 
     def lag(self) -> None:
