@@ -26,8 +26,8 @@ from twisted_kvs.limits import admission, outbox
 from twisted_kvs.lua import process, worker
 from twisted_kvs.requests import pubsub
 from twisted_kvs.requests.queues import blocked
-from twisted_kvs.resp import channels, input_memory, large_scripts, reader, tracing
-from twisted_kvs.resp import connection_limits as redis_connection
+from twisted_kvs.resp import channels, large_scripts, reader, tracing
+from twisted_kvs.resp import connection as redis_connection
 from twisted_kvs.resp.commands import listings, multi, sessions
 from twisted_kvs.web import batches, bulk_lines, client_api, commands, parsing
 from twisted_kvs.web.port import connection as http_connection
@@ -90,7 +90,7 @@ LIMITS: dict[str, float] = {
     "clients in `MONITOR`": tracing.MONITORS_MAX,
     "pattern": globs.PATTERN_BYTES_MAX,
     "pipeline whose replies are not read yet": (
-        DEFAULTS.body_bytes_in_flight_max / input_memory.PIPELINE_SHARE
+        DEFAULTS.body_bytes_in_flight_max / redis_connection.PIPELINE_SHARE
     ),
     "CPU time of a script": DEFAULTS.script_cpu_s,
     "memory of a script": worker.MEMORY_BYTES,

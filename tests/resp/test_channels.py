@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from twisted_kvs.resp import channels, connection_limits
+from twisted_kvs.resp import channels, connection
 from twisted_kvs.resp.channels import CHANNELS_MAX
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
@@ -89,7 +89,7 @@ class ChannelTests(RedisCase):
 
     def test_a_subscriber_that_does_not_read(self) -> None:
         """It is disconnected before it costs much memory."""
-        self.patch(connection_limits, "MESSAGES_BYTES_MAX", 2000)
+        self.patch(connection, "MESSAGES_BYTES_MAX", 2000)
         line = self.subscribed(0, f"{KEYS}*", command="PSUBSCRIBE")
         line.protocol.pauseProducing()
         writer = self.connect(0)

@@ -5,9 +5,7 @@ from __future__ import annotations
 from twisted_kvs.commands import args
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.limits.connection_limit import SURPLUS_MAX
-from twisted_kvs.resp.connection import RedisConnection
-from twisted_kvs.resp.connection_limits import COMMAND_S
-from twisted_kvs.resp.overload_wait import PATIENCE_S
+from twisted_kvs.resp.connection import COMMAND_S, PATIENCE_S, RedisConnection
 from twisted_kvs.simulation.world.redis_client import (
     RefusedCommand,
     SimulatedRedisClient,
