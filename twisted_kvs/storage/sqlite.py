@@ -40,10 +40,10 @@ from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaS
 from twisted_kvs.core.versions import Antichain, Version, maximal
 
 from .api import Cursor, Expiry, Outline, Storage
-from .damaged import DamagedValues
 from .directory import StoreDirectory
 from .faults import explain, is_damage
-from .file_space import WAL_BYTES_MAX, Due
+from .file_space import WAL_BYTES_MAX, Due, checkpoint_log
+from .pieces import Prefetched, read_values_of
 from .queries import (
     CHANGED,
     EXPIRING,
@@ -74,13 +74,6 @@ from .schema import (
 from .snapshot import SqliteSnapshot
 from .tally import Tally
 from .thread import CallRunner
-from .thread_calls import (
-    checkpoint_beside,
-    checkpoint_slice,
-    maintain_slice,
-    read_beside,
-    write_commit,
-)
 from .unsettled import UnsettledRows
 from .writing import CommitWriter
 
@@ -89,11 +82,37 @@ BESIDE_BYTES = 32 * 2**20
 need not wait: 80 MB take 0.1 s, more on slow disks."""
 assert LOG_KEPT_BYTES < BESIDE_BYTES
 CUT_TRIES = 4
+DAMAGED_MAX = 1000
 IDLE_SNAPSHOTS_MAX = 4
 """How many connections of closed snapshots are kept for reuse."""
 REST_S = 5.0
 """After this long without a commit the store is idle, and returns all free disk space
 to the file system."""
+
+
+class DamagedValues:
+    """Logs each damaged value once, when it is first read."""
+
+    _log = Logger()
+
+    def __init__(self, database: Path) -> None:
+        self._database = database
+        self._dots: set[Dot] = set()
+
+    def __len__(self) -> int:
+        """Return how many damaged values were found, at most ``DAMAGED_MAX``."""
+        return len(self._dots)
+
+    def note(self, dot: Dot) -> None:
+        if dot not in self._dots and len(self._dots) < DAMAGED_MAX:
+            self._dots.add(dot)
+            self._log.error(
+                "{database}: the value of write {actor}:{counter} is damaged; this "
+                "node asks other replicas for it. Check the disk, and replace the data",
+                database=self._database,
+                actor=dot[0],
+                counter=dot[1],
+            )
 
 
 class SqliteStorage(Storage):
@@ -278,7 +297,7 @@ class SqliteStorage(Storage):
         return found
 
     async def prefetch(self, key: str) -> None:
-        read = partial(read_beside, self._directory.database, key)
+        read = partial(_read_beside, self._directory.database, key)
         self._actors.offer(await self._prefetching.run(self._thread.run_beside, read))
 
     def _visible(self, key: str, rows: Iterable[FoundRow]) -> Antichain:
@@ -437,7 +456,7 @@ class SqliteStorage(Storage):
         def fail_with(failure: Failure) -> None:
             done.errback(self._explained(failure))
 
-        write = partial(write_commit, writer, commit, self._directory)
+        write = partial(_write_commit, writer, commit, self._directory)
         self._thread.run(write).addCallbacks(publish, fail_with)
         return done
 
@@ -498,7 +517,7 @@ class SqliteStorage(Storage):
                     due = await self._checkpoint(writer)
                     self._log_is_full = False
                 else:
-                    due = await self._thread.run(partial(maintain_slice, writer, due))
+                    due = await self._thread.run(partial(_maintain_slice, writer, due))
         finally:
             self._maintaining = False
 
@@ -507,8 +526,8 @@ class SqliteStorage(Storage):
             # This takes too long to let commits wait for it.  Afterwards the checkpoint
             # on the writing thread has little left to do.
             path = self._directory.database
-            await self._thread.run_beside(partial(checkpoint_beside, path))
-        log_bytes, due = await self._thread.run(partial(checkpoint_slice, writer))
+            await self._thread.run_beside(partial(_checkpoint_beside, path))
+        log_bytes, due = await self._thread.run(partial(_checkpoint_slice, writer))
         for _ in range(CUT_TRIES):
             if log_bytes <= self._wal_bytes_max or not self._snapshots:
                 break
@@ -594,3 +613,46 @@ def _size(path: Path) -> int:
         return path.stat().st_size
     except FileNotFoundError:
         return 0
+
+
+# These functions block, and run outside the reactor's thread.
+
+
+def _write_commit(
+    writer: CommitWriter, commit: Commit, directory: StoreDirectory
+) -> tuple[Record, Due]:
+    """Make a commit durable; return its record, and the maintenance that is due."""
+    record = writer.apply(commit)
+    # If a file was removed, SQLite goes on writing to it without an error, and
+    # everything is lost when the process ends.
+    directory.check_in_place()
+    return record, writer.due
+
+
+def _maintain_slice(writer: CommitWriter, due: Due) -> Due:
+    """Do one step of database maintenance, and return the kind that is due next."""
+    writer.maintain(due)
+    return writer.due
+
+
+def _checkpoint_slice(writer: CommitWriter) -> tuple[int, Due]:
+    """Checkpoint the log; return its size, and the maintenance that is due."""
+    return writer.space.checkpoint(), writer.due
+
+
+def _checkpoint_beside(path: Path) -> None:
+    """Checkpoint the log on a connection of its own, while commits go on."""
+    connection = connect(path)
+    try:
+        checkpoint_log(connection)
+    finally:
+        connection.close()
+
+
+def _read_beside(path: Path, key: str) -> Prefetched:
+    """Read the large values of a key on a connection of its own."""
+    try:
+        with closing(connect(path, cache_kib=SNAPSHOT_CACHE_KIB)) as connection:
+            return read_values_of(connection, key)
+    except sqlite3.Error:
+        return {}  # The ordinary read of the key reports it.
