@@ -160,7 +160,7 @@ class RoutingTests(RoutingCase):
                 self.assertEqual(self.ask(*call), MOVED)
                 replies = self.pipeline(*many, call, ["GET", OWN])
                 self.assertEqual(replies[39:], ["OK", MOVED, b"39"])
-        self.patch(Interpreter, "run_row", None)
+        self.patch(Interpreter, "run_batch", None)
         self.assertEqual(self.ask("SETEX", OWN, 9, "v"), "OK")
         self.assertEqual(self.ask("GET", OWN), b"v")
         self.assertEqual(self.pipeline(["GET", NEIGHBOUR], ["GET", OWN]), [None, b"v"])

@@ -33,7 +33,7 @@ class PipelineBatch:
         self._client = client
         self.commands: list[list[bytes]] = []
         self.kinds: list[Kind] = []
-        self.batch = StepBatch()
+        self.steps = StepBatch()
         self.publishes = False
         self._is_mixed = False
 
@@ -43,7 +43,7 @@ class PipelineBatch:
         request.  Return False if it must run separately: for example, it is invalid,
         blocks, has no keys, is routed differently, or exceeds the batch's limits.
         """
-        client, plans = self._client, self.batch.plans
+        client, plans = self._client, self.steps.plans
         shared = client.shared
         name = args[0].upper()
         if name == b"PUBLISH" and not plans and client.is_plain:
@@ -66,8 +66,8 @@ class PipelineBatch:
         except KVSError:
             return False
         if not plans:
-            self.batch, self.first = StepBatch.of(step), call
-        elif not (self._mixes(step) and self.batch.add(StepBatch.of(step))):
+            self.steps, self.first = StepBatch.of(step), call
+        elif not (self._mixes(step) and self.steps.add(StepBatch.of(step))):
             return False
         self.commands.append(args)
         self.kinds.append(known.kind)
@@ -79,18 +79,18 @@ class PipelineBatch:
         it, as far as their kinds go: reads, writes, and conditional writes are routed
         differently.
         """
-        if step.needs is self.batch.needs:
+        if step.needs is self.steps.needs:
             return True
         # Reads of many keys may have long replies, which a write has no time for.
         reads_much = len(step.keys) > 1 or step.uses_others
-        if self.batch.needs is Needs.READS or (
+        if self.steps.needs is Needs.READS or (
             step.needs is Needs.READS and reads_much
         ):
             return False
         sites = self._client.shared.node.members.sites
         if sites.deciding != sites.own and Needs.DECISION in (
             step.needs,
-            self.batch.needs,
+            self.steps.needs,
         ):
             return False  # They have different primaries (R39).
         self._is_mixed = self._is_mixed or self._client.shared.node.steps.may_mix()
