@@ -312,7 +312,7 @@ class DependencyTests(ChartCase):
             "global.imageRegistry=mirror.example,global.imagePullSecrets={a,b}",
         )
         for given, wanted in (
-            ("twisted-kvs:0.4.0", "mirror.example/twisted-kvs:0.4.0"),
+            ("twisted-kvs:0.5.0", "mirror.example/twisted-kvs:0.5.0"),
             ("team/kvs", "mirror.example/team/kvs"),
             ("own.example/kvs", "own.example/kvs"),
             ("localhost:5000/kvs", "localhost:5000/kvs"),

@@ -13,7 +13,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 
 from .load import key_name, value_text
 from .observing import median, written_bytes
@@ -44,8 +43,6 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         parent.mkdir()
         (directory,) = make_stores(parent, [address], Contents(keys=keys), holders=1)
         store = Store(directory, address.name, view=[address], replicas=1)
-        store.replica.membership.use_protocol(PROTOCOL_VERSION)
-        store.commit()
         rng, before = random.Random(0), written_bytes()
         took_ms = [_overwrite(store, keys, rng) * 1e3 for _ in range(plan.commits)]
         store.close()

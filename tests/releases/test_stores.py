@@ -23,6 +23,7 @@ from twisted_kvs.service.options import directory_name
 from twisted_kvs.simulation.world.cluster import EPOCH_US, SimulatedCluster
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 from twisted_kvs.storage.api import STORE_FORMAT
+from twisted_kvs.storage.schema import FORMAT_KEPT
 from twisted_kvs.storage.sqlite import SqliteStorage
 from twisted_kvs.storage.thread import CallersThread
 from twisted_kvs.web.answers import Answers
@@ -141,15 +142,15 @@ class ReleasedStoreTests(SynchronousTestCase):
                 self.assertEqual(opened.ask_redis(name, replies), replies)
 
     def test_a_release_was_skipped(self) -> None:
-        """A node that hears no member leaves its store to the releases in between."""
+        """A node that hears no member leaves its store to the last release."""
         name = Name(NAMES[0])
         for opened in self.open(name):
             membership = opened.nodes[name].replica.membership
-            before = opened.format_of(name), membership.durable.protocol
+            before = membership.durable.protocol
             self.assertEqual(opened.ask_redis(name, ["SET k v"]), {"SET k v": "'OK'"})
             opened.advance(CONVERGED_S)
             after = opened.format_of(name), membership.durable.protocol
-            self.assertEqual(after, before)
+            self.assertEqual(after, (FORMAT_KEPT, before))
 
     def test_together(self) -> None:
         """Nodes agree on the latest writes, and what was deleted does not return."""

@@ -33,7 +33,7 @@ class SlowPullTests(SynchronousTestCase):
         runtime.moment = lambda _: Moment(0, 0)
         members = Fake(sites=Fake(longest_delay_s=lambda _: 0))
         staleness_bound = StalenessBound(
-            runtime, members, Fake(), pulls=Fake(pull=pull), exchanges=Fake()
+            runtime, members, Fake(), pulls=Fake(pull=pull)
         )
         self.patch(staleness_bound, "_behind", lambda *_: ["peer"])
         request = Fake(options=Fake(max_staleness_s=0), deadline=10)

@@ -152,20 +152,6 @@ class RefusalTests(RedisCase):
             line.send("SET", at, "x" * 900)
         self.assertEqual([line.answer() for line in lines], ["OK"] * 4)
 
-    def test_older_members(self) -> None:
-        """What a node of the last release cannot read or merge waits for the update."""
-        self.older = True
-        self.start(2, k=2)
-        self.simulation.injector.update(0)
-        self.cluster.advance(5)
-        commands = ("PFADD", "h", "a"), ("SET", "k", bytes(LARGEST))
-        for line in self.connect(0), self.connect(1):
-            for command in commands:
-                self.assert_refused(line.ask(*command), "0.4.0 on all members")
-        self.simulation.injector.update(1)
-        self.cluster.advance(5)
-        self.assertEqual([self.connect().ask(*one) for one in commands], [1, "OK"])
-
     def test_counted_and_logged(self) -> None:
         """The client's node counts each refused write, and logs one in a minute."""
         self.start(2, k=1, value_bytes_max=10)

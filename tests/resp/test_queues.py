@@ -9,13 +9,11 @@ from dataclasses import replace
 from twisted.internet.defer import Deferred
 from twisted.python.monkey import MonkeyPatcher
 
-from tests.resp.redis_case import RedisCase
 from tests.resp.test_failover import FailoverCase
 from tests.resp.test_lists import internal_keys, jobs
 from tests.resp.test_sites import LOCAL_S, SitesCase
 from twisted_kvs.commands import steps
 from twisted_kvs.requests.queues import blocked, confirmations
-from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 
@@ -245,27 +243,6 @@ class ReceiptTests(QueueCase):
         self.assertEqual(line.ask("LPOP", "q"), b"b")
         self.simulation.injector.stop(3)
         self.assert_left([])
-
-
-class UpgradeTests(RedisCase):
-    """Release 0.3.0 cannot read lists, streams or receipts (R29)."""
-
-    def test_refused_until_the_last_update(self) -> None:
-        """Lists are refused while an old node is a member, also while it is down."""
-        simulation = Simulation(nodes=3, older=True)
-        cluster, injector = simulation.cluster, simulation.injector
-        injector.update(0)
-        injector.update(1)
-        cluster.advance(5)
-        line = SimulatedRedisClient(cluster, cluster.processes[-1].ports.redis)
-        for _ in ("running", "down"):
-            for command in ("RPUSH q a", "XADD s * f v", "BLPOP q 0", "BZPOPMIN z 0"):
-                self.assert_refused(line.ask(*command.split()), "release 0.4.0")
-            injector.end(2)
-            cluster.advance(5)
-        injector.update(2)
-        cluster.advance(5)
-        self.assertEqual(line.ask("RPUSH", "q", "a"), 1)
 
 
 class SitesTests(SitesCase):

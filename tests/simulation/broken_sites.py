@@ -83,13 +83,6 @@ SITES = (
     ),
     _broken(
         "R39",
-        "sites count beside a node of the last release",
-        "use_sites(self.version >= SITES_PROTOCOL)",
-        "use_sites(True)",
-        test="test_primary.FarRestartTests.test_one_order_during_an_update",
-    ),
-    _broken(
-        "R39",
         "the first command of a connection pulls from all sites",
         "self._members.peers - self._left_out(request)",
         "self._members.peers",

@@ -183,7 +183,7 @@ class NewClusterTests(ClusterCase):
     def assert_use(self, version: int, *, agreed: int) -> None:
         """All nodes that run offer this version to their clients."""
         for node in self.nodes():
-            self.assertEqual(node.messenger.version, version)
+            self.assertEqual(node.protocol.version, version)
             self.assertEqual(node.protocol.agreed, agreed)
 
     def test_a_member_has_never_started(self) -> None:
@@ -222,9 +222,7 @@ class NewClusterTests(ClusterCase):
             self.cluster.start_alone(name)
         self.assert_use(PROTOCOL_VERSION, agreed=PROTOCOL_MIN)
         self.cluster.wait(self.nodes()[0].update_view("add", NAMES[1]))
-        self.assertEqual(
-            {n.messenger.version for n in self.nodes()}, {PROTOCOL_VERSION}
-        )
+        self.assertEqual({n.protocol.version for n in self.nodes()}, {PROTOCOL_VERSION})
         self.cluster.advance(4)
         self.assert_use(PROTOCOL_VERSION, agreed=PROTOCOL_VERSION)
 

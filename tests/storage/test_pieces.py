@@ -12,7 +12,6 @@ from twisted.internet.defer import Deferred
 
 from twisted_kvs.core.errors import DiskFull, ValueDamaged
 from twisted_kvs.core.gc.usage import usage_of
-from twisted_kvs.core.protocol import PROTOCOL_MIN
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.core.values import CRDT, DAMAGED
 from twisted_kvs.storage import pieces
@@ -71,7 +70,6 @@ class PieceTests(SqliteCase):
 
     def test_both_kinds_of_hash(self) -> None:
         """A version keeps its kind of hash, so that all replicas have one checksum."""
-        run_sql(self.path, f"PRAGMA user_version = {pieces.PIECES_FORMAT - 1}")
         whole = version(A, 2, "new", value=NEW)
         self.put(sampled := replace(whole, sampled=True))
         self.assertNotEqual(hash_of([sampled]), hash_of([whole]))
@@ -206,16 +204,3 @@ class PieceTests(SqliteCase):
         self.overwrite(NEW)
         self.storage.rest()
         self.assertEqual(self.stored_values(), 1)
-
-
-class OlderFormatTests(SqliteCase):
-    """A store whose cluster still has nodes of the last release."""
-
-    def test_value_stays_in_its_row(self) -> None:
-        """The last release can read a large value after a rollback."""
-        self.commits.protocol = PROTOCOL_MIN
-        self.put(version(B, 1, "small"))
-        self.successResultOf(self.storage.preload(NEW))
-        self.put(version(A, 1, value=NEW))
-        rows = run_sql(self.path, "SELECT value FROM version WHERE key = 'k'")
-        self.assertTrue(rows == [(NEW,)])

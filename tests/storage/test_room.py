@@ -9,16 +9,17 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from msgspec import structs
+from msgspec import msgpack, structs
 from twisted.internet.task import Clock
 
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.cluster.view import ViewRecord
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
-from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.core.replica.state import Commit, ReplicaState
 from twisted_kvs.core.versions import key_hash
-from twisted_kvs.storage import file_space, heap
+from twisted_kvs.storage import file_space, heap, schema
 from twisted_kvs.storage.heap import trim_heap
 from twisted_kvs.storage.queries import EXPIRING
 from twisted_kvs.storage.schema import FORMAT_KEPT
@@ -294,16 +295,34 @@ class UpgradeTests(_Room):
         self.assertApproximates(measured / size, 1, 0.01)
 
     def test_format_follows_the_protocol(self) -> None:
-        """A release can open a store until its cluster uses a newer version."""
-        state = self.storage.open()
-        assert state is not None
-        for protocol, wanted in (4, 4), (PROTOCOL_MIN, 5), (PROTOCOL_VERSION, 6):
-            membership = structs.replace(state.membership, protocol=protocol)
-            changed = structs.replace(state, membership=membership)
-            self.finish(Commit(number=protocol, state=changed))
-            self.assertEqual(self.query("PRAGMA user_version"), [(wanted,)])
+        """The last release can open a store until its cluster uses a newer format."""
+        self.patch(schema, "FORMAT_BY_PROTOCOL", {PROTOCOL_VERSION: FORMAT_KEPT + 1})
+        self.storage.open()
+        for protocol, raised in (4, 0), (PROTOCOL_MIN, 0), (PROTOCOL_VERSION, 1):
+            self.agree_on(protocol)
+            found = self.query("PRAGMA user_version")
+            self.assertEqual(found, [(FORMAT_KEPT + raised,)])
+
+    def test_protocol_is_stored(self) -> None:
+        """The last release never finds a version that is too new for it."""
+        self.storage.open()
+        for protocol in 4, PROTOCOL_MIN, PROTOCOL_VERSION:
+            changed = self.agree_on(protocol)
+            [(row,)] = self.query("SELECT value FROM meta WHERE name = 'membership'")
+            assert isinstance(row, bytes)
+            found = msgpack.decode(row, type=ViewRecord)
+            self.assertEqual(found.protocol, min(protocol, PROTOCOL_MIN))
+            self.restart()
+            self.assertEqual(self.stored, changed)
+
+    def agree_on(self, protocol: int) -> ReplicaState:
+        """Commit a state with this protocol version, and return it."""
         self.restart()
-        self.assertEqual(self.stored, changed)
+        assert self.stored is not None
+        membership = structs.replace(self.stored.membership, protocol=protocol)
+        changed = structs.replace(self.stored, membership=membership)
+        self.finish(Commit(number=protocol, state=changed))
+        return changed
 
     def test_an_upgrade_that_fails_changes_nothing(self) -> None:
         """With a full disk the start is refused; with room again it succeeds."""

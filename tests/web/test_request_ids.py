@@ -8,7 +8,6 @@ from tests.simulation.cluster_case import ClusterCase
 from tests.web.fakes import RawClient, Received, gate_of, match_of
 from tests.web.test_access import JSON, NOW_S, SECRET, bearer
 from twisted_kvs.core.auth.access_tokens import decode_header
-from twisted_kvs.core.protocol import TOKEN_IDS_PROTOCOL
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.web.port.client_gate import ClientGate
 from twisted_kvs.web.port.site import Site
@@ -62,7 +61,7 @@ class IdCase(ClusterCase):
 
 
 class TokenTests(IdCase):
-    """All members are updated."""
+    """Which requests count as retries."""
 
     def test_renewed_token(self) -> None:
         """A retry counts once at every node; another client's request counts, too."""
@@ -95,26 +94,3 @@ class TokenTests(IdCase):
             self.assertIn(first.status, (200, 201), first)
             self.assertNotIn("kvs-repeated", first.headers)
             self.assertIn("kvs-repeated", again.headers)
-
-
-class UpdateTests(IdCase):
-    """The members speak the version of release 0.3.0, whose ids name no token."""
-
-    older = True
-
-    def test_retry_at_an_older_node(self) -> None:
-        """Such a node uses the key alone, as one without an auth file does."""
-        self.assertEqual([self.count(0, SHOP), self.count(PROXY, None)], [1, 1])
-
-    def test_retry_after_the_update(self) -> None:
-        """It finds its first try, but gives no result to a token without ``read``."""
-        for at in range(3):
-            self.simulation.injector.update(at)
-            self.cluster.advance(5)
-        self.assertEqual(self.count(0, SHOP), 1)
-        self.assertLess(self.node(0).protocol.version, TOKEN_IDS_PROTOCOL)
-        self.simulation.injector.update(PROXY)
-        self.cluster.advance(5)
-        self.assertEqual(self.node(1).protocol.version, TOKEN_IDS_PROTOCOL)
-        self.assertEqual(self.count(1, SHOP), 1)
-        self.assertEqual(self.command(1, WRITER, "INCR", "n").status, 403)

@@ -172,22 +172,6 @@ class LostAnswerTests(KindCase):
         self.assertEqual(ask("LLEN", "q"), 1)
 
 
-class UpdateTests(KindCase):
-    """Some members run release 0.3.0, which knows no lists."""
-
-    older = True
-
-    def test_refused_until_all_are_updated(self) -> None:
-        """No list is written before, not even as a hidden version (R29)."""
-        fields = {"kind": "list", "value": ["a"]}
-        for at in (PROXY, 2, 1, 0):
-            for text in (line("q", **fields), line("q", fields, value=1)):
-                self.assertIn("need release 0.4.0", self.load(PROXY, text)["msg"])
-            self.simulation.injector.update(at)
-            self.cluster.advance(5)
-        self.assertEqual(self.batch({"key": "q", **fields})["writes"][0]["status"], 201)
-
-
 class MetricsTests(MetricsCase):
     """What operators see of queues."""
 

@@ -231,15 +231,6 @@ class Members:
             self.sites.learn(name, site)
             self._replicas_of = ()
 
-    def use_sites(self, enabled: bool) -> None:
-        """
-        Turn the use of the members' sites (``KVS_SITE``) on or off, which may change
-        the replicas.  Sites are off while the protocol version is too old for them.
-        """
-        if self.sites.enabled != enabled:
-            self.sites.enable(enabled)
-            self._replicas_of = ()
-
     def longest_delay_s(self) -> float:
         """
         Return the seconds to add to a timeout for one round trip to the farthest live

@@ -16,7 +16,7 @@ from twisted.logger import Logger
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadPeerMessage
 from twisted_kvs.core.messages.peer import Header
-from twisted_kvs.core.protocol import PROTOCOL_MIN, SITES_PROTOCOL
+from twisted_kvs.core.protocol import PROTOCOL_MIN
 from twisted_kvs.core.replica.replica import Replica
 
 from .members import Members
@@ -41,7 +41,6 @@ class CommonProtocol:
         # Not read from the record each time: the rollback after a full disk would
         # restore an assumption that was dropped.
         self._assumed = min(self.speaks, replica.membership.record.assumed)
-        self._offer_sites()
 
     @property
     def agreed(self) -> int:
@@ -84,7 +83,6 @@ class CommonProtocol:
         # The view of a peer may name older members that this node's VIEW lacks.
         if members.view.entries and all(peer.view is not None for peer in peers):
             self._agree(min([self.speaks, *(peer.speaks for peer in peers)]))
-        self._offer_sites()
 
     def heard(self, peer: Name, header: Header) -> None:
         """
@@ -100,10 +98,6 @@ class CommonProtocol:
         # A node without a view is about to share one with this peer.
         if peer in members.peers or not members.view.entries:
             self._compare(peer, max(header.protocol, header.uses))
-        self._offer_sites()
-
-    def _offer_sites(self) -> None:
-        self._members.use_sites(self.version >= SITES_PROTOCOL)
 
     def _compare(self, peer: Name, used: int) -> None:
         """

@@ -35,16 +35,8 @@ class Sites:
         self._runtime = runtime
         self._announced: dict[Name, str] = {runtime.me: runtime.settings.site}
         self._round_trips: defaultdict[Name, RoundTrip] = defaultdict(RoundTrip)
-        self.enable(False)
-
-    def enable(self, enabled: bool) -> None:
-        """
-        Turn the use of sites (``KVS_SITE``) on or off; they are off while a member may
-        run release 0.3.0, which has no sites (R29).
-        """
-        settings = self._runtime.settings
-        self.enabled = enabled
-        self.own = settings.site if enabled else ""
+        settings = runtime.settings
+        self.own = settings.site
         """The site whose primary orders the commands of this node's Redis clients."""
         self.deciding = "" if settings.redis_local else self.own
         """The site whose primary runs the conditional commands and scripts of this
@@ -74,7 +66,7 @@ class Sites:
 
         :param live: the live members, in view order.
         """
-        sites = [self.of(name) for name in live] if self.enabled else []
+        sites = [self.of(name) for name in live]
         return [
             live[at]
             for at, site in enumerate(sites)

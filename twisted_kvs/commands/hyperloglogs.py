@@ -34,7 +34,6 @@ def _union(keyspace: Keyspace, keys: list[str]) -> bytes:
 
 
 def _store(keyspace: Keyspace, key: str, registers: bytes) -> None:
-    keyspace.check_protocol("HyperLogLogs")
     draft = keyspace.draft(key, ValueKind.STRING)
     keyspace.fill(draft, {ONLY: hyperloglog.to_value(registers)})
 

@@ -32,10 +32,9 @@ from twisted_kvs.core.errors import (
     ValueDamaged,
 )
 from twisted_kvs.core.messages.requests import STEP_WRITES_MAX, Wait
-from twisted_kvs.core.protocol import NEED_UPDATE
 from twisted_kvs.core.replica.pending import KeyFilter
 from twisted_kvs.core.rows import receipt_key
-from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX, merges
+from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import (
     Antichain,
     Version,
@@ -196,14 +195,6 @@ class Keyspace:
         if self._store_view.is_repeat:
             raise Unanswered(MAYBE_EXECUTED)
 
-    def check_protocol(self, what: str) -> None:
-        """
-        Raise ``BadRequest`` while a member of the cluster may run a release that is too
-        old for the feature named by ``what`` (R29).
-        """
-        if not self._store_view.has_lists:
-            raise BadRequest(f"{what} {NEED_UPDATE}")
-
     # Any kind of value.
 
     def has(self, key: str) -> bool:
@@ -242,8 +233,6 @@ class Keyspace:
     def put(self, key: str, value: bytes, expires: int = 0) -> None:
         """Replace the value of a key."""
         self._write(key)
-        if len(value) > VALUE_BYTES_MAX:
-            self.check_protocol("values of this size")
         if self._store_view.editor is not None:
             # This node will create the new version, and must load the ones it replaces.
             self._load(key)
@@ -370,7 +359,6 @@ class Keyspace:
         """
         Open a Redis list or stream to change it; this voids earlier handles on it.
         """
-        self._store_view.check_lists()
         self.workload.add(LIST_S if self._scripts_s is None else SCRIPTED_LIST_S)
         return SequenceDraft(key, self.draft(key, kind), self.rows)
 
@@ -397,7 +385,6 @@ class Keyspace:
         Raise ``MustLeaveSite`` unless this node is the cluster's primary, the only node
         that may pop list elements for a client (R43).
         """
-        self._store_view.check_lists()
         if self._store_view.room is None:
             raise MustLeaveSite
 

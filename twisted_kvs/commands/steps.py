@@ -204,8 +204,6 @@ class _Request(Struct):
         )
         outcome: Reply
         try:
-            if step.wait:
-                self.store_view.check_lists()
             outcome, more = _finish(step, keyspace, _run(step, keyspace))
             may_exceed = edits and len(edits) + len(more) > WRITES_MAX
             if may_exceed and self.may_refuse and len(edits.keys() | more) > WRITES_MAX:

@@ -11,7 +11,6 @@ from msgspec import Struct
 
 from twisted_kvs.core.crdt.decoded import DecodedValues
 from twisted_kvs.core.errors import (
-    BadRequest,
     CapReached,
 )
 from twisted_kvs.core.replica.crdt_editor import CrdtEditor
@@ -25,11 +24,6 @@ from twisted_kvs.core.versions import (
 )
 
 from .waiting import WaitingRoom
-
-NO_LISTS_YET = (
-    "lists, streams and blocking pops need release 0.4.0 on all members; "
-    "kvs status names the older ones"
-)
 
 
 class Held(NamedTuple):
@@ -128,8 +122,6 @@ class StoreView:
     is_repeat: bool = False
     """Whether the request's Redis commands were sent before to a replica that did not
     answer, and may have executed them; if so, INCR and the like must not run again."""
-    has_lists: bool = True
-    """Whether all members can store lists and streams (R29)."""
     is_stable: Callable[[str], bool] = lambda key: False
     """Returns whether every member has the versions of a list's key.  Then no element
     that is missing here can still be on its way by replication."""
@@ -159,11 +151,3 @@ class StoreView:
     def scripts_s(self) -> float:
         """The CPU seconds that Lua scripts have used so far on this node."""
         return self.lua.spent_s
-
-    def check_lists(self) -> None:
-        """
-        Raise ``BadRequest`` while a member of the cluster may run a release without
-        lists and streams (R29).
-        """
-        if not self.has_lists:
-            raise BadRequest(NO_LISTS_YET)

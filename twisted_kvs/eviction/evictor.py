@@ -17,14 +17,12 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Actor, Name, VersionVector, join
 from twisted_kvs.core.crdt.contents import content_of, kind_of
 from twisted_kvs.core.crdt.lanes import lanes_of
 from twisted_kvs.core.errors import CapReached, Overloaded
 from twisted_kvs.core.messages.peer import Bypass, Cap
-from twisted_kvs.core.protocol import EVICTED_PROTOCOL
 from twisted_kvs.core.replica.eviction import evict
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.core.values import EMPTIED, merges
@@ -70,7 +68,6 @@ class Evictor:
     _: KW_ONLY
     compactor: Compactor
     messenger: Messenger
-    protocol: CommonProtocol
 
     def __post_init__(self) -> None:
         self._settings, self._replica = self.runtime.settings, self.replica_set.replica
@@ -205,8 +202,7 @@ class Evictor:
             if version.ts <= ts and self._victims.allows(key, version.expires)
         ]
         stable = self.compactor.stable if replica.holds_all else EMPTY
-        now, names = self.runtime.wall_us(), self.protocol.agreed >= EVICTED_PROTOCOL
-        made = evict(replica, shown, stable, wall_us=now, names=names)
+        made = evict(replica, shown, stable, wall_us=self.runtime.wall_us())
         committer.expect([version for version in made if not version.is_seal])
         self.evicted += len(made)
         return made

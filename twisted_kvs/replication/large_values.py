@@ -21,7 +21,6 @@ from msgspec.structs import asdict, replace
 from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Dot, Name, VersionVector, covers, leq
 from twisted_kvs.core.errors import Overloaded, PeerError
@@ -32,7 +31,6 @@ from twisted_kvs.core.messages.peer import (
     Push,
     Refused,
 )
-from twisted_kvs.core.protocol import LARGE_VALUES_PROTOCOL
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.settings import LARGE_BYTES, MIB, transfer_s
 from twisted_kvs.core.values import UNREAD
@@ -81,7 +79,6 @@ class LargeValues:
     replica_set: ReplicaSet
     _: KW_ONLY
     messenger: Messenger
-    protocol: CommonProtocol
 
     def __post_init__(self) -> None:
         self._storage = self.replica_set.storage
@@ -109,16 +106,6 @@ class LargeValues:
         if self._stopped:
             raise Overloaded("this node is stopping")
 
-    async def _agree(self) -> None:
-        """
-        Let the members of a new cluster agree on their protocol version now, not in the
-        next gossip round: older protocol versions do not allow sending a large value to
-        the replicas ahead of its write.
-        """
-        if self.protocol.agreed < self.protocol.version:
-            self.protocol.settle()
-            await self.replica_set.committer.drained()
-
     async def _store(self, key: str, value: bytes) -> None:
         await self._storage.preload(value)
         # Cache the old value, which the write is going to read.
@@ -144,7 +131,6 @@ class LargeValues:
         sending: list[Deferred[None]] = []
         with ExitStack() as ending:
             async with self._one_at_a_time:
-                await self._agree()
                 async for key, value in writes:
                     self._check_running()
                     ending.callback(self._storage.end_preload, value)
@@ -163,7 +149,7 @@ class LargeValues:
         return [
             peer
             for peer in members.replicas()
-            if peer != members.me and self.protocol.agreed >= LARGE_VALUES_PROTOCOL
+            if peer != members.me
             if not (members.skipped(peer) or members.sites.is_distant(peer))
             if members.peer(peer).failed_since is None
         ]
@@ -227,9 +213,7 @@ class LargeValues:
             found.pieces.write(piece.content)
             if end == found.length:
                 found.value = found.pieces.getvalue()
-                await self._agree()
-                if name in self._received:
-                    await self._store(piece.key, found.value)
+                await self._store(piece.key, found.value)
         return PreloadAnswer()
 
     def completed(self, peer: Name, push: PreloadedPush) -> Push | None:

@@ -87,11 +87,6 @@ class Messenger:
         """
         self._redis = redis
 
-    @property
-    def version(self) -> int:
-        """The protocol version whose features this node offers (R29)."""
-        return self._protocol.version
-
     async def ask(
         self, peer: Name, request: PeerRequest, *, connect_s: float, total_s: float
     ) -> PeerAnswer:

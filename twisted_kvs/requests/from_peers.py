@@ -22,7 +22,6 @@ from twisted_kvs.core.messages.peer import DAMAGED_VALUE, NOT_SERVING, Refused, 
 from twisted_kvs.core.messages.requests import Operation, meets
 from twisted_kvs.core.messages.results import Listed, Read, Replied, Result
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.protocol import LARGE_VALUES_PROTOCOL
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import UNREAD
@@ -131,7 +130,6 @@ class ForwardedRequests:
         if (
             not (options.patient or options.ordered)
             and _value_bytes(result) > LARGE_BYTES
-            and self.router.forwarder.version >= LARGE_VALUES_PROTOCOL
         ):
             # The sender would give up on this node; it asks again with more time.
             result = Replied(payload=result.payload, replies=[])

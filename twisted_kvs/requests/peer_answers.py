@@ -92,7 +92,7 @@ class PeerAnswers:
             if sender == self.runtime.me:
                 answer: PeerAnswer = self._refuse_double(boot_id)
             elif self.in_flight.stopping and not isinstance(request, Pull):
-                # A new primary of the last release pulls what this node has granted.
+                # The next primary may still pull what this node has granted.
                 await self.committer.durable(self.replica.last_commit)
                 answer = Refused(NOT_SERVING, "this node is stopping")
             else:

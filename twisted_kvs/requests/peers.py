@@ -1,6 +1,6 @@
 """
-What a node's ports need to know of other nodes: the protocol version, addresses for
-clients of Sentinel and Redis Cluster, and copies of writes for ``WAIT``.
+What a node's ports need to know of other nodes: addresses for clients of Sentinel and
+Redis Cluster, and copies of writes for ``WAIT``.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ from collections.abc import Callable
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name, VersionVector, join, leq, own_writes
 from twisted_kvs.core.messages.peer import RedisAddress
@@ -37,14 +36,13 @@ class Peers:
         members: Members,
         replica_set: ReplicaSet,
         *,
-        protocol: CommonProtocol,
         messenger: Messenger,
         probes: Probes,
         pushes: Pushes,
         exchanges: Exchanges,
     ) -> None:
         self._runtime, self._members, self._replica_set = runtime, members, replica_set
-        self._protocol, self._exchanges = protocol, exchanges
+        self._exchanges = exchanges
         self.announce = messenger.announce
         """Tell peers where this node takes Redis clients."""
         self._probes, self._pushes = probes, pushes
@@ -56,11 +54,6 @@ class Peers:
         """
         is_near = self._members.sites.delay_s(peer) < limit_s
         return is_near and await self._probes.answers(peer, limit_s)
-
-    @property
-    def protocol_version(self) -> int:
-        """The protocol version that the cluster uses (R29)."""
-        return self._protocol.version
 
     def redis_address(self, peer: Name) -> RedisAddress | None:
         """Return where a peer takes Redis clients; None if it announces no address."""

@@ -194,7 +194,7 @@ class Reports:
         sites = self._members.sites
         if site and site not in map(sites.of, self._members.alive()):
             return None
-        order = self._primary_order.of(site if sites.enabled else "")
+        order = self._primary_order.of(site)
         return next(iter(order.queue()), None)
 
     def status(self) -> dict[str, object]:
@@ -312,7 +312,7 @@ class Reports:
         Return whether a peer accepts the same tokens as this node.
 
         :returns: ``missing`` if only this node has an auth file; None if the peer has
-            not said it, as release 0.3.0 does not.
+            not said it yet.
         """
         mark = self._replica_set.of(peer).auth
         if mark is None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred, DeferredList
+from twisted.internet.defer import DeferredList
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.members import Members
@@ -21,7 +21,6 @@ from twisted_kvs.core.causality import Name, join
 from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.replication.deltas import Pulls
-from twisted_kvs.replication.exchange import Exchanges
 from twisted_kvs.replication.replica_set import ReplicaSet
 
 from .request import KeyRequest
@@ -37,13 +36,11 @@ class StalenessBound:
         replica_set: ReplicaSet,
         *,
         pulls: Pulls,
-        exchanges: Exchanges,
     ) -> None:
         self._runtime = runtime
         self._members = members
         self._replica_set = replica_set
         self._pulls = pulls
-        self._exchanges = exchanges
 
     async def catch_up(self, request: KeyRequest) -> Moment:
         """
@@ -62,10 +59,9 @@ class StalenessBound:
             runtime.now() + settings.staleness_wait_s + delay_s,
             request.deadline - settings.answer_reserve_s,
         )
-        again = False
         while (behind := self._behind(since, request)) and runtime.now() < until:
-            pulls = [self._ask(name, again=again) for name in behind]
-            again = True
+            connect_s = settings.connect_s
+            pulls = [self._pulls.pull(name, connect_s=connect_s) for name in behind]
             pulled = DeferredList(pulls, consumeErrors=True)
             await pulled.addTimeout(max(0, until - runtime.now()), runtime.clock)
             # After the wall clock was set back, no pull would seem recent enough.
@@ -74,12 +70,6 @@ class StalenessBound:
                 # This node or the member is busy with a large delta.
                 await deferLater(runtime.clock, settings.busy_wait_s)
         return since
-
-    def _ask(self, name: Name, *, again: bool) -> Deferred[bool]:
-        # A proxy of 0.3.0 names the writes that it has dropped only in an exchange.
-        if again and not self._replica_set.of(name).holds_all:
-            return self._exchanges.start(name)
-        return self._pulls.pull(name, connect_s=self._runtime.settings.connect_s)
 
     async def prepare(self, request: KeyRequest) -> tuple[KeyRequest, Moment | None]:
         """

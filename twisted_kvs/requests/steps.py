@@ -26,7 +26,6 @@ from twisted_kvs.core.errors import KVSError, NotServing, Removed
 from twisted_kvs.core.messages.requests import Needs, Operation, RequestOptions, Write
 from twisted_kvs.core.messages.results import Changed, Rejected, Replied, Result
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
-from twisted_kvs.core.protocol import LISTS_PROTOCOL
 from twisted_kvs.replication.primary import PrimaryOrder
 
 from .queues.confirmations import Confirmations
@@ -287,11 +286,10 @@ class StepRequests:
         reads = routing.needs is Needs.READS
         order = self._primary_order.of(routing.site)
         decided = routing.needs is Needs.DECISION
-        may_pop = decided and self._forwarder.version >= LISTS_PROTOCOL
         options = replace(
             options,
             decided=decided,
-            origin=self._runtime.me if may_pop else None,
+            origin=self._runtime.me if decided else None,
             once=routing.needs is Needs.MERGES,
             # A read that the primary has begun is in the order, however late it ends.
             ordered=routing.ordered and not (reads and order.is_primary),

@@ -56,8 +56,8 @@ class Expiry(NamedTuple):
 
 STORE_FORMAT = 6
 """Version of the store's on-disk format; incremented when older releases could not read
-it.  A store gets this format once the cluster uses the protocol version of the same
-release (R29)."""
+it.  A store gets a newer format than that of the last release only once the cluster
+uses this program's protocol version (R29)."""
 
 _PAST_ENTRY_BYTES = 8
 

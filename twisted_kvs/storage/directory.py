@@ -60,7 +60,7 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Into how many stores this one was split.  Above 1, those have the data, and this
     database must not be used."""
     site: str = ""
-    """The node's site at its last start; empty: none.  Release 0.3.0 ignores it."""
+    """The node's site at its last start; empty: none."""
 
 
 class _Format(msgspec.Struct):

@@ -9,8 +9,8 @@ integer: the *reference*, ``number of the value << 27 | is a CRDT << 26 | length
 Invariant: each reference that has pieces is either in one row of ``version``, or in the
 table ``loose``.  After a restart all loose values are garbage.
 
-The tables are created with the first large value in a store of ``PIECES_FORMAT``.  An
-older format keeps all values in their rows, where the last release finds them.
+The tables are created with the first large value.  One that a release before 0.4.0 has
+stored stays in its row.
 """
 
 from __future__ import annotations
@@ -29,7 +29,6 @@ Prefetched: TypeAlias = dict[tuple[int, bytes], bytes | None]
 """Large values that were read ahead on another thread, by their id (reference) and the
 ``row_label`` of their row; None for one that is damaged or was just deleted."""
 
-PIECES_FORMAT = 6
 PIECE_BYTES = 2**20
 SPARE_BYTES = 17 * 2**20
 """A busy store keeps up to this many bytes of deleted large values on disk, and the
@@ -179,7 +178,7 @@ class PieceWriter:
         Run each iteration in a transaction of its own, and none after one has failed.
         The pieces are kept until a commit inserts the same object, or ``end_preload``.
         """
-        if id(value) in self._preloaded or not self._is_allowed():
+        if id(value) in self._preloaded:
             return
         reference = self._begin(value)
         self._preloaded[id(value)] = value, reference
@@ -198,14 +197,12 @@ class PieceWriter:
         self._take(value)
         self.find_garbage()
 
-    def attach(self, value: bytes, label: bytes) -> bytes | int:
+    def attach(self, value: bytes, label: bytes) -> int:
         """
         Store a large value in pieces, and return the integer (reference) that its new
-        row holds instead.  In an older on-disk format, return the value itself.
+        row holds instead.
         """
         assert len(value) > LARGE_BYTES
-        if not self._is_allowed():
-            return value
         if not (reference := self._take(value)):
             reference = self._begin(value)
             for position in range(0, len(value), PIECE_BYTES):
@@ -213,10 +210,6 @@ class PieceWriter:
         self._insert(reference, _LABEL, label)
         self._execute("DELETE FROM loose WHERE reference = ?", (reference,))
         return reference
-
-    def _is_allowed(self) -> bool:
-        [(format_,)] = self._execute("PRAGMA user_version")
-        return bool(format_ >= PIECES_FORMAT)
 
     def _take(self, value: bytes) -> int:
         """

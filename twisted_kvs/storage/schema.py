@@ -35,6 +35,7 @@ from twisted_kvs.core.cluster.view import (
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.gc.fence import Fence
 from twisted_kvs.core.gc.usage import NO_USAGE, Usage
+from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.replica.state import ReplicaState
 from twisted_kvs.core.versions import key_hash
 from twisted_kvs.core.wire import WireVector
@@ -96,13 +97,12 @@ _ADDED_IN_FORMAT_3 = (
 )
 FORMAT_MIN = 2
 """The oldest on-disk format that this release can open and upgrade."""
-FORMAT_KEPT = 4
-"""The format in which stores are created, and to which older ones are converted."""
-FORMAT_BY_PROTOCOL = {5: 5, 6: STORE_FORMAT}
-"""The on-disk format for each protocol version.  A store gets the format when its
-cluster agrees on that version (R29).  Until then the node can be rolled back.
-Afterwards the older release must refuse the store, also if the tables are the same: it
-would send messages in the stored version."""
+FORMAT_KEPT = 6
+"""The format of the last release.  Stores are created in it, and older ones are
+converted to it when they are opened."""
+FORMAT_BY_PROTOCOL = {PROTOCOL_VERSION: STORE_FORMAT}
+"""The format that a store gets when its cluster agrees on a protocol version (R29).
+Until then the node can be rolled back."""
 
 _ALONE = "mode=rw&vfs=unix-excl"
 
@@ -214,9 +214,13 @@ def bring_up_to_date(connection: sqlite3.Connection) -> None:
     connection.execute("BEGIN IMMEDIATE")
     if format_ == 2:
         _convert_to_format_3(connection)
-    # One by one: executescript would commit what was done so far.
-    for statement in (*TABLES, f"PRAGMA user_version = {FORMAT_KEPT}", "COMMIT"):
-        connection.execute(statement)
+    if format_ <= 3:
+        # One by one: executescript would commit what was done so far.
+        for statement in TABLES:
+            connection.execute(statement)
+    # Formats 4 to 6 differ only in what their rows may hold.
+    connection.execute(f"PRAGMA user_version = {FORMAT_KEPT}")
+    connection.execute("COMMIT")
 
 
 def _convert_to_format_3(connection: sqlite3.Connection) -> None:
@@ -230,7 +234,7 @@ def _convert_to_format_3(connection: sqlite3.Connection) -> None:
         membership = _read_membership(connection)
         connection.execute(
             "INSERT INTO meta VALUES ('membership', ?)",
-            (msgspec.msgpack.encode(membership),),
+            (encode_membership(membership),),
         )
     for statement in _ADDED_IN_FORMAT_3:
         connection.execute(statement)
@@ -261,14 +265,30 @@ class _RecordOfFormat2(msgspec.Struct):
 class _Agreed(msgspec.Struct):
     protocol: int = 1
     """The cluster's protocol version; stores of formats 2 and 3 do not record one."""
+    agreed: int = 0
+    """The same, if it is newer than that of the last release."""
+
+
+def encode_membership(record: ViewRecord) -> bytes:
+    """
+    Encode a membership record for the table ``meta``.
+
+    The last release opens every store of its format, and would send messages in a
+    stored protocol version that it does not speak.  So a newer version goes into a
+    field which that release ignores, and the cluster refuses its messages (R29).
+    """
+    fields = msgspec.structs.asdict(record)
+    if record.protocol > PROTOCOL_MIN:
+        fields |= {"protocol": PROTOCOL_MIN, "agreed": record.protocol}
+    return msgspec.msgpack.encode(fields)
 
 
 def _read_membership(connection: sqlite3.Connection) -> ViewRecord:
     stored = read_meta(connection, "membership")
     if stored:
         record = msgspec.msgpack.decode(stored, type=ViewRecord)
-        agreed = msgspec.msgpack.decode(stored, type=_Agreed).protocol
-        return msgspec.structs.replace(record, protocol=agreed)
+        named = msgspec.msgpack.decode(stored, type=_Agreed)
+        return msgspec.structs.replace(record, protocol=named.agreed or named.protocol)
     stored = read_meta(connection, "record")
     old = msgspec.msgpack.decode(stored, type=_RecordOfFormat2).state
     return ViewRecord(

@@ -25,7 +25,6 @@ import msgspec
 from twisted_kvs.core.causality import Dot, VersionVector, covers
 from twisted_kvs.core.gc.fence import Fence
 from twisted_kvs.core.gc.usage import measure, usage_of
-from twisted_kvs.core.protocol import LARGE_VALUES_PROTOCOL
 from twisted_kvs.core.replica.stage_changes import StagePart, ValidateStage
 from twisted_kvs.core.replica.state import Commit, GraveyardChanges, ReplicaState
 from twisted_kvs.core.settings import LARGE_BYTES
@@ -50,7 +49,7 @@ from .listed import drop_listed, listed_stages, read_fence, store_listed
 from .pieces import PieceWriter, row_label
 from .rows import COUNTER_BITS, HASH_MASK, ActorNumbers, Row, join_hashes
 from .scans import stored_stages
-from .schema import PAGE_BYTES, Record, follow_protocol, make_record
+from .schema import PAGE_BYTES, Record, encode_membership, follow_protocol, make_record
 from .tally import Tally
 from .unsettled import UnsettledRows
 
@@ -315,7 +314,7 @@ class CommitWriter:
         """Store the cluster view and the table of ended writers, if they changed."""
         if self._differs(state):
             self._store_meta("retired", state.retired)
-            self._store_meta("membership", msgspec.msgpack.encode(state.membership))
+            self._store_meta("membership", encode_membership(state.membership))
             follow_protocol(self._connection, state.membership.protocol)
 
     def _can_wait(self, commit: Commit) -> bool:
@@ -531,9 +530,6 @@ class CommitWriter:
     # Rows.
 
     def _pack(self, versions: Sequence[Version], stage: int) -> list[Row]:
-        if True in [version.sampled for version in versions]:
-            # Such a value needs pieces, and proves that the cluster has agreed on them.
-            follow_protocol(self._connection, LARGE_VALUES_PROTOCOL)
         if has_eviction(versions):
             self._unsettled.note_evictions()
         packed = [self._actors.pack(version, stage) for version in versions]

@@ -256,7 +256,7 @@ def encoded_next_part() -> bytes:
 
 
 def _header() -> tuple[object, ...]:
-    return (ACTOR, 0, 0, True, bytes(16), None, {}, "", True, "", 0)
+    return (ACTOR, 0, 0, True, bytes(16), None, {}, "", True, "", 0, 6, 6, 0, 6)
 
 
 def _vectors() -> tuple[object, ...]:

@@ -100,7 +100,7 @@ class Balancer:
         moves = _plan(groups, leaving)
         k, sites = (
             groups[0].replica_count,
-            lasting_sites(groups[0].sites_in_use, leaving),
+            lasting_sites(groups[0].site_of, leaving),
         )
         firsts = [{*one.replicas[:k]} for one in groups]
         for number, move in enumerate(moves, 1):
@@ -223,7 +223,7 @@ def _check_member(groups: Sequence[NodeStatus]) -> None:
 
 def _plan(groups: Sequence[NodeStatus], leaving: str | None) -> list[ReplicaMove]:
     views, k = [one.view for one in groups], groups[0].replica_count
-    if sites := lasting_sites(groups[0].sites_in_use, leaving):
+    if sites := lasting_sites(groups[0].site_of, leaving):
         return list(plan_with_sites(views, k, sites, leaving))
     return plan(views, k, leaving)
 

@@ -10,7 +10,6 @@ import msgspec
 from twisted_kvs.client import Value
 from twisted_kvs.core.causality import Actor, both_actors
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.protocol import SITES_PROTOCOL
 
 from .placement import loads, plan_with_sites
 
@@ -116,13 +115,6 @@ class NodeStatus(msgspec.Struct, frozen=True):
     def site_of(self) -> dict[str, str]:
         """The site of each member that is known to have one."""
         return {name: site for site, one in self.sites.items() for name in one.members}
-
-    @property
-    def sites_in_use(self) -> dict[str, str]:
-        """
-        The site of each member; empty if the protocol version is too old for sites.
-        """
-        return self.site_of if self.protocol.version >= SITES_PROTOCOL else {}
 
     def standing_of(self, name: str) -> str:
         """Return a member's standing: ``serving``, ``provisional`` or ``lagging``."""
@@ -306,7 +298,7 @@ def _is_uneven(node: NodeStatus, groups: Sequence[NodeStatus]) -> bool:
     if not {*node.view} <= {*node.alive}:
         return False
     views, k = [one.view for one in groups], node.replica_count
-    if sites := node.sites_in_use:
+    if sites := node.site_of:
         return any(plan_with_sites(views, k, sites))
     held = loads([view[:k] for view in views], node.view).values()
     return max(held) - min(held) > 1

@@ -28,7 +28,6 @@ def evict(
     stable: VersionVector,
     *,
     wall_us: int,
-    names: bool,
 ) -> list[Version]:
     """
     Evict keys to free space, by writing versions that remove their values; return these
@@ -39,11 +38,8 @@ def evict(
     :param shown: the winning version of each key to evict, including changes that are
         not durable yet.
     :param stable: the version vector of the writes that every member has (R12).
-    :param names: whether the new versions may list the versions that they evict
-        (``Version.evicted``), which all members must understand.
     """
-    removals = [_removal(replica, one, stable, wall_us) for one in shown]
-    return _remove(replica, removals if names else [(*r[:2], ()) for r in removals])
+    return _remove(replica, [_removal(replica, one, stable, wall_us) for one in shown])
 
 
 def seal_rows(replica: Replica, keys: list[str]) -> None:

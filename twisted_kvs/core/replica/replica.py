@@ -47,7 +47,6 @@ from twisted_kvs.core.messages.peer import Delta
 from twisted_kvs.core.messages.requests import Executed
 from twisted_kvs.core.messages.results import Read
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.protocol import LARGE_VALUES_PROTOCOL
 from twisted_kvs.core.rows import RECEIPTS
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import merges
@@ -232,8 +231,7 @@ class Replica(AppliedState):
             stamp = renewed.get(key, ts) if renewed else ts
             version = writer.mint(write, ts=stamp, past=past)
             if value and len(value) > LARGE_BYTES:
-                agreed = self.membership.durable.protocol
-                version = replace(version, sampled=agreed >= LARGE_VALUES_PROTOCOL)
+                version = replace(version, sampled=True)
             if keeps_siblings and not all(covers(past, old.dot) for old in siblings):
                 staying = [old for old in siblings if not covers(past, old.dot)]
                 self.add_concurrent(version := shown_among(version, staying))

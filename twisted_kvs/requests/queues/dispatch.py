@@ -20,7 +20,6 @@ from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.peer import Served, ServedAnswer
 from twisted_kvs.core.messages.requests import Ticket
 from twisted_kvs.core.messages.results import Result
-from twisted_kvs.core.protocol import LISTS_PROTOCOL
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
@@ -63,11 +62,6 @@ class Dispatcher:
         served."""
         self._serves = False
         self._first: list[Name] = []
-
-    @property
-    def has_lists(self) -> bool:
-        """Whether the cluster's protocol version allows lists and streams (R29)."""
-        return self._messenger.version >= LISTS_PROTOCOL
 
     def take_served(self) -> Callable[[Result | Failure], Result | Failure]:
         """

@@ -38,7 +38,6 @@ from twisted_kvs.core.messages.peer import (
 )
 from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.core.messages.results import Changed, Replied, Result
-from twisted_kvs.core.protocol import REPEATS_PROTOCOL
 from twisted_kvs.core.replica.executed import forwarding_id
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.replica_set import ReplicaSet
@@ -83,11 +82,6 @@ class Forwarder:
         self._ids = 0
         """How many request ids this node has made, by which replicas recognize
         retries."""
-
-    @property
-    def version(self) -> int:
-        """The protocol version that the cluster uses (R29)."""
-        return self._messenger.version
 
     @property
     def answers_alone(self) -> bool:
@@ -292,8 +286,7 @@ class Forwarder:
             silence_s = min(silence_s, max(self.left(request), silence_s / 2))
             # Only a busy node makes a request overdue, which must not make it stale.
             left_s = request.deadline - self.runtime.now()
-            is_late = 0 <= left_s < settings.write_try_s[0] - settings.answer_reserve_s
-            if is_late and self.version >= REPEATS_PROTOCOL:
+            if 0 <= left_s < settings.write_try_s[0] - settings.answer_reserve_s:
                 request = request.with_options(fetch_s=left_s)
         limit_s = request.limit - self.runtime.now()
         trying = ensureDeferred(self.try_one(name, request, limit_s))

@@ -41,7 +41,6 @@ from twisted_kvs.core.errors import (
     ValueDamaged,
 )
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.protocol import REPEATS_PROTOCOL
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.probes import Probes
 from twisted_kvs.replication.replica_set import ReplicaSet
@@ -399,7 +398,7 @@ class RoutingPolicy:
         # A try lasts longer than that only if the replica confirmed that it was busy.
         route.discount_busy_time(self.runtime.now(), idle_s=settings.dead_after_s)
         if request.once:
-            if not request.waits or self.forwarder.version < REPEATS_PROTOCOL:
+            if not request.waits:
                 raise silence from None
             request = self._with_time(request)
             if request.unanswered_at is None:

@@ -422,7 +422,6 @@ class WriteExecutor:
             decoded=editor.decoded,
             may_block=partial(self._may_block, self._runtime.now()),
             is_repeat=request.unanswered_at is not None,
-            has_lists=self._dispatcher.has_lists,
             is_stable=replica.is_stable,
             origin=request.options.origin or self._members.me,
             repeatable=bool(name) and not is_forwarding_id(name),

@@ -17,13 +17,10 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.steps import large_strings
-from twisted_kvs.commands.store_view import NO_LISTS_YET
 from twisted_kvs.core.errors import (
-    BadRequest,
     NotPrimary,
     Overloaded,
     StorageFull,
-    TooLarge,
     Unanswered,
 )
 from twisted_kvs.core.messages.requests import (
@@ -34,9 +31,8 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.protocol import LARGE_VALUES_PROTOCOL, LISTS_PROTOCOL, NEED_UPDATE
 from twisted_kvs.core.settings import LARGE_BYTES
-from twisted_kvs.core.values import MEDIA_TYPE_MAX, VALUE_BYTES_MAX, write_stored
+from twisted_kvs.core.values import MEDIA_TYPE_MAX, write_stored
 from twisted_kvs.replication.large_values import PIECE_BYTES, LargeValues
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
@@ -119,10 +115,6 @@ class WriteRequests:
         :param client_left: returns whether the client may have given up.
         """
         self._in_flight.check()
-        for write in writes:
-            is_large = len(write.value or b"") > VALUE_BYTES_MAX
-            if is_large and self._forwarder.version < LARGE_VALUES_PROTOCOL:
-                raise TooLarge(f"values of this size {NEED_UPDATE}")
         now, settings = self._runtime.now(), self._runtime.settings
         request = KeyRequest(
             operation=operation,
@@ -134,7 +126,12 @@ class WriteRequests:
             client_left=client_left,
         ).with_time_for_size(settings)
         if request.has_lists:
-            return self._in_flight.run(self._write_lists(request))
+            # Like an RPUSH: if two replicas executed the batch, the lists would have
+            # each element twice (R42).
+            if not request.conditional:
+                site = self._forwarder.sites.own
+                request = request.with_options(ordered=True, once=True, site=site)
+            return self._in_flight.run(self._answer_once(request))
         if (
             self._forwarder.answers_alone
             and not request.is_large
@@ -148,20 +145,6 @@ class WriteRequests:
             executing = self.coalescer.execute(request)
             return executing.addErrback(self._reroute, request, now)
         return self._in_flight.run(self._answer_once(request))
-
-    async def _write_lists(self, request: KeyRequest) -> Result:
-        """
-        Route a batch of writes that contains lists or streams like an ``RPUSH``: to the
-        primary, and at most once.  If two replicas executed the batch, the lists would
-        have each element twice (R42).
-        """
-        await self._forwarder.ready()
-        if self._forwarder.version < LISTS_PROTOCOL:
-            raise BadRequest(NO_LISTS_YET)
-        if not request.conditional:
-            site = self._forwarder.sites.own
-            request = request.with_options(ordered=True, once=True, site=site)
-        return await self._answer_once(request)
 
     def _has_just_begun(self, deadline: float) -> bool:
         """

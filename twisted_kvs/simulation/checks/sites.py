@@ -23,9 +23,6 @@ from .facts import Facts
 from .lost_writes import LostWriteChecks
 
 _LOSSES = Cause.LOST_DISK, Cause.OLD_DISK
-_LEFT_BEHIND = Cause.ROLLBACK, Cause.TWIN, Cause.REMOVED
-"""The faults after which the cluster may agree on a newer protocol version although the
-affected node still runs release 0.3.0."""
 
 
 class SiteChecks:
@@ -42,42 +39,17 @@ class SiteChecks:
         """The last time at which a disk or the network was so slow that nodes may take
         a near peer for a distant one.  Slow Redis replies are excused for a while after
         it."""
-        self._upgrading_at = -math.inf
-        """The last time at which a member ran release 0.3.0, or a fault may have kept
-        it from announcing its upgrade.  Sites are not checked for a while after it."""
 
     def look(self) -> None:
         """
-        After a simulation step, record whether nodes are being upgraded, or disks or
-        messages are slow.  For a while after that, a Redis reply may take as long as if
-        it had waited for another site (data center).
+        After a simulation step, record whether disks or messages are slow.  For a while
+        after that, a Redis reply may take as long as if it had waited for another site.
         """
         cluster, now = self._cluster, self._timeline.now
-        if cluster.sites and self.is_upgrading:
-            is_down = cluster.disks.keys() - cluster.nodes.keys()
-            if cluster.speaks or is_down or self._timeline.find(STALE, since=now):
-                self._upgrading_at = now
         if cluster.network.locations:
             delays = [process.disk.delay_s[1] for process in cluster.processes]
             if max([cluster.network.faults.delay_s[1], *delays]) >= LATE_S:
                 self._slow_at = now
-
-    @property
-    def is_upgrading(self) -> bool:
-        """
-        Whether simulated nodes may still use the peer protocol of release 0.3.0, which
-        knows no sites (data centers), so that the guarantees for sites do not hold yet.
-        """
-        is_recent = self._timeline.now - self._upgrading_at < SETTLED_S
-        return is_recent or bool(self._cluster.speaks)
-
-    @property
-    def have_primaries(self) -> bool:
-        """Whether each site may have its own primary: no member runs release 0.3.0."""
-        return bool(self._cluster.sites) and all(
-            self._timeline.find(_LEFT_BEHIND, since=0.0, node=name)
-            for name in self._cluster.speaks
-        )
 
     def are_together(self, one: Name, other: Name) -> bool:
         """
@@ -150,7 +122,7 @@ class SiteChecks:
         :param plain: whether no command of the request needs a decision.
         """
         cluster, since = self._cluster, sent - SETTLED_S
-        if not cluster.sites or self.is_upgrading or not self._timeline.far_s:
+        if not cluster.sites or not self._timeline.far_s:
             return
         if cluster.settings.redis_local and not plain:
             return

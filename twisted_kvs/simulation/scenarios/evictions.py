@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import math
 
-from twisted_kvs.core.protocol import EVICTED_PROTOCOL
 from twisted_kvs.simulation.checks.crdts import KEYS
 from twisted_kvs.simulation.checks.evictions import (
     check_no_loss,
@@ -66,8 +65,6 @@ class EvictionScenarios:
         """
         testbed, clients = self._testbed, self._clients
         nodes = testbed.cluster.nodes
-        if any(one.protocol.agreed < EVICTED_PROTOCOL for one in nodes.values()):
-            return
         clients.put(0, node, key)
         testbed.cluster.advance(0.1)
         self._injector.partition(1 << node % len(testbed.names))

@@ -88,8 +88,8 @@ class Overload:
         so that their Lua scripts are ordered with its scripts: those at its site if
         each site has a primary, else all.
         """
-        sites = self._testbed.monitor.sites
-        if self._testbed.cluster.settings.redis_local or not sites.have_primaries:
+        cluster, sites = self._testbed.cluster, self._testbed.monitor.sites
+        if cluster.settings.redis_local or not cluster.sites:
             return some
         return [one for one in some if sites.are_together(one.name, home.name)]
 

@@ -200,8 +200,6 @@ class PubSubClients:
             return  # PUBLISH returns 0 in a script.
         cluster = self._testbed.cluster
         if cluster.sites:
-            if self._testbed.monitor.sites.is_upgrading:
-                return  # Whether sites count depends on the protocol version.
             together = self._testbed.monitor.sites.are_together
             [at] = (p.name for p in cluster.processes if p.boot_id == message.origin)
             counted = [one for one in listening if together(one.process.name, at)]

@@ -175,7 +175,7 @@ class RedisRaces:
         """
         self._began, names = self._cluster.clock.seconds(), self._testbed.names
         members, sites = self._members(), self._monitor.sites
-        if sites.have_primaries:
+        if self._cluster.sites:
             # Some races are at all sites, and have no order.
             beside = beside or rng.choice([*members, None])
             members = [n for n in members if beside and sites.are_together(n, beside)]

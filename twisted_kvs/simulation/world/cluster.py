@@ -248,9 +248,7 @@ class SimulatedCluster:
         )
 
     def _settings_of(self, name: Name) -> Settings:
-        """Return the settings of one node.  Release 0.3.0 ignores ``KVS_SITE``."""
-        older = self.speaks.get(name, PROTOCOL_VERSION) < PROTOCOL_VERSION
-        if older or name not in self.sites:
+        if name not in self.sites:
             return self.settings
         return replace(self.settings, site=self.sites[name])
 
