@@ -1,11 +1,10 @@
 """
 The interface of a node's local store, which SQLite and the in-memory store implement.
 
-A store holds versions (immutable writes of a key) and one state record with the
-replica's version vectors.  A large delta, the writes that this node pulls from a peer,
-arrives in parts.  They are collected in a *stage*, a staging area that is invisible
-until one commit makes it *valid* (R7).  Then the store *folds* the stage in slices: it
-removes overwritten (dominated) versions and turns the rest into ordinary ones.
+A store holds versions and one state record with the replica's version vectors.  A large
+delta arrives in parts.  They are collected in a *stage*, which is invisible until one
+commit makes it *valid* (R7).  Then the store *folds* the stage in slices: it removes
+dominated versions and turns the rest into ordinary ones.
 
 In a full join, a delta that also lists all live versions of its sender, the stage has
 that list as its *fence*.  The fence *dooms* the local versions that the sender has seen
@@ -42,13 +41,12 @@ from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaS
 from twisted_kvs.core.versions import Version
 
 Cursor = NewType("Cursor", int)
-"""An opaque position in a scan of a store's versions.  A scan returns one with each
-page of results, and the next call continues after it."""
+"""An opaque position in a scan of stored versions, after which the next part starts."""
 START = Cursor(-1)
 
 
 class Expiry(NamedTuple):
-    """A position in the TTL index: a version's expiry time, then its dot (write id)."""
+    """A position in the TTL index: a version's expiry time, then its dot."""
 
     expires: int
     dot: Cursor
@@ -62,8 +60,7 @@ uses this program's protocol version (R29)."""
 _PAST_ENTRY_BYTES = 8
 
 STORED_COUNTER_MAX = 2**43 - 1
-"""The greatest counter that a store can hold in a dot, the id (actor, counter) of a
-write."""
+"""The greatest counter that a store can hold in a dot."""
 assert STORED_COUNTER_MAX > DOT_COUNTER_MAX, "the test for free space uses one more"
 
 
@@ -76,19 +73,15 @@ def part_bytes(version: Version) -> int:
     """
     Return the bytes that a version counts for against the size limit of a delta's part.
 
-    An entry of its past (the version vector of its causal history) counts as 8 bytes,
-    its size on disk.  In a message it takes about 40, so a part of 256 KiB becomes a
-    message of 1.3 MiB at worst.
+    An entry of its past counts as 8 bytes, its size on disk.  In a message it takes
+    about 40, so a part of 256 KiB becomes a message of 1.3 MiB at worst.
     """
     values = len(version.key.encode()) + len(version.value or b"")
     return values + _PAST_ENTRY_BYTES * len(version.past)
 
 
 class Outline(Struct, frozen=True, order=True, gc=False):
-    """
-    The metadata of a stored version, without its value and causal history.  Eviction
-    chooses its victims from these.
-    """
+    """A stored version without its value and past; eviction chooses among these."""
 
     key: str
     length: int
@@ -99,7 +92,7 @@ class Outline(Struct, frozen=True, order=True, gc=False):
 
     @property
     def counter(self) -> int:
-        """The sequence number of this version among its writer's (actor's) writes."""
+        """The counter of the version's dot."""
         return self.cursor & STORED_COUNTER_MAX
 
 
@@ -110,10 +103,7 @@ pass over a value to reach the rest of its row."""
 
 
 def first_outlines(outlines: Iterable[Outline]) -> list[Outline]:
-    """
-    Return the first entries of a scan of version metadata, up to the limits for one
-    query: ``OUTLINES_MAX`` versions and ``OUTLINED_BYTES_MAX`` bytes of values.
-    """
+    """Return as many outlines as the limits for one query allow."""
     found, room = [], OUTLINED_BYTES_MAX
     for one in islice(outlines, OUTLINES_MAX):
         found.append(one)
@@ -146,10 +136,7 @@ class Snapshot(Protocol):
 
     @property
     def result(self) -> CommitResult:
-        """
-        The store's checksum, by which replicas are compared, and how many versions from
-        large anti-entropy transfers are still to be merged into it.
-        """
+        """The store's checksum, and how many staged versions are still to be folded."""
 
     def missing(
         self,
@@ -162,29 +149,24 @@ class Snapshot(Protocol):
         """
         Return one part of the versions that a peer with version vector ``base`` lacks.
 
-        They are ordered by actor (writer), then by counter.  The snapshot's version
-        vector covers all of them.  Some may be overwritten already, if a received delta
-        is not fully merged yet.
+        They are ordered by actor, then by counter.  The snapshot's version vector
+        covers all of them.  Some may be dominated, if a stage is not folded yet.
 
         :param after: ``START``, or the cursor that the last call returned.
         :param versions_max: the most versions in the part, > 0.
         :param bytes_max: the most bytes in the part, counted by ``part_bytes``; a
             larger version gets a part of its own.
         :returns: the versions, and the cursor for the next part, which is None after
-            the last part.  A part may be empty, if a full join has hidden many
-            versions.
+            the last part.  A part may be empty, if a fence dooms many versions.
         :raises SnapshotLost: if the store closed the snapshot to shrink its log.
         :raises ValueDamaged: if a value does not match its hash.
         """
 
     def live(self, after: Cursor, *, dots_max: int) -> tuple[LiveDots, Cursor | None]:
         """
-        Return one part of the dots (write ids) of all visible versions.
+        Return one part of the dots of all visible versions, for a full join (R10).
 
-        In a full join, the receiver uses this list to remove the versions that this
-        node no longer has (R10).
-
-        As in ``missing``, some versions may be overwritten by others.
+        As in ``missing``, some versions may be dominated.
 
         :param after: ``START``, or the cursor that the last call returned.
         :param dots_max: the most dots in the part, > 0.
@@ -214,8 +196,7 @@ class Storage(VersionReader, Protocol):
     @property
     def result(self) -> CommitResult:
         """
-        The store's checksum, by which replicas are compared, and how many versions from
-        large anti-entropy transfers are still to be merged into it.
+        The store's checksum, and how many staged versions are still to be folded.
 
         Both belong to the last commit whose Deferred has fired.
         """
@@ -226,14 +207,11 @@ class Storage(VersionReader, Protocol):
 
     @property
     def usage(self) -> Usage:
-        """
-        The bytes of data and of tombstones in the store, without partly received
-        deltas, as of the last commit whose Deferred has fired.
-        """
+        """The size of the visible versions, as of the same commit as ``result``."""
 
     @property
     def staged_bytes(self) -> int:
-        """The size of the versions of deltas that are only partly received."""
+        """The size of the versions in stages that are not valid yet."""
 
     def disk_space(self) -> tuple[int, int] | None:
         """Return the free and the total bytes of the disk; None if there is none."""
@@ -241,16 +219,16 @@ class Storage(VersionReader, Protocol):
 
     def by_counter(self, actor: Actor, above: int, upto: int) -> list[Outline]:
         """
-        Return the metadata of one writer's (actor's) versions with
-        ``above < counter <= upto``, ascending, up to the limits for one query.
-        Versions that reads do not see are included.
+        Return an actor's first versions with ``above < counter <= upto``, ascending.
+
+        Invisible versions are included; ``first_outlines`` limits the list.
         """
 
     def by_expiry(self, after: Expiry) -> list[Outline]:
         """
-        Return the metadata of the versions that follow ``after`` in the order of
-        expiry, up to the limits for one query.  Versions that reads do not see are
-        included.
+        Return the first versions that expire after ``after``, in that order.
+
+        Invisible versions are included; ``first_outlines`` limits the list.
         """
 
     @property
@@ -273,9 +251,9 @@ class Storage(VersionReader, Protocol):
         """
         Return one part of the keys that compaction still has to clean up.
 
-        These are the keys of visible versions that still have a past (causal history)
-        or are tombstones, as of the last commit whose Deferred has fired.  The cost
-        depends on the number of such versions, not on the size of the store.
+        These are the keys of visible versions that still have a past or are tombstones,
+        as of the last commit whose Deferred has fired.  The cost depends on the number
+        of such versions, not on the size of the store.
 
         :param upto: only versions that this vector covers are examined.
         :param after: ``START``, or the cursor that the last call returned; it stays
@@ -291,12 +269,11 @@ class Storage(VersionReader, Protocol):
         self, upto: VersionVector, after: Cursor, *, versions_max: int
     ) -> tuple[Pasts | None, Cursor] | None:
         """
-        Return the next range of one writer's (actor's) versions whose causal history
-        compaction can drop, because every member has it.
+        Return the next range of one actor's versions whose pasts can be dropped.
 
-        Compaction drops it for the whole range, without loading the versions.  The scan
-        examines the versions that ``unsettled`` would, but those of one actor only.
-        Call it only while no received delta (valid stage) is still being merged.
+        Compaction drops them by range, without loading the versions.  The scan examines
+        the versions that ``unsettled`` would, but those of one actor only.  Call it
+        only while no valid stage is left to fold.
 
         :returns: the range, or None if no examined version qualifies, and the next
             cursor; None if there is nothing more to examine.
@@ -306,14 +283,12 @@ class Storage(VersionReader, Protocol):
         self, before: Expiry, *, versions_max: int, bytes_max: int = 0
     ) -> list[tuple[Expiry, str]]:
         """
-        Scan the TTL index backwards: return the versions that expire before ``before``,
-        the latest first.  Compaction and the change feed find expired keys this way.
+        Return the versions whose TTL ends before ``before``, the latest first.
 
         :param versions_max: the most versions to return, > 0.
         :param bytes_max: a store on disk stops once the values have this many bytes,
             which the caller would have to read; 0: no limit.
-        :returns: the index position and key of each; also of versions that reads do not
-            see.
+        :returns: positions and keys; also of versions that are not visible.
         """
 
     def when_broken(self, told: Callable[[Failure], None]) -> None:
@@ -331,11 +306,10 @@ class Storage(VersionReader, Protocol):
         Wait for its Deferred before the next commit.  Until it fires, the keys that the
         commit changes may read as before or after it; all other keys read the same.
 
-        Several stages (staging areas for incoming deltas) may be filled at the same
-        time, but each version is stored only once.  If a part of a stage brings a
-        version that is visible already, the store skips it.  If the version is in
-        another stage that is being filled, the store moves it; that other stage can
-        then only be dropped.
+        Several stages may be filled at the same time, but each version is stored only
+        once.  If a part of a stage brings a version that is visible already, the store
+        skips it.  If the version is in another stage that is being filled, the store
+        moves it; that other stage can then only be dropped.
 
         :returns: fires on the reactor's thread when the commit is durable and visible.
             Fails with ``DiskFull`` if nothing was stored; the store remains usable.
@@ -354,10 +328,7 @@ class Storage(VersionReader, Protocol):
         return
 
     def end_preload(self, value: bytes) -> None:
-        """
-        Free the disk space of a large value that ``preload`` has written ahead of its
-        commit, unless a commit has used it.
-        """
+        """End ``preload``: free the value's space, unless a commit has used it."""
         return
 
     def snapshot(self) -> Snapshot:

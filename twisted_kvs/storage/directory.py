@@ -301,10 +301,7 @@ class StoreDirectory:
         return identity
 
     def _other_secret(self, stored: str) -> str:
-        """
-        Return the error text, with advice for the operator, for a data directory that
-        was last used with a cluster secret that this node does not have.
-        """
+        """Return the error text, with advice, for a store that has another secret."""
         default = Secrets([DEFAULT_SECRET]).fingerprints
         if stored in default:
             return (

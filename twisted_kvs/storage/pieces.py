@@ -26,22 +26,20 @@ from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import merges
 
 Prefetched: TypeAlias = dict[tuple[int, bytes], bytes | None]
-"""Large values that were read ahead on another thread, by their id (reference) and the
-``row_label`` of their row; None for one that is damaged or was just deleted."""
+"""Large values that another thread has read ahead, by reference and ``row_label``; None
+if damaged or just deleted."""
 
 PIECE_BYTES = 2**20
 SPARE_BYTES = 17 * 2**20
-"""A busy store keeps up to this many bytes of deleted large values on disk, and the
-next large value takes over their pages.  Otherwise it would vacuum the file after each
-overwrite, and then enlarge it again."""
+"""A busy store keeps this much garbage (values without a row), whose pages the next
+large value takes over.  Otherwise it would vacuum the file after each overwrite, and
+then enlarge it again."""
 _NUMBER_SHIFT = 27
 _CRDT_BIT = 2**26
 _LENGTH_MASK = _CRDT_BIT - 1
 _LABEL = -1
-"""A large value is stored in pieces by byte position.  This special position holds an
-extra piece that repeats dot (write id), expiry and hash of the value's row.  A read
-compares these and the CRC of each piece, in a third of the time that hashing the value
-would take."""
+"""The position of the piece that repeats dot, expiry and hash of the value's row.  A
+read compares these and the CRC of each piece, in a third of the time of the hash."""
 
 LENGTH = (
     f"CASE typeof(value) WHEN 'integer' THEN value & {_LENGTH_MASK}"
@@ -79,10 +77,7 @@ _FORGET_EMPTY = (
 
 
 def row_label(dot: int, expires: int, hash_: int | None) -> bytes:
-    """
-    Return the label that is stored with the pieces of a large value: dot (write id),
-    expiry and hash of its row.  A read compares it with the row to detect damage.
-    """
+    """Return the bytes that tie the pieces of a value to its row, to detect damage."""
     return f"{dot} {expires} {hash_}".encode()
 
 
@@ -113,11 +108,7 @@ def read_values_of(connection: sqlite3.Connection, key: str) -> Prefetched:
 
 
 def copy_pieces(connection: sqlite3.Connection) -> None:
-    """
-    During a split of a store into groups (shards), copy the large values of one new
-    database's rows, which are stored apart in pieces.  The original database is
-    attached as ``whole``.
-    """
+    """Copy the pieces of this database's rows from the attached database ``whole``."""
     if _has_tables(connection, "whole"):
         for statement in _SCHEMA:
             connection.execute(statement)
@@ -141,29 +132,21 @@ class PieceWriter:
     def __init__(
         self, connection: sqlite3.Connection, count: Callable[[int], None]
     ) -> None:
-        """
-        Prepare to store large values in pieces in this database, and find the stored
-        values that no row refers to any more, to delete them later.
-
-        :param count: gets the bytes of each piece that is written or deleted.
-        """
+        """:param count: gets the bytes of each piece that is written or deleted."""
         self._connection, self._execute = connection, connection.execute
         self._count = count
         self._number = 0
-        """The greatest serial number given to a large value, from which the next one's
-        id is made; 0 if the store has never had a large value."""
+        """The greatest number of a value; 0 while the store has never had one."""
         self._preloaded: dict[int, tuple[bytes, int]] = {}
-        """The large values that are written to disk ahead of their commit, by Python
-        ``id``; each with the integer (reference) by which its row will refer to it."""
+        """The values that are written before their commit, by ``id``, each with its
+        reference."""
         self._complete: set[int] = set()
-        """The ids (references) of the large values that were written ahead of their
-        commit and are completely on disk."""
+        """The references of those preloaded values whose pieces are all durable."""
         self._garbage: Sequence[int] = ()
         self._deletable: Sequence[int] = ()
         self._spare_bytes = 0
         self.has_excess = False
-        """Whether deleted large values take more disk space than the store keeps for
-        reuse, so that maintenance must remove their pieces."""
+        """Whether there is more garbage than the store keeps."""
         if _has_tables(connection):
             [(last,)] = self._execute("SELECT ifnull(max(reference), 0) FROM piece")
             self._number = (last >> _NUMBER_SHIFT) + 1
@@ -173,7 +156,7 @@ class PieceWriter:
 
     def preload(self, value: bytes) -> Iterator[bool]:
         """
-        Write a large value to disk ahead of its commit, one piece per iteration.
+        Write the pieces of a value before its commit, one in each iteration.
 
         Run each iteration in a transaction of its own, and none after one has failed.
         The pieces are kept until a commit inserts the same object, or ``end_preload``.
@@ -190,18 +173,12 @@ class PieceWriter:
         self._complete.add(reference)
 
     def end_preload(self, value: bytes) -> None:
-        """
-        Give up a large value that was written ahead of its commit, so that its pieces
-        are deleted; nothing happens if a commit has used it.
-        """
+        """Turn a preloaded value into garbage, unless a commit has used it."""
         self._take(value)
         self.find_garbage()
 
     def attach(self, value: bytes, label: bytes) -> int:
-        """
-        Store a large value in pieces, and return the integer (reference) that its new
-        row holds instead.
-        """
+        """Write a large value's pieces; return the reference for its new row."""
         assert len(value) > LARGE_BYTES
         if not (reference := self._take(value)):
             reference = self._begin(value)
@@ -212,10 +189,7 @@ class PieceWriter:
         return reference
 
     def _take(self, value: bytes) -> int:
-        """
-        Stop tracking a large value that was written ahead of its commit; return its id
-        (reference) if all its pieces are on disk, else 0.
-        """
+        """Forget a preloaded value; return its reference if it is complete, else 0."""
         _, reference = self._preloaded.pop(id(value), (b"", 0))
         if reference not in self._complete:
             return 0
@@ -248,10 +222,7 @@ class PieceWriter:
     # Garbage.
 
     def find_garbage(self) -> None:
-        """
-        Find the large values that no row refers to any more, to delete their pieces
-        later; call it after rows may have been deleted.
-        """
+        """Look for values without a row; call it after rows may have been deleted."""
         if self._number and _has_tables(self._connection):
             preloaded = {reference for _, reference in self._preloaded.values()}
             loose = self._execute("SELECT reference FROM loose LIMIT 100")
@@ -261,7 +232,7 @@ class PieceWriter:
 
     def release(self) -> None:
         """
-        Allow the pieces of the unused large values found so far to be deleted.
+        Allow the garbage found so far to be deleted.
 
         The reading thread calls this between reads, because a read fetches a row and
         its pieces in two transactions.
@@ -269,14 +240,11 @@ class PieceWriter:
         self._deletable = self._garbage
 
     def keep_no_spare(self) -> None:
-        """
-        Have the pieces of all unused large values deleted, and keep none for reuse,
-        until the next large value is written.
-        """
+        """Have all garbage deleted, until the next large value is written."""
         self._spare_bytes = 0
 
     def sweep(self) -> None:
-        """Delete one stored piece of a large value that no row refers to any more."""
+        """Delete one piece of garbage."""
         self._delete_piece()
         # Some builds of SQLite overwrite deleted pages.
         self._count(PIECE_BYTES)

@@ -63,9 +63,8 @@ INCREMENTAL = 2
 """Value of ``auto_vacuum`` with which free pages can be returned a few at a time."""
 
 IS_UNSETTLED = "(past IS NOT NULL OR length(value) = 0)"
-"""The SQL condition for rows that compaction still has to clean up: those with causal
-history, and tombstones.  Queries must repeat it exactly, or SQLite ignores the partial
-index."""
+"""The SQL condition for rows that compaction still has to clean up: those with a past,
+and tombstones.  Queries must repeat it exactly, or SQLite ignores the partial index."""
 _TABLES = f"""
 CREATE TABLE meta (name TEXT PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
 CREATE TABLE actor (id INTEGER PRIMARY KEY, name TEXT NOT NULL UNIQUE);
@@ -118,29 +117,22 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     live_hash: int
     visible: int
     valid: list[tuple[int, int]]
-    """The large anti-entropy transfers that are visible but not fully merged into the
-    store, so that merging continues after a restart.  The oldest first: the number of
-    each, and how many of its versions are left."""
+    """The valid stages, the oldest first: the number of each, and how many of its
+    versions are left to fold."""
     fences: list[tuple[int, int, WireVector]] = []
-    """The full resynchronisations after which versions that the sender has deleted are
-    still to be removed, so that this continues after a restart.  For each: its transfer
-    number (stage), how far the removal has come (``ActiveFence.searched``), and the
-    sender's version vector."""
+    """For each active fence: its stage, ``ActiveFence.searched``, and the sender's
+    version vector."""
     usage: Usage | None = None
-    """The bytes of data and of tombstones in the store, without partly received deltas.
-    None if they must be measured: after a split into groups, or a commit by release
-    0.3.0."""
+    """The size of the visible versions; None if it must be measured: after a split, or
+    a commit of release 0.3.0."""
     staged_bytes: int = 0
-    """The bytes of the deltas that were only partly received from peers at this commit;
-    a restart discards those deltas."""
+    """The size of the stages that are not valid yet; a restart discards them."""
 
     def tally(self, fences: Mapping[int, Fence]) -> Tally:
         """
-        Return the store's checksum and version counts as of the commit that wrote this
-        metadata row.
+        Return the store's checksum and counts as of the commit that wrote this record.
 
-        :param fences: for each unfinished full resynchronisation, by transfer number:
-            the filter that says which local versions the sender has deleted.
+        :param fences: those that the record names, by stage.
         """
         return Tally(
             serial=self.serial,
@@ -408,10 +400,7 @@ def read_meta(connection: sqlite3.Connection, name: str) -> bytes:
 
 
 def complete_state(connection: sqlite3.Connection, record: Record) -> ReplicaState:
-    """
-    Return the replica's whole stored state: that in the commit's metadata record, plus
-    the view and the retired actors (ended writers), which have rows of their own.
-    """
+    """Return the replica's whole state: the record's, plus view and retired actors."""
     return msgspec.structs.replace(
         record.state,
         retired=read_meta(connection, "retired"),

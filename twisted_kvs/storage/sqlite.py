@@ -8,10 +8,9 @@ A snapshot is a connection with an open read transaction.  SQLite cannot reuse t
 while a snapshot reads from it, so the store closes all snapshots when the log exceeds
 its limit.
 
-Invariant: ``_tally`` says which stages (staging areas for incoming deltas) are visible.
-It changes on the reactor's thread, when a commit is published (its Deferred fires).  So
-a stage with any number of versions becomes visible at once, without changes to their
-rows.
+Invariant: ``_tally`` says which stages are visible.  It changes on the reactor's
+thread, when a commit is published (its Deferred fires).  So a stage with any number of
+versions becomes visible at once, without changes to their rows.
 """
 
 from __future__ import annotations

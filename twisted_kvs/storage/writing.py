@@ -7,9 +7,9 @@ changes neither the database nor the state in memory.
 
 Small commits go to the write buffer that ``fresh.py`` describes.
 
-Cleaning up runs in slices between commits, so that no client has to wait for long.
-This includes the rows of abandoned delta transfers (dropped stages): these are
-invisible, and are removed a thousand at a time.
+Cleaning up runs in slices between commits, so that no client has to wait for long. This
+includes the rows of dropped stages: these are invisible, and are removed a thousand at
+a time.
 """
 
 from __future__ import annotations
@@ -55,20 +55,16 @@ from .unsettled import UnsettledRows
 
 T = TypeVar("T")
 _Present: TypeAlias = tuple[int, int, int, str]
-"""What a commit looks up about a version that is already stored: its dot (write id),
-the number of the transfer that brought it (stage), its hash and its key."""
+"""What a commit looks up about a stored version: dot, stage, hash and key."""
 _Sized: TypeAlias = tuple[int, int, int, str, int, int]
-"""What a commit looks up about a stored version, to update the store's counts: dot
-(write id), transfer number (stage), hash, key, length of the value, and expiry."""
+"""``_Present``, and the length of the version's value and its expiry."""
 
 SWEEP_ROWS = 1000
 FOLD_BYTES = 2 * 2**20
-"""Limit for the bytes of a received delta that one commit merges into the store's
-ordinary versions, because SQLite writes these rows again."""
+"""Limit for the staged values that one commit folds: SQLite writes them again."""
 EXAMINED_PER_REMOVED = 20
-"""Bounds one step of removing the versions that a full resynchronisation found deleted:
-it examines at most this many versions per version that it may remove, since usually
-nearly all of them stay."""
+"""A slice of removing doomed versions examines at most this many for each that it may
+remove, since usually nearly all of them stay."""
 _COMMIT_PAGES = 3
 _FRESH_PAGES = 16
 """For estimating the size of the write-ahead log: a small commit writes a page for each
@@ -87,7 +83,7 @@ class CommitWriter:
 
     def __init__(self, connection: sqlite3.Connection, record: Record | None) -> None:
         """
-        Prepare to write commits to an SQLite database, continuing after its last one.
+        Continue after the last commit of a database.
 
         :param connection: the only one that writes; ``close`` closes it.
         :param record: the metadata of the last commit; None if there was none.
@@ -98,12 +94,10 @@ class CommitWriter:
         self._actors = ActorNumbers(connection)
         self._unsettled = UnsettledRows(connection, self._actors)
         self._state: ReplicaState | None = None
-        """The replica state that this process last committed, to see whether the
-        cluster view must be stored again; None before its first commit."""
+        """The state that this process last committed, if any, to see what has
+        changed."""
         self.fences: dict[int, Fence] = {}
-        """For each unfinished full resynchronisation, by its transfer number: the
-        filter that says which local versions the sender has deleted, and that are still
-        to be removed."""
+        """The active fences, by stage."""
         self._tally = Tally()
         if record is not None:
             for stage, _, claim in record.fences:
@@ -115,9 +109,8 @@ class CommitWriter:
         found = {*stored_stages(connection), *listed_stages(connection)}
         self._garbage = sorted(found - self._tally.valid.keys())
         self.first_stage = max(found | self._tally.valid.keys(), default=0)
-        """The offset for this process's numbers of incoming anti-entropy transfers
-        (stages): the greatest number that earlier processes left on disk, so that none
-        is used twice."""
+        """The offset for this process's stage numbers: the greatest one that earlier
+        processes left on disk, so that none is used twice."""
         # At the start it is not known how many rows were removed: assume all.
         removed = max(1, self._tally.rows) if record is not None else 0
         self.space = FileSpace(connection, removed=removed)
@@ -141,8 +134,7 @@ class CommitWriter:
 
     def write_piece(self, steps: Iterator[bool]) -> tuple[bool, Due]:
         """
-        Write the next piece of a large value ahead of its commit; return whether to
-        call again, and the database maintenance that is due.
+        Write one piece for ``preload``; return whether more follow, and what is due.
         """
         return self._in_transaction(lambda: next(steps, False)), self.due
 
@@ -190,7 +182,7 @@ class CommitWriter:
 
     def sweep(self) -> None:
         """
-        Delete up to ``SWEEP_ROWS`` rows that dropped delta transfers have left.
+        Delete up to ``SWEEP_ROWS`` rows that dropped stages have left.
 
         :raises DiskFull: if the disk is full.
         """
@@ -302,7 +294,7 @@ class CommitWriter:
         return dots
 
     def _differs(self, state: ReplicaState) -> bool:
-        """Whether the cluster view or the table of ended writers needs storing."""
+        """Whether the view or the retired actors need storing."""
         last = self._state
         return (
             last is None
@@ -311,17 +303,14 @@ class CommitWriter:
         )
 
     def _store_rest(self, state: ReplicaState) -> None:
-        """Store the cluster view and the table of ended writers, if they changed."""
+        """Store the view and the retired actors, if they have changed."""
         if self._differs(state):
             self._store_meta("retired", state.retired)
             self._store_meta("membership", encode_membership(state.membership))
             follow_protocol(self._connection, state.membership.protocol)
 
     def _can_wait(self, commit: Commit) -> bool:
-        """
-        Whether a commit can take the fast path through the write buffer: it is small,
-        and no large anti-entropy transfer is being received or cleaned up.
-        """
+        """Whether a commit can use the write buffer: it is small and ordinary."""
         return (
             max(len(commit.insert), len(commit.remove)) <= self._small_rows
             and sum([len(v.value or b"") for v in commit.insert]) <= SMALL_BYTES
