@@ -39,21 +39,16 @@ from .client import RedisClient
 from .session import StepBatch
 
 RETRY_S = 0.1
-"""Seconds before a blocking command such as BLPOP is sent again after a temporary
-error, as when no primary was found."""
+"""The pause after a try that has failed for a passing reason."""
 _LEASE_TRIES = 5
-"""The primary drops a blocked command if the client's node has not resent it for this
-many resend intervals."""
+"""The primary drops a blocked command after this many missed tries."""
 _PASSING = NotPrimary, NotServing, Overloaded, SlowDisk, Unanswered
-"""The temporary errors after which a client blocked in BLPOP or the like goes on
-waiting.  Other errors, such as a full disk, end its command."""
+"""After these errors the client goes on waiting; others, such as a full disk, end its
+command."""
 
 
 class BlockingCommand:
-    """
-    One call of a blocking command such as BLPOP, at the client's node, which sends it
-    to the primary again and again until it has a reply or times out.
-    """
+    """One call of a blocking command, from its first try to its reply."""
 
     def __init__(self, client: RedisClient, call: RedisCall, timeout_s: float) -> None:
         self._client, self._call, self._node = client, call, client.shared.node
@@ -62,44 +57,30 @@ class BlockingCommand:
         self._is_queued = self._hangs_up = False
         self._timed_out: Reply = NoArray()
         self._served: tuple[bytes, Payload, int] | None = None
-        """Set once the primary has served this blocked command: the encoded outcome,
-        its causal payload, and the handle that keeps the pop from being undone
-        (R43)."""
+        """The outcome that the primary has sent, its payload, and its hold (R43)."""
         self._sleep: Deferred[None] | None = None
         self._ticket = self._node.blocked.add(self)
 
     def serve(self, outcome: bytes, past: Payload) -> None:
-        """
-        Accept the outcome that the primary has sent for this blocked command, and wake
-        the command so that it replies.
-        """
+        """Take the outcome that the primary has sent."""
         if self._served is None:
             held = self._node.steps.confirmations.begin(self._began)
             self._served = outcome, past, held
             self.wake()
 
     def wake(self) -> None:
-        """
-        Interrupt the sleep of this blocked command, so that it is resent to the primary
-        or answered at once.
-        """
+        """End the pause between two tries."""
         if self._sleep is not None:
             self._sleep.cancel()
 
     def interrupt(self, reply: Reply = None) -> None:
-        """
-        End a client's blocking command with the given reply; with None, close the
-        connection instead.
-        """
+        """End the wait with a reply; without one, close the connection."""
         self._hangs_up |= reply is None
         self._timed_out, self._deadline = reply, self._began
         self.wake()
 
     async def run(self) -> Reply:
-        """
-        Run a blocking Redis command such as BLPOP until it has a reply, and return
-        that; a timeout gives nil.
-        """
+        """Wait for the command's reply; a timeout gives nil."""
         client = self._client
         client.interrupt = self.interrupt
         try:
@@ -115,10 +96,7 @@ class BlockingCommand:
         return Encoded(b"") if self._hangs_up else self._timed_out
 
     async def _wait(self) -> Reply:
-        """
-        Resend a blocking command to the primary until it has an outcome, and return
-        that; None if it times out.
-        """
+        """Return the outcome of the command; None if it has got nothing in time."""
         now = self._node.runtime.now
         while True:
             pause_s = RETRY_S
@@ -153,10 +131,7 @@ class BlockingCommand:
         requests.used += 1
 
     async def _try(self, *, last: bool = False) -> Reply:
-        """
-        Send a blocking command such as BLPOP to the primary once; return its outcome,
-        or None if it has to go on waiting.
-        """
+        """Send the command to the primary; return None if it has no outcome yet."""
         client, node = self._client, self._node
         waited_s, lease_s = (
             node.runtime.now() - self._began,
@@ -195,9 +170,7 @@ class BlockingCommand:
 
     def _accept(self, outcome: Reply) -> Reply:
         """
-        Return the outcome of a blocking command such as BLPOP, and arrange that its
-        pops become final once the reply is sent.  Return None if the client is gone;
-        the primary then puts the popped elements back.
+        Return an outcome; None if the client is gone, so that its pops are undone.
         """
         self._client.token()  # It may have expired meanwhile.
         # A worker that has died looks like a client that has closed one direction.

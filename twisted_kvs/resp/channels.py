@@ -25,8 +25,7 @@ NAMES_MAX, PATTERNS_MAX = 100_000, 5000
 """Limits for the different channels and patterns of a node.  Each message is compared
 with each pattern."""
 LISTED_BYTES_MAX = 8 * 2**20
-"""Limit for the bytes of the channel or pattern names that a node lists for PUBSUB;
-large enough for all of a node's patterns."""
+"""Limit for the names that a node lists for PUBSUB; all of its patterns fit."""
 
 Deliver = Callable[[Reply], None]
 
@@ -35,7 +34,6 @@ class Channels:
     """The pub/sub channels and patterns at one node, with their subscribers."""
 
     def __init__(self, node: NodeApi, session: RedisSession, turn: TurnBudget) -> None:
-        """Begin without subscriptions; receive what clients publish at any node."""
         self._session, self._turn = session, turn
         self._names: dict[bytes, dict[Deliver, None]] = {}
         self._patterns: dict[bytes, dict[Deliver, None]] = {}
@@ -46,7 +44,7 @@ class Channels:
         node.pubsub.attach(self)
 
     def __len__(self) -> int:
-        """Return how many pub/sub channels and patterns have subscribers here."""
+        """Return the number of channels and patterns."""
         return len(self._names) + len(self._patterns)
 
     @property
@@ -147,10 +145,7 @@ class Channels:
         return heard
 
     async def count(self, question: CountSubscribers) -> SubscriberCounts:
-        """
-        Count this node's subscribers of the channels or patterns that a PUBSUB command
-        asks for.
-        """
+        """Count this node's subscribers for a PUBSUB command."""
         table = self._patterns if question.of_patterns else self._names
         matches = matcher(question.matching)
         counts, size = {}, 0

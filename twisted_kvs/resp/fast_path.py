@@ -34,8 +34,8 @@ _COMMAND = re.compile(
     + rb"|\*([35])\r\n\$3\r\n(?:SET|set)\r\n%b%b" % (_KEY, _SIZE)
     + rb"|\*4\r\n\$5\r\n(?:SETEX|setex)\r\n%b%b%b" % (_KEY, _LIFE, _SIZE)
 ).match
-"""Matches, in raw RESP input, a whole GET, or a SET or SETEX up to its value.  It
-accepts only short printable keys, which need no further validation."""
+"""Matches a whole GET, or a SET or SETEX up to its value, with a short printable key,
+which needs no further check."""
 _OF_GET, _OF_SET = 2, 6
 """The values of ``lastindex`` by which a match of the regex ``_COMMAND`` is recognized
 as a GET or as a SET; any other value means SETEX."""
@@ -46,8 +46,7 @@ _BEGINNINGS = tuple(
     for spelled in (name, name.lower())
 )
 _MARKS = ["", *[marked_key(number, b"") for number in range(1, DATABASES)]]
-"""For each Redis database number, the prefix that turns the key name of a GET or SET
-into the key in the store (R35)."""
+"""For each database, the prefix that turns a name into a stored key (R35)."""
 _OK = b"+OK\r\n"
 _FOUND, _MISSING, _WRITTEN = (Kind.GET, 200), (Kind.GET, 404), (Kind.PUT, 200)
 COMMANDS_MAX, BYTES_MAX = 1000, 64 * 1024
@@ -55,42 +54,30 @@ COMMANDS_MAX, BYTES_MAX = 1000, 64 * 1024
 its commands, after which other connections run, and its reply bytes, after which the
 client must read them."""
 LATE_BYTES_MAX = 2**20
-"""Limit for the reply bytes of a batch of pipelined GETs and SETs on the local store,
-if a GET follows a SET.  Such a batch cannot end halfway, so above the limit its
-commands run as ordinary ones (the slow path)."""
+"""Limit for the replies of a batch with a GET after a SET.  Such a batch cannot end
+halfway, so above the limit it takes the slow path."""
 FEW_WRITES = 32
-"""Pipelined SETs with fewer writes than this do not take the shortcut for GET and SET
-(the fast path) if other commands follow: sharing the commit of those costs less than a
-separate one."""
+"""Fewer SETs take the slow path if other commands follow: sharing their commit costs
+less than a separate one."""
 
 
 class Show(Protocol):
-    """
-    A function that looks up a key in the local store for a Redis GET, and returns the
-    version that reads see.
-    """
+    """A function that looks up the version that a read of a key shows."""
 
     def __call__(self, key: str, *, wall_us: int) -> Version | None:
         """Return the key's visible version, or None if the key has no value."""
 
 
 class NeedsSlowPath(Exception):
-    """
-    The shortcut for pipelined GETs and SETs (the fast path) cannot finish a batch, so
-    its commands must run as ordinary ones; nothing was written.
-    """
+    """A fast-path batch must run on the slow path instead; nothing was written."""
 
 
 class Answered(NamedTuple):
-    """
-    The RESP-encoded replies to one or more consecutive commands of a Redis client, and
-    their results for the request metrics.
-    """
+    """The encoded replies to some commands, and their results for the metrics."""
 
     replies: bytes
     results: list[tuple[Kind, int]]
-    """For the request metrics, the kind (such as get or put) of each answered Redis
-    command, and the HTTP status that matches its outcome."""
+    """The kind of each command, and the HTTP status that matches its outcome."""
 
 
 class FastPath:
@@ -111,8 +98,8 @@ class FastPath:
         may_write: bool,
     ) -> None:
         """
-        Begin an empty batch of GETs and SETs for the local store.  It must be filled in
-        this turn of the reactor, while the caller's checks of the node still hold.
+        Begin an empty batch.  It must be filled in this turn of the reactor, while the
+        caller's checks of the node still hold.
         """
         self._show, self._unusual = show, unusual
         self._writes_max = WRITES_MAX if may_write else 0
@@ -125,18 +112,16 @@ class FastPath:
         self._results: list[tuple[Kind, int]] = []
         self._writes: dict[str, Write] = {}
         self.late_gets: list[tuple[int, str, Write | None]] = []
-        """The pipelined GETs that follow a SET in this batch, and so are answered only
-        when the SETs are executed: each with the index of its reply, its key, and the
-        batch's earlier write of that key, if any."""
+        """The GETs after a SET: the index of each reply, the key, and the batch's
+        earlier write of that key."""
 
     def writes(self) -> tuple[Write, ...]:
-        """Return the writes of the pipelined SETs in this batch, the last per key."""
+        """Return the writes of the SETs, the last one for each key."""
         return tuple(self._writes.values())
 
     def take(self, data: bytes, at: int) -> int:
         """
-        Parse consecutive GETs and SETs from the RESP input ``data`` at offset ``at``,
-        and add them to this batch as far as they fit; return the offset after them.
+        Add the GETs and SETs from offset ``at`` that fit; return the offset after them.
         """
         while len(self._replies) < COMMANDS_MAX and self._bytes <= BYTES_MAX:
             found = _COMMAND(data, at)
@@ -154,10 +139,7 @@ class FastPath:
         return at
 
     def _take_set(self, data: bytes, found: re.Match[bytes]) -> int:
-        """
-        Parse a SET or SETEX in raw RESP input, and add it to this batch of local GETs
-        and SETs.  Return the offset after it; 0 if it is left to the general parser.
-        """
+        """Add a SET and return its end offset; 0 if the fast path cannot run it."""
         if found.lastindex == _OF_SET:
             count, length, key, size = found.group(3, 4, 5, 6)
             seconds, digits, life = b"", b"", b""
@@ -208,11 +190,10 @@ class FastPath:
 
     def answer_late_gets(self, show: Show, wall_us: int) -> None:
         """
-        Compute the replies to the pipelined GETs that follow a SET in this batch; call
-        it just before the SETs are executed, so that the commands keep their order.
+        Compute the replies to the GETs that follow a SET; call it just before the
+        writes are executed.
 
-        :raises NeedsSlowPath: if a key or value needs the general code for commands, or
-            the replies are too long.
+        :raises NeedsSlowPath: if a value is unusual, or the replies are too long.
         """
         for place, key, written in self.late_gets:
             if written is None:
@@ -227,17 +208,11 @@ class FastPath:
             self._bytes += len(reply)
 
     def read(self, _: None = None) -> Answered:
-        """
-        Return the replies to this batch of pipelined GETs and SETs; call it when its
-        writes have succeeded.
-        """
+        """Return the replies of the batch; call it when its writes have succeeded."""
         return Answered(b"".join(self._replies), self._results)
 
     def fail(self, error: KVSError) -> Answered:
-        """
-        Return the replies to a batch of pipelined GETs and SETs whose write has failed:
-        the GETs before the first SET keep theirs, all other commands get ``error``.
-        """
+        """Return the replies after a failed write: errors from the first SET on."""
         first = self._results.index(_WRITTEN)
         failed = [(kind, error.status) for kind, _ in self._results[first:]]
         replies = b"".join(self._replies[:first]) + encode_error(error) * len(failed)
@@ -246,11 +221,10 @@ class FastPath:
 
 def find(show: Show, key: str, wall_us: int, unusual: Container[str]) -> bytes | None:
     """
-    Answer a Redis GET directly from the local store: return the encoded reply, which is
-    empty if the key has no value.
+    Return the encoded reply to a fast-path GET; empty if the key has no value.
 
     :param unusual: the keys that this node never stores.
-    :returns: None if the general code for commands (the slow path) must answer.
+    :returns: None if the command must take the slow path.
     """
     version = show(key, wall_us=wall_us)
     if version is None:
@@ -265,18 +239,12 @@ def find(show: Show, key: str, wall_us: int, unusual: Container[str]) -> bytes |
 
 
 def fits_fast_path(data: bytes, at: int) -> bool:
-    """
-    Return whether the RESP input at offset ``at`` begins like a GET, SET or SETEX, the
-    commands that may run directly on the local store (the fast path).
-    """
+    """Return whether the input at offset ``at`` begins like a GET, SET or SETEX."""
     return data.startswith(_BEGINNINGS, at)
 
 
 def lone_key(data: bytes, database: int) -> str | None:
-    """
-    Return the key in the store if the bytes from a Redis client are exactly one GET of
-    a short, printable key; else None.
-    """
+    """Return the stored key if the input is exactly one fast-path GET; else None."""
     found = _COMMAND(data)
     if found is None or found.lastindex != _OF_GET or found.end() != len(data):
         return None

@@ -28,19 +28,15 @@ from .client import RedisClient
 from .large_commands import run_some, run_whole_or_in_parts
 
 FLUSH_REPEATS = 3
-"""How often FLUSHDB or a script's mass delete retries one batch of keys that got no
-answer.  Without retries, one lost answer of hundreds would leave the rest of a cache
-undeleted."""
+"""How often a flush retries the delete of one part.  Without retries one lost answer of
+hundreds would leave the rest of a cache."""
 _PARTS_IN_FLIGHT = 2
-"""How many batches of deletes FLUSHDB keeps in flight, so that the primary runs one
-while the previous one is committed."""
+"""The primary runs one part of a flush while the part before is committed."""
 _TIMEOUT_MIN_S = 0.01
-"""The shortest timeout that a Redis client is assumed to have, in seconds.  A client
-that closes its connection sooner after FLUSHDB has not timed out, so the flush does not
-spare newer values for that reason."""
+"""No client has a shorter timeout.  If one closes its connection sooner, the flush
+spares no newer values."""
 Marks: TypeAlias = dict[bytes, str]
-"""The keys that a flush such as FLUSHDB deletes, each name with its WATCH fingerprint;
-that is empty if the value was written after the flush began."""
+"""Key names with their WATCH fingerprints; empty for a value newer than the flush."""
 
 
 class Flush:
@@ -48,10 +44,7 @@ class Flush:
 
     def __init__(self, client: RedisClient, database: int) -> None:
         """
-        Begin a mass delete such as FLUSHDB, and note the time, by which values written
-        later are recognized.
-
-        :raises ClientLeft: if the client may have given up.
+        Note when the flush begins; raise ``ClientLeft`` if the client may be gone.
         """
         client.check_waits()
         self._client, self._database = client, database
@@ -60,17 +53,14 @@ class Flush:
         self._failed = False
 
     def marks(self, entries: Iterable[Entry]) -> Marks:
-        """
-        Map the keys that were listed for a mass delete such as FLUSHDB to their ETags,
-        by which a later change is detected; empty if written after the delete began.
-        """
+        """Return the names of listed keys, each with the fingerprint of its value."""
         return {
             database_and_name(one.key)[1]: one.etag if one.ts <= self._began_us else ""
             for one in entries
         }
 
     async def delete_page(self, entries: list[Entry]) -> None:
-        """Delete the keys of one page of a key listing, as a part of FLUSHDB."""
+        """Delete all keys of one page of a listing."""
         await self.delete(self.marks(entries))
 
     async def delete(self, marks: Marks) -> None:
@@ -82,10 +72,7 @@ class Flush:
                 raise error
 
     async def _drain(self, left: Iterator[tuple[bytes, str]]) -> Exception | None:
-        """
-        Delete the remaining keys of a mass delete such as FLUSHDB, batch after batch;
-        return the error that has stopped it, if any.
-        """
+        """Delete part after part; return the error that has ended the flush, if any."""
         while not self._failed and (part := dict(islice(left, WRITES_MAX))):
             try:
                 await self._repeat(part)
@@ -118,17 +105,15 @@ class Flush:
 
     def _has_closed(self) -> bool:
         """
-        Return whether the client has closed its connection so long after the flush
-        began that it may have timed out.
+        Whether the client has closed its connection so late that it may have timed out.
         """
         waited_s = self._runtime.now() - self._began
         return self._client.input_ended and waited_s >= _TIMEOUT_MIN_S
 
     async def _delete_unchanged(self, marks: list[tuple[bytes, str]]) -> None:
         """
-        Go on with a mass delete whose client has left: delete only keys that are
-        unchanged since they were listed, as under WATCH.  Try all at once, then one by
-        one if any has changed or is large.
+        Delete keys under WATCH: all at once, or one by one if any has changed or is
+        large.
         """
         client = dataclasses.replace(self._client, has_left=lambda: False)
         if not any(await run_some(client, [self._watching(marks)])):

@@ -26,24 +26,19 @@ SERVICE = b"kvs"
 """The service name under which Sentinel clients ask for the master."""
 SWITCH = b"+switch-master"
 QUESTION_S = 0.08
-"""Seconds that a node waits for the primary to answer a probe, when a client asks which
-node is the master.  Clients often allow a Sentinel only 0.1 s."""
+"""How long a query for the master waits for the primary.  Clients often allow a
+Sentinel 0.1 s."""
 PROBE_KEPT_S = 0.01
-"""Seconds for which a peer's answer to a liveness probe is cached, to name the master
-to Redis Cluster clients.  PHP asks in every web request, so a cache helps; but redis-py
-asks just after its master has died, and then not for a second."""
+"""How long the answer to a probe counts for cluster clients.  PHP asks in every web
+request; but redis-py asks just after its master has died, and then not for a second."""
 SILENCE_KEPT_S = 0.1
-"""Seconds for which a peer that missed a liveness probe is left out of the answers to
-Redis Cluster clients, before it is probed again."""
+"""How long a peer that has missed a probe is not named to cluster clients."""
 
 Address = tuple[str, int]
 
 
 class Destination(NamedTuple):
-    """
-    Another node that this node may name as master to Redis clients, with its Redis
-    address.
-    """
+    """Another node that some clients may be sent to."""
 
     name: Name
     address: Address
@@ -60,21 +55,17 @@ class Master:
         self._node, self._state, self._channels = node, state, channels
         self.own = own
         self._probed: dict[Name, tuple[float, bool]] = {}
-        """A cache of liveness probes: for each replica, when the entry expires, and
-        whether the replica answered."""
+        """Until when the last probe of each replica counts, and whether it answered."""
         self._checks = False
         self._told: Destination | None = None
         self._present: set[tuple[Name, bool]] = set()
         self._has_lost = False
-        """Whether a node has gone away, and ``+switch-master`` has yet to be published
-        for that to Sentinel clients."""
+        """Whether ``+switch-master`` is yet to be published for a node that has
+        gone."""
         node.peers.announce(lambda: None if state.draining else own)
 
     def obstacle(self) -> str | None:
-        """
-        Return why this node cannot name a master to Sentinel and cluster clients now,
-        for example because it drains; None if it can.
-        """
+        """Return why this node names no master, as while it drains; else None."""
         return self._node.obstacle(draining=self._state.draining)
 
     async def find(self, reached: Address) -> tuple[Name, Address]:
@@ -113,10 +104,7 @@ class Master:
         return {name: usable[name] for name in order if name not in silent}
 
     def _usable(self, reached: Address) -> dict[Name, Address]:
-        """
-        Return the Redis addresses to which a cluster client may be directed: those of
-        this node, and of the live members that the client can be expected to reach.
-        """
+        """Return this node, and the live members that its client may be sent to."""
         members = self._node.members
         usable = {self._node.me: self.address(reached)}
         for name in members.alive() & members.peers:
@@ -145,18 +133,14 @@ class Master:
 
     def address(self, reached: Address) -> Address:
         """
-        Return this node's Redis address as a client is told it: the configured one if
-        there is one, else ``reached``, the address that the client has connected to.
+        Return the address that a client is told: the configured one, else ``reached``.
         """
         if self.own.announced and self.own.name is not None:
             return split_name(self.own.name)
         return _unmapped(reached)
 
     def _may_send(self, other: Destination, reached: Address) -> bool:
-        """
-        Whether a Redis client that has connected to this node at ``reached`` can be
-        expected to reach the node ``other``, so that it may be directed there.
-        """
+        """Whether a client that has reached this node can also reach the other one."""
         own = self.own
         if other.announced:
             return True
@@ -166,18 +150,14 @@ class Master:
         return _unmapped(reached) == split_name(own.name)
 
     def _primary(self) -> Destination | None:
-        """
-        Return the primary with its Redis address, to name it as master to clients; None
-        if there is none, it is this node, or clients cannot be directed to it.
-        """
+        """Return the primary and its address; None if this node names itself."""
         queue = self._node.primary_order.of(self._node.members.sites.own).queue()
         return self._destination(queue[0]) if queue else None
 
     def _destination(self, name: Name) -> Destination | None:
         """
-        Return another member with its last known Redis address.  Return None if clients
-        must not be directed there: it is this node, is at another site, has no usable
-        address, or does not take TLS or plain connections as this node does.
+        Return another member's last known Redis address; None if it is at another site,
+        has no usable address, or differs from this node in its use of TLS.
         """
         node, own = self._node, self.own
         if name == node.me or not node.members.sites.is_local(name):

@@ -41,10 +41,7 @@ _CLASSES: dict[EventName, frozenset[str]] = {
 
 
 def read_flags(text: bytes) -> frozenset[str]:
-    """
-    Parse a value of Redis' setting ``notify-keyspace-events`` into its flag letters,
-    with the alias ``A`` expanded.
-    """
+    """Return the letters of a value of ``notify-keyspace-events``, ``A`` expanded."""
     flags = frozenset(text.decode("latin-1").replace("A", _ALL))
     if not flags.issubset(_FLAGS):
         raise RedisError(
@@ -67,11 +64,7 @@ class Notifications:
     def __init__(
         self, node: NodeApi, say: Callable[[bytes, bytes, Payload], Awaitable[int]]
     ) -> None:
-        """
-        Prepare keyspace notifications, without reading the change feed yet.
-
-        :param say: delivers a message to the subscribers at this node.
-        """
+        """:param say: delivers a message to the subscribers at this node."""
         self._node, self._say = node, say
         self.flags = read_flags(b"AKE")
         """The letters of ``notify-keyspace-events``: which events are published."""
@@ -117,10 +110,7 @@ class Notifications:
             watch.close()
 
     async def _read(self) -> None:
-        """
-        Read the change feed and publish its keyspace notifications; if the feed ends,
-        reopen it at its last checkpoint.
-        """
+        """Read the feed; continue at its last checkpoint if it ends."""
         while self._is_wanted:
             try:
                 if self._watch is None:

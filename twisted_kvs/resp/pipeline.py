@@ -26,8 +26,7 @@ class PipelineBatch:
     """
 
     first: RedisCall
-    """The first of the pipelined Redis commands in this batch, kept in case it is too
-    large and must run in parts; unset in a batch of PUBLISH commands."""
+    """The first command that uses keys, in case it must run in parts."""
 
     def __init__(self, client: RedisClient) -> None:
         self._client = client
@@ -39,9 +38,8 @@ class PipelineBatch:
 
     def add(self, args: list[bytes]) -> bool:
         """
-        Add the next command of a Redis pipeline to this batch, which runs as one
-        request.  Return False if it must run separately: for example, it is invalid,
-        blocks, has no keys, is routed differently, or exceeds the batch's limits.
+        Add a command; return False if it must run separately, as when it is invalid,
+        blocks, is routed differently, or exceeds the limits.
         """
         client, plans = self._client, self.steps.plans
         shared = client.shared
@@ -74,11 +72,7 @@ class PipelineBatch:
         return True
 
     def _mixes(self, step: StepPlan) -> bool:
-        """
-        Return whether a pipelined Redis command may share a request with those before
-        it, as far as their kinds go: reads, writes, and conditional writes are routed
-        differently.
-        """
+        """Return whether a command may join the batch, given how each is routed."""
         if step.needs is self.steps.needs:
             return True
         # Reads of many keys may have long replies, which a write has no time for.

@@ -19,17 +19,15 @@ from twisted_kvs.core.errors import TooLarge
 
 ARGUMENTS_MAX = 50_000
 DIVISIBLE_MAX = 1_000_000, 64 * 2**20
-"""Limits for the number of arguments and the bytes of a multi-key command that can run
-in parts, such as DEL or MSET."""
+"""Limits for the arguments and bytes of a command that can run in parts, such as
+DEL."""
 ARGUMENT_BYTES = 48
-"""The estimated bytes of memory that one parsed argument of a Redis command takes
-besides its content; for the accounting of clients' input."""
+"""The memory of an argument besides its content."""
 COUNT_MAX, BULK_BYTES_MAX = 2**31 - 1, 512 * 2**20
 """Redis' own limits for the number and the size of arguments.  A command beyond them
 ends the connection."""
 WINDOW_BYTES = 256 * 1024
-"""How many bytes of a connection's buffered input the RESP parser takes at once, unless
-an argument needs more."""
+"""How much buffered input is parsed at once, unless an argument needs more."""
 LINE_BYTES_MAX = 64 * 1024
 _HEAD_BYTES_MAX = 24
 _SHORT_BYTES = 256
@@ -55,36 +53,27 @@ class CommandReader:
     """An incremental RESP parser for the commands of one connection."""
 
     def __init__(self, bytes_max: int) -> None:
-        """
-        Create the RESP parser of one connection.
-
-        :param bytes_max: limit for the arguments of one command together.
-        """
+        """:param bytes_max: limit for the arguments of one command together."""
         self._bytes_max = bytes_max
         self._input = b""
         self._at = 0
         self._later = bytearray()
-        """Bytes from the client that are not yet in ``_input``, the buffer being
-        parsed."""
+        """What has arrived after ``_input``."""
         self._needed = 0
-        """The least number of further bytes that the RESP parser needs before it can go
-        on; 0 if its buffer may hold a whole command."""
+        """How many bytes ``_input`` lacks at least; 0: it may have a whole command."""
         self._count = 0
-        """How many arguments the Redis command being parsed has, with its name."""
+        """How many arguments the present command has, with its name."""
         self._args: list[bytes] = []
         self._missing = 0
-        """How many arguments of the Redis command being parsed are yet to be read."""
+        """How many arguments of the present command have not arrived."""
         self._size = 0
-        """The bytes of the arguments read so far of the Redis command being parsed,
-        including those discarded for exceeding the limits."""
+        """Bytes of the present command's arguments so far, with dropped ones."""
         self._drop = 0
-        """How many of the next input bytes to discard, because they belong to an
-        argument that exceeds the limits."""
+        """How many of the next bytes belong to an argument that is too large."""
         self._long: io.BytesIO | None = None
-        """The bytes received so far of an argument that is longer than the parser's
-        window, ``WINDOW_BYTES``; None if no such argument is being read."""
+        """The beginning of an argument that is longer than ``WINDOW_BYTES``."""
         self._long_bytes = 0
-        """The length that the client has announced for the long argument being read."""
+        """The announced length of that argument."""
 
     @property
     def held_bytes(self) -> int:
@@ -97,20 +86,14 @@ class CommandReader:
         return held
 
     def _limits(self) -> tuple[int, int]:
-        """
-        Return the most arguments and bytes that the Redis command being parsed may
-        have; more for multi-key commands that can run in parts, such as DEL.
-        """
+        """Return the most arguments and bytes that the present command may have."""
         name = self._args[0] if self._args else b""
         if len(name) < 8 and Trait.MANY_KEYS in traits_of(name):
             return DIVISIBLE_MAX[0], max(DIVISIBLE_MAX[1], self._bytes_max)
         return ARGUMENTS_MAX, self._bytes_max
 
     def _exceeds(self, size: int) -> bool:
-        """
-        Return whether the next argument of a command exceeds the limits and must be
-        discarded; a short command name never is.
-        """
+        """Return whether the next argument is dropped; a short name never is."""
         if size <= self._bytes_max and self._count <= ARGUMENTS_MAX:
             return False
         count_max, bytes_max = self._limits()
@@ -127,9 +110,8 @@ class CommandReader:
 
     def rest(self) -> tuple[bytes, int]:
         """
-        Return the unparsed RESP input and the offset of the next command in it, for the
-        shortcut that parses GETs and SETs itself (the fast path); empty input while a
-        command is partly parsed.
+        Return buffered input and the offset of the next command, for the fast path;
+        empty input while a command is partly parsed.
         """
         if self._missing:
             return b"", 0
@@ -138,7 +120,7 @@ class CommandReader:
         return self._input, self._at
 
     def skip(self, to: int) -> None:
-        """Mark the parser's buffered RESP input as consumed up to offset ``to``."""
+        """Mark the input as consumed up to offset ``to``."""
         self._at = to
         if to == len(self._input):
             # An idle connection must not keep its last command.
@@ -163,10 +145,7 @@ class CommandReader:
         return []
 
     def _read_short(self) -> list[bytes] | None:
-        """
-        Parse a short RESP command in one go, as a shortcut; return None unless it is
-        buffered completely and has no line break inside an argument.
-        """
+        """Read a short command at once, if it is here and has no line break inside."""
         data, at = self._input, self._at
         count = _COUNTS.get(data[at : at + 4])
         if count is None:
@@ -202,10 +181,7 @@ class CommandReader:
         return args
 
     def _line(self, mark: int, what: str) -> int | None:
-        """
-        Parse a RESP header line such as ``*3`` or ``$5``, which must begin with
-        ``mark``; return its number, or None if the line is incomplete.
-        """
+        """Return the number of a line such as ``*3`` or ``$5``; None if incomplete."""
         data, at = self._input, self._at
         if data[at] != mark:
             found = chr(data[at])
@@ -223,10 +199,7 @@ class CommandReader:
         return int(text)
 
     def _begin(self) -> bool:
-        """
-        Begin to parse the next Redis command: its RESP array header, or all of an
-        inline command.  Return False if more input is needed.
-        """
+        """Parse an array header or an inline command; return False if incomplete."""
         if self._input[self._at] != 42:
             return self._read_text()
         count = self._line(42, "multibulk")
@@ -238,10 +211,7 @@ class CommandReader:
         return True
 
     def _read_arguments(self) -> bool:
-        """
-        Parse the buffered arguments (RESP bulk strings) of the current Redis command;
-        return whether the command is complete.
-        """
+        """Parse the buffered arguments; return whether the command is complete."""
         args, data = self._args, self._input
         while self._missing:
             if self._drop or self._long:
@@ -279,10 +249,7 @@ class CommandReader:
         return True
 
     def _collect(self, long: io.BytesIO) -> bool:
-        """
-        Move buffered bytes of a very long RESP argument into ``long``, which collects
-        them; return whether the argument is complete.
-        """
+        """Copy input of a long argument as it arrives; return whether it has ended."""
         end = self._at + self._long_bytes - long.tell()
         self._at += long.write(self._input[self._at : end])
         if end + 2 > len(self._input):
@@ -349,10 +316,7 @@ def _unescaped(found: re.Match[bytes]) -> bytes:
 
 
 def split_commands(data: bytes) -> list[list[bytes]]:
-    """
-    Parse RESP bytes that hold only complete, valid Redis commands; return the arguments
-    of each.
-    """
+    """Parse input that consists of complete, valid commands, and return them."""
     reader = CommandReader(len(data))
     reader.feed(data)
     return [command for command in iter(reader.next, None) if command]

@@ -1,5 +1,5 @@
 """
-Redirects Redis Cluster clients to the group (shard) that has their keys (G7).
+Redirects Redis Cluster clients to the group that has their keys (G7).
 
 Invariant: a command or transaction runs only if all keys that it names have one slot,
 and that belongs to this process.  So no later split can separate them.
@@ -40,10 +40,7 @@ def declared_keys(command: Command[Any, Any], words: list[bytes]) -> list[bytes]
 
 
 class SlotRouter:
-    """
-    Answers a Redis Cluster client with MOVED or CROSSSLOT unless all keys of its
-    command are in one hash slot that this process serves.
-    """
+    """Answers MOVED or CROSSSLOT unless a command's keys are in one local slot."""
 
     def __init__(self, slot_range: SlotRange, master: Master, turn: TurnBudget) -> None:
         self._slot_range, self._master, self._turn = slot_range, master, turn
@@ -51,8 +48,7 @@ class SlotRouter:
 
     def __contains__(self, key: object) -> bool:
         """
-        Return whether the fast path for GET and SET must skip a key, because its name
-        is reserved or it belongs to another group (shard).
+        Return whether the fast path must skip a key: reserved, or of another group.
         """
         assert isinstance(key, str)
         # This runs for every miss of a cache, and ``SlotRange.has`` takes twice as
@@ -63,8 +59,7 @@ class SlotRouter:
 
     def check(self, calls: Iterable[RedisCall], reached: Address) -> None:
         """
-        Raise ``CROSSSLOT`` or ``MOVED`` unless all keys of a Redis command or
-        transaction are in one hash slot that this process serves.
+        Raise ``CROSSSLOT`` or ``MOVED`` unless these calls may run here together.
 
         :param reached: the local address of the client's connection.
         """
@@ -72,10 +67,7 @@ class SlotRouter:
         self._check(keys, reached)
 
     async def check_long(self, call: RedisCall, reached: Address) -> None:
-        """
-        Raise ``CROSSSLOT`` or ``MOVED`` for a command with very many keys; other
-        clients get turns meanwhile.
-        """
+        """Check a command with very many keys; other clients get turns meanwhile."""
         keys = declared_keys(call.command, call.words)
         for at in range(0, len(keys), _KEYS_AT_ONCE):
             await self._turn.keep()

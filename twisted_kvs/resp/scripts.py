@@ -48,9 +48,8 @@ class KnownScripts:
 
     def resolve(self, call: RedisCall) -> RedisCall:
         """
-        Turn an EVALSHA into an EVAL if its Lua script is cached here, so that any
-        replica can run it.  Cache the script of an EVAL; return other commands
-        unchanged.
+        Return a call as any replica can run it: with the script in place of its hash.
+        Keep the script of an EVAL.
 
         :raises KVSError: if the command is about scripts, and scripts are turned off.
         """

@@ -39,35 +39,24 @@ from twisted_kvs.requests.steps import Routing
 from twisted_kvs.requests.write.coalescer import LONG_WAIT_S
 
 SHARED_BYTES_MAX = 256 * 1024
-"""Limit for the argument bytes of the Redis commands and transactions that are batched
-into one request to a replica."""
+"""Limit for the arguments of steps that share a request."""
 LONG_REPLY_BYTES = 128 * 1024
-"""If the replies to a batch of Redis commands have more bytes than this, and the event
-loop turn has used up its time budget, they are decoded in a later turn, so that they do
-not delay other clients."""
+"""Longer replies are decoded in a turn that has time for them."""
 # Attributes of an enum are slow before Python 3.12.
 _PUT, _BATCH, _READS = Operation.PUT, Operation.BATCH, Needs.READS
 
 
 class StepBatch(Struct):
-    """
-    Redis commands and transactions that go to a replica in one request.  Each is a
-    *step*, which the replica runs atomically.
-    """
+    """Steps that fit into one request."""
 
     plans: list[StepPlan] = []
     keys: int = 0
     size: int = 0
     needs: Needs = Needs.READS
-    """The most demanding kind of store access, such as a read or a conditional write,
-    among the Redis commands that are sent together; it decides which node runs them."""
+    """What the most demanding step needs, which decides how the batch is routed."""
 
     def add(self, other: StepBatch) -> bool:
-        """
-        Append the Redis commands of another batch, unless together they would have too
-        many keys or bytes for one request to a replica; return whether they were
-        appended.  An empty batch takes any other.
-        """
+        """Append another batch if it fits or this one is empty; return whether so."""
         keys, size = self.keys + other.keys, self.size + other.size
         if self.plans and (keys > WRITES_MAX or size > SHARED_BYTES_MAX):
             return False
@@ -79,9 +68,7 @@ class StepBatch(Struct):
 
     @classmethod
     def of(cls, plan: StepPlan) -> StepBatch:
-        """
-        Return a batch for a replica that holds just one Redis command or transaction.
-        """
+        """Return a batch that holds only the given step."""
         size = 0
         for _, words, _ in plan.step.commands:
             size += sum(map(len, words))
@@ -89,10 +76,7 @@ class StepBatch(Struct):
 
 
 class _ClientSteps(Struct):
-    """
-    One Redis client's part of a request that carries the commands of several clients to
-    a replica: its commands, and the Deferred for their replies.
-    """
+    """One client's commands in a shared request, and the Deferred for their replies."""
 
     batch: StepBatch
     has_left: Callable[[], bool]
@@ -101,10 +85,7 @@ class _ClientSteps(Struct):
 
 @dataclass(slots=True)
 class _Leaving:
-    """
-    A request to a replica that is not sent yet: it collects the commands that Redis
-    clients send in one turn of the event loop.
-    """
+    """A request that collects the steps of one turn before it is sent."""
 
     since: float
     batch: StepBatch = field(default_factory=StepBatch)
@@ -123,16 +104,13 @@ class RedisSession:
         self._node, self._replica = node, node.replica
         self._reads = node.replica.recent_reads
         self.past: Payload = EMPTY_PAYLOAD
-        """The causal payload that all Redis clients of this node share: it covers every
-        write that any of them has seen or made."""
+        """Covers every write that any of the clients has seen or made."""
         self.written: VersionVector = EMPTY
-        """A version vector that covers the writes of this node's Redis commands, at
-        whichever node they ran; WAIT waits until replicas have them."""
+        """Covers the writes of the clients' commands, at whichever node; for WAIT."""
         self._last_written = EMPTY_PAYLOAD
         self._covering: Frontier | None = None
-        """The local replica's durable state when it was last found to include every
-        write that this node's Redis clients have seen.  While that state is current,
-        reads skip comparing the version vectors.  None if unknown."""
+        """A durable state that covers ``past``; while it is current, reads compare no
+        version vectors."""
         self._leaving: dict[Routing, _Leaving] = {}
 
     def answers_alone(self) -> bool:
@@ -155,12 +133,7 @@ class RedisSession:
         return True
 
     def show(self, key: str, *, wall_us: int) -> Version | None:
-        """
-        Return the committed version of a key that a Redis GET shows, from the local
-        store; None if it has no value.
-
-        Call it only if this node may answer without other nodes (``answers_alone``).
-        """
+        """Return a key's visible durable version; call only if ``answers_alone``."""
         version = visible(self._replica.antichains.durable(key), wall_us=wall_us)
         if self._reads and version:
             self._reads.note(key, wall_us)
@@ -191,8 +164,7 @@ class RedisSession:
         self, batch: StepBatch, routing: Routing, has_left: Callable[[], bool]
     ) -> Deferred[list[Reply]]:
         """
-        Run one client's steps (atomic commands or transactions) in their order, at
-        least the first one.
+        Send one client's steps, which run in their order, at least the first one.
 
         It is no coroutine, because that would add a tenth to the cost of a step.
 
@@ -228,8 +200,8 @@ class RedisSession:
         self, routing: Routing, waiting: list[_ClientSteps], size: int
     ) -> None:
         """
-        Send the pending commands of Redis clients to a replica in new requests, each
-        for up to ``size`` clients; fail the writes of clients that have given up.
+        Send the steps again, ``size`` clients at a time; fail the writes of clients
+        that have given up.
         """
         for at in range(0, len(waiting), size):
             leaving = _Leaving(self._node.runtime.now())
@@ -286,10 +258,7 @@ class RedisSession:
         self, writes: tuple[Write, ...], client_left: Callable[[], bool]
     ) -> Deferred[None]:
         """
-        Write the values of plain Redis SET commands, all or none.  This fast path skips
-        the general machinery for commands and transactions.
-
-        Call it only if this node answers without other nodes (``answers_alone``).
+        Write the SETs of the fast path, all or none; call only if ``answers_alone``.
 
         :raises KVSError: if nothing was written, or maybe nothing.
         """
@@ -307,10 +276,9 @@ class RedisSession:
         read: Callable[[], None],
     ) -> Deferred[None]:
         """
-        Execute the SETs of a Redis pipeline of plain GETs and SETs in which a GET comes
-        after a SET.  They are written all or none, and never at another node.
+        Execute fast-path SETs that GETs follow: all or none, never at another node.
 
-        :param read: answers those GETs; called just before the writes are executed.
+        :param read: answers the GETs; called just before the writes are executed.
         """
         node, now = self._node, self._node.runtime.now()
         node.in_flight.check()
@@ -333,10 +301,7 @@ class RedisSession:
             self._take(result)
 
     async def page(self, selection: Selection, routing: Routing) -> Listed:
-        """
-        Fetch one page of a listing of keys for a Redis command such as SCAN, with all
-        that this node's Redis clients have seen (R24).
-        """
+        """Return a page of keys, with all that the clients have seen (R24)."""
         options = RequestOptions(
             selection=selection,
             ordered=routing.ordered and self._node.steps.travel(routing),

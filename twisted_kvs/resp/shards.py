@@ -26,14 +26,14 @@ class Shards:
     """
 
     slot_range = WHOLE
-    """The range of Redis Cluster hash slots that this process serves."""
+    """The slots of this process."""
 
     def __init__(self, node: NodeApi, master: Master, session: RedisSession) -> None:
         self._node, self._master, self._session = node, master, session
 
     async def describe(self, reached: Address) -> list[Shard]:
         """
-        Return the nodes of each group (shard), in the order of the groups.
+        Return the nodes of each group, in the order of the groups.
 
         :param reached: the local address of the client's connection.
         """

@@ -24,8 +24,7 @@ _OF_SLOWLOG, _OF_MONITOR = (32, 128), (128, 1024)
 """Limits for a command as SLOWLOG shows it, and as MONITOR does: the number of its
 words, and the bytes of each word."""
 _UNPARSED_BYTES_MAX = 4096
-"""The slow log keeps the raw input of fast-path GETs and SETs if it has fewer bytes
-than this, and parses it only for SLOWLOG GET."""
+"""The slow log parses shorter input of the fast path only when it is asked."""
 _WITH_SECRETS = frozenset(b"AUTH HELLO CONFIG ACL MIGRATE".split())
 _ESCAPES = {code: f"\\x{code:02x}" for code in range(256) if not 32 <= code < 127} | {
     ord(raw): f"\\{shown}"
@@ -33,16 +32,14 @@ _ESCAPES = {code: f"\\x{code:02x}" for code in range(256) if not 32 <= code < 12
 }
 
 Commands: TypeAlias = bytes | list[list[bytes]]
-"""Redis commands that ran together, as recorded for SLOWLOG and MONITOR: the raw RESP
-input of the fast path, or the words of each command."""
+"""Commands that run together: the input of the fast path, or the words of each."""
 Begun: TypeAlias = tuple[float, Commands, Sequence[RedisCall] | None]
-"""What SLOWLOG and MONITOR need of running commands: their start time, the commands,
-and the client's MULTI queue at that time."""
+"""When some commands began, the commands, and the client's transaction at that time."""
 NOT_BEGUN: Begun = 0.0, b"", None
 
 
 class Traced(Protocol):
-    """A Redis client as SLOWLOG and MONITOR identify it: address, name and database."""
+    """What the slow log and monitors show of a client."""
 
     address: str
     name: bytes
@@ -100,8 +97,7 @@ class Tracer:
 
     def _update(self) -> None:
         self.threshold_s = 0.0 if self.monitors else self._slow_s
-        """The duration in seconds from which a command must be recorded: the slow log's
-        threshold, or 0 while a client runs MONITOR."""
+        """Faster commands need not be passed to ``record``."""
 
     def record(
         self,
@@ -110,10 +106,7 @@ class Tracer:
         results: Sequence[tuple[Kind, int]],
         now: float,
     ) -> None:
-        """
-        Record answered commands for SLOWLOG and MONITOR.  Only the first commands
-        count, one for each of the ``results``.
-        """
+        """Record commands that were answered: as many as there are ``results``."""
         began, commands, _ = begun
         if not results or results[0][1] == Unauthorized.status:
             return
@@ -150,10 +143,7 @@ class Tracer:
 
 
 def _first(commands: bytes) -> list[bytes]:
-    """
-    Parse the first command out of the raw RESP bytes of pipelined GETs and SETs, and
-    return its words, shortened as SLOWLOG GET shows them.
-    """
+    """Return the first command in input of the fast path, as the slow log shows it."""
     reader = CommandReader(len(commands))
     reader.feed(commands)
     words = reader.next()

@@ -20,14 +20,13 @@ from twisted_kvs.resp.shards import Shard
 from twisted_kvs.slots import SLOTS, WHOLE, SlotRange, slot_of
 
 _PROBING = re.compile(rb"SE\.Redis.*|rueidis|valkey").fullmatch
-"""Matches the names of client libraries that ask every server whether it is a Redis
-Cluster.  If it is, they refuse databases and commands with keys of several slots, which
-their applications may use.  So CLUSTER tells them of a cluster only if there are
-several groups (shards)."""
+"""Libraries that ask every server whether it is a cluster.  If it is, they refuse
+databases and commands with keys of several slots, which their applications may use.  So
+they are told of a cluster only if there are several groups."""
 
 
 class ShardNode(NamedTuple):
-    """A node's address and id, as the replies to Redis' CLUSTER show them."""
+    """A node as cluster clients know it."""
 
     host: bytes
     port: int
@@ -35,13 +34,13 @@ class ShardNode(NamedTuple):
 
 
 class DescribedShard(NamedTuple):
-    """A group (shard) as cluster clients know it: its slot range and its nodes."""
+    """A group as cluster clients know it: its slot range and its nodes."""
 
     first: int
     last: int
-    """The last Redis Cluster hash slot that this shard holds, inclusive."""
+    """The last slot of the group's range, inclusive."""
     nodes: list[ShardNode]
-    """The nodes that Redis Cluster clients may use for this shard, master first."""
+    """The nodes of the group, the master first."""
 
 
 def _id_of(name: Name, slot_range: SlotRange) -> bytes:

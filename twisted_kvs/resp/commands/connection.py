@@ -40,8 +40,7 @@ _MISSING = {
     ),
     b"REPLY": "every command gets a reply; use a pipeline",
 }
-"""The unsupported subcommands of Redis' CLIENT, each with the reason that its error
-reply gives."""
+"""Subcommands of CLIENT, and why they are refused."""
 
 
 def ping(client: RedisClient, args: Args) -> Reply:
@@ -60,8 +59,7 @@ def echo(client: RedisClient, args: Args) -> Reply:
 
 def _log_in(client: RedisClient, user: bytes | None, password: bytes) -> None:
     """
-    Log a client in, with an access token as its password.  The user name is checked
-    only if the node requires no tokens; it must then be ``default``.
+    Take an access token as the password; without tokens, the user must be ``default``.
     """
     try:
         token = client.shared.access.token(password)

@@ -24,10 +24,7 @@ _HELP = (
 
 
 def check_message(client: RedisClient, words: Sequence[bytes]) -> None:
-    """
-    Raise an error unless the client may PUBLISH this pub/sub message: its token must
-    allow the channel, the text must fit the size limit, and this node must be a member.
-    """
+    """Raise an error unless the client may publish with these arguments."""
     (channel, text), node = words, client.shared.node
     check_speaker(client.token(), channel)
     if len(text) > node.settings.small_value_bytes_max:

@@ -17,8 +17,7 @@ from .connection import VERSION
 
 Fields = dict[str, object]
 REST = 20
-"""INFO caches its count of the keys if there are many.  The count stays valid for this
-factor times the time that the counting took."""
+"""INFO reuses a count of many keys for this many times as long as the count took."""
 _NOT_COMMANDS = frozenset({Kind.PEER, Kind.HEALTH, Kind.METRICS, Kind.STATUS})
 
 
