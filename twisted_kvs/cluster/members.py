@@ -24,8 +24,8 @@ from .runtime import Runtime
 from .sites import Sites
 
 LEAVERS_MAX = 8
-"""The most removed members that this node still asks for writes, in case they have the
-only copy of one."""
+"""At most this many removed members are asked for writes of which they may have the
+only copy."""
 RESTART_LOGGED_S = 10.0
 """Restarts of one peer are logged at most this often."""
 
@@ -60,15 +60,12 @@ class Peer:
     restarted_at: float = -math.inf
     """When this node noticed the peer's last restart."""
     former: tuple[int, float] = (0, 0.0)
-    """The boot id (random process id) of the peer's previous process, and when this
-    node first heard from its successor.  It serves to detect two processes that run
-    under one node name."""
+    """The boot id of the peer's previous process, and when its successor was first
+    heard; to detect two processes under one name."""
     doubled_at: float = -math.inf
-    """When the peer's previous process last sent a message long after its successor had
-    appeared, which shows that two processes run under one node name."""
+    """When the previous process last showed that it runs beside its successor."""
     skip_until: float = 0.0
-    """Backoff after a failure: clients' requests avoid the peer until this time, in
-    monotonic seconds."""
+    """Backoff after a failure: until when clients' requests avoid the peer."""
     restart_logged: float = -1e9
     answered_at: float = -math.inf
     """When the peer last answered a message of this node."""
@@ -76,11 +73,10 @@ class Peer:
     """When messages to the peer began to fail, after its last answer; None if none
     has."""
     blocked_until: float = 0.0
-    """Until when the peer's silence is not taken for a failure, because it has
-    announced that it runs a long Redis transaction or Lua script (R30)."""
+    """Until when a long step that the peer has announced excuses its silence (R30)."""
     silent: bool = False
-    """Whether this peer, as the primary, has left a request unanswered for too long,
-    and has answered nothing since.  Unconditional commands then do not wait for it
+    """Whether the peer, as the primary, has left a request unanswered for too long, and
+    has answered nothing since.  Unconditional commands then do not wait for it
     (R30)."""
     unreachable: bool = False
     """Whether, since its last answer, the peer has refused a connection, or messages to
@@ -89,22 +85,14 @@ class Peer:
 
 
 class Members:
-    """
-    What one node knows about the members of its view: which are alive, and which are
-    replicas.
-    """
+    """Which members one node believes alive, and which are replicas."""
 
     _log = Logger()
 
     def __init__(
         self, runtime: Runtime, replica: Replica, seeds: Seeds = NO_SEEDS
     ) -> None:
-        """
-        Create this node's tracker of the cluster's members.  It tracks no peer until
-        ``follow_view`` has read the view (the list of members).
-
-        :param replica: stores the view and the replication factor K.
-        """
+        """Track no peer until ``follow_view`` has read the view from ``replica``."""
         self.me = runtime.me
         self.seeds = seeds
         self._runtime = runtime
@@ -165,10 +153,7 @@ class Members:
 
     @property
     def joining(self) -> bool:
-        """
-        Whether this node is still joining its cluster: it has seeds (``KVS_JOIN``) and
-        no view, and so must not serve (R37).
-        """
+        """Whether this node has seeds and no view yet, and so must not serve (R37)."""
         return bool(self.seeds.names) and not self.view.entries
 
     def check_member(self) -> None:
@@ -212,10 +197,7 @@ class Members:
         return self._replicas
 
     def _site_replicas(self, live: list[Name]) -> tuple[Name, ...]:
-        """
-        Return the live members that are extra replicas: each is one only because its
-        site has none of the first K live members.
-        """
+        """Return the live members that are replicas only for the sake of their site."""
         extra = self.sites.extra_replicas(live, self.k)
         if self.me in extra and not self._replica.holds_all:
             # A proxy that has just started must not copy all data only because it has
@@ -232,10 +214,7 @@ class Members:
             self._replicas_of = ()
 
     def longest_delay_s(self) -> float:
-        """
-        Return the seconds to add to a timeout for one round trip to the farthest live
-        member; 0 if all are near.
-        """
+        """Return what a round trip to the farthest live member adds to a time limit."""
         return self.sites.longest_delay_s(self.alive())
 
     @property
@@ -253,17 +232,11 @@ class Members:
 
     @property
     def first(self) -> tuple[Name, ...]:
-        """
-        The members that are replicas while all are alive: the first K (the replication
-        factor) of the view, including those believed dead (R15).
-        """
+        """The first K members of the view, including those believed dead (R15)."""
         return self.view.order[: self.k]
 
     def peer(self, name: Name) -> Peer:
-        """
-        Return what this node knows about a peer's process, such as when it was last
-        heard; the record is created on first use.
-        """
+        """Return the record of a peer; created on first use."""
         found = self._peers.get(name)
         if found is None:
             found = self._peers[name] = Peer()
@@ -288,8 +261,8 @@ class Members:
 
     def forget_views(self) -> None:
         """
-        Forget the views (lists of members) that peers have sent.  This is for after a
-        failed disk write, whose rollback may have undone the data that came with them.
+        Forget the views that peers have sent: a rollback may have undone the data that
+        came with them.
         """
         for peer in self._peers.values():
             peer.view = None
@@ -409,10 +382,7 @@ class Members:
         return restarted
 
     def _detect_double(self, peer: Peer, boot_id: int) -> None:
-        """
-        Record that two processes run under a peer's name, if the one from before its
-        restart goes on sending.
-        """
+        """Mark a peer as running twice if its old process goes on sending."""
         former, ended_at = peer.former
         is_late = peer.heard_at - ended_at > self._runtime.settings.dead_after_s
         if former not in (boot_id, peer.boot_id):
@@ -421,10 +391,7 @@ class Members:
             peer.doubled_at = peer.heard_at
 
     def doubled(self) -> tuple[Name, ...]:
-        """
-        Return the peers under whose name two different processes have recently sent
-        messages.
-        """
+        """Return the peers under whose names two processes have lately sent."""
         since = self._runtime.now() - self._runtime.settings.lost_after_s
         return tuple(sorted(n for n in self.peers if self.peer(n).doubled_at > since))
 
@@ -443,15 +410,12 @@ class Members:
         return not self.peer(name).unreachable
 
     def expect_silence(self, name: Name) -> None:
-        """Record that a peer is about to run a long transaction or script (R30)."""
+        """Record that a peer is about to run a long step (R30)."""
         runtime = self._runtime
         self.peer(name).blocked_until = runtime.now() + runtime.settings.dead_after_s
 
     def is_blocked(self, name: Name) -> bool:
-        """
-        Whether a reachable peer may still be busy with a long transaction or script
-        that it has announced, which would explain its silence.
-        """
+        """Whether a long step that a peer has announced explains its silence."""
         return self.peer(name).blocked_until > self._runtime.now() and self.reaches(
             name
         )
@@ -461,10 +425,7 @@ class Members:
         return self.peer(name).skip_until > self._runtime.now()
 
     def skip(self, name: Name) -> None:
-        """
-        Back off from a peer after a request to it has failed: clients' requests avoid
-        it for ``peer_skip_s``.
-        """
+        """Make clients' requests avoid a peer for ``peer_skip_s``."""
         settings = self._runtime.settings
         self.peer(name).skip_until = self._runtime.now() + settings.peer_skip_s
 

@@ -29,12 +29,6 @@ class CommonProtocol:
     _log = Logger()
 
     def __init__(self, runtime: Runtime, members: Members, replica: Replica) -> None:
-        """
-        Start the negotiation of the protocol version between nodes from the version
-        that this node has stored.
-
-        :param replica: stores the version.
-        """
         self.speaks = runtime.speaks
         self._members = members
         self._replica = replica
@@ -51,9 +45,8 @@ class CommonProtocol:
     @property
     def version(self) -> int:
         """
-        The version of the protocol between nodes whose features this node offers.  A
-        node with a new store assumes the newest; if it meets an older member, it falls
-        back to the one that all members are known to speak (``agreed``).
+        The protocol version whose features this node offers.  On a new node it is
+        assumed, and may fall back to ``agreed``.
         """
         if not self._members.view.entries:
             return self.speaks
@@ -61,10 +54,7 @@ class CommonProtocol:
 
     @property
     def held_back_by(self) -> list[Name]:
-        """
-        The members that keep the cluster from using this program's newest protocol
-        version, because they have not announced it.
-        """
+        """The members that have not announced this program's newest version."""
         if self.version >= self.speaks:
             return []
         members = self._members
@@ -85,10 +75,7 @@ class CommonProtocol:
             self._agree(min([self.speaks, *(peer.speaks for peer in peers)]))
 
     def heard(self, peer: Name, header: Header) -> None:
-        """
-        Learn from a message header which protocol version a peer speaks, and which one
-        it uses.
-        """
+        """Learn from a header which version a peer speaks, and which one it uses."""
         members = self._members
         if peer in members.view.entries:
             members.peer(peer).speaks = header.speaks
@@ -101,9 +88,8 @@ class CommonProtocol:
 
     def _compare(self, peer: Name, used: int) -> None:
         """
-        Stop assuming that the cluster uses the newest protocol version, as a node with
-        a new store does, if a peer uses an older one.  This node then falls back to the
-        version that all members are known to speak.
+        Fall back from the assumed, newest protocol version to the agreed one if a peer
+        uses an older version.
         """
         if max(used, self.agreed) < self._assumed:
             self._log.info(

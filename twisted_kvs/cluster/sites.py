@@ -17,8 +17,7 @@ from twisted_kvs.core.cluster.round_trip import RoundTrip
 from .runtime import Runtime
 
 ROUND_TRIP_MAX_S = 0.3
-"""The most seconds that each round trip to a distant peer adds to a timeout, however
-long the measured round trip is."""
+"""The most that each round trip to a peer adds to a time limit."""
 CONNECT_TRIPS = 2
 """Round trips until a new connection can be used: one for TCP, one for TLS."""
 ANSWER_TRIPS = CONNECT_TRIPS + 1
@@ -26,10 +25,7 @@ ANSWER_TRIPS = CONNECT_TRIPS + 1
 
 
 class Sites:
-    """
-    What this node knows of each node's location: its site (``KVS_SITE``, such as a data
-    centre), and the measured round-trip time to it.
-    """
+    """The site of each node and its distance, as this node knows them."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
@@ -61,8 +57,7 @@ class Sites:
 
     def extra_replicas(self, live: Sequence[Name], k: int) -> list[Name]:
         """
-        List the members that become extra replicas so that every site (``KVS_SITE``)
-        has one: the first live member of each site that has none of the first ``k``.
+        List the first live member of each site that has none of the first ``k``.
 
         :param live: the live members, in view order.
         """
@@ -101,31 +96,21 @@ class Sites:
         return self._round_trips[peer].seconds or 0.0
 
     def is_far(self, peer: Name) -> bool:
-        """
-        Whether the round trip to a peer takes longer than a write waits for a replica
-        to acknowledge its copy (R3).
-        """
+        """Whether the round trip to a peer is too long to confirm a write (R3)."""
         return self.round_trip_s(peer) > self._runtime.settings.push_ack_s
 
     def may_be_far(self, peer: Name) -> bool:
-        """
-        Whether the round trip to a peer seems longer than a write waits for an
-        acknowledgement, but there are too few measurements to be sure.
-        """
+        """Whether a peer seems far, but has not answered often enough to tell."""
         return self._round_trips[peer].may_exceed(self._runtime.settings.push_ack_s)
 
     def is_distant(self, peer: Name) -> bool:
-        """
-        Whether a peer has a long round trip or is at another site, so that this node
-        asks other peers first.
-        """
+        """Whether a peer is far or at another site, so that others are asked first."""
         return self.is_far(peer) or self.is_remote(peer)
 
     def delay_s(self, peer: Name) -> float:
         """
-        Return the seconds to add to a timeout for each round trip to a peer.  That is 0
-        unless the peer is far away, because the timeouts in ``Settings`` allow for
-        short round trips.
+        Return what each round trip to a peer adds to a time limit: nothing unless the
+        peer is far, because the limits in ``Settings`` have room for that.
         """
         if not self.is_far(peer):
             return 0.0
@@ -133,8 +118,8 @@ class Sites:
 
     def longest_delay_s(self, peers: Iterable[Name]) -> float:
         """
-        Return the seconds to add to a timeout for one round trip to the farthest of
-        some peers.  A peer at another site gets the maximum until it is measured.
+        Return the longest ``delay_s`` of some peers; another site counts as far until
+        its round trip is measured.
         """
         delays = [
             ROUND_TRIP_MAX_S

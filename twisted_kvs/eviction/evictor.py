@@ -36,24 +36,20 @@ from .read_sharing import ReadSharing
 from .victims import Victims
 
 SLICE_KEYS, SLICE_BYTES, SLICE_QUERIES = 100, 4 * MIB, 8
-"""Limits for one slice of eviction work, so that it takes only a few milliseconds: keys
-evicted, their bytes, and queries of the store."""
+"""Limits for one slice of evictions, so that it takes only a few milliseconds."""
 TURN_SLICES, TURN_S = 20, 0.05
-"""Limits for the eviction that directly follows a batch of writes, in the same reactor
-turn: the number of short slices of work, and their total seconds."""
+"""Limits for the slices that follow a batch of writes in its turn."""
 HEADROOM_SHARE = 100
-"""Eviction frees more than it must, by up to the data cap divided by this number, so
-that many writes share the cost of one slice of eviction work."""
+"""A slice frees more than it must, by up to the cap divided by this number, so that
+many writes share its cost."""
 OVERSHOOT_SHARE = 4
-"""A node's data may exceed its cap for a while by the cap divided by this number: while
-a large delta arrives from a peer, or while eviction lags behind writes.  Writes that
-wait for the disk are allowed in addition."""
+"""The data may exceed the cap by the cap divided by this number, while a large delta
+arrives or eviction lags behind writes.  Writes that wait for the disk come on top."""
 PENDING_MAX = 2000
 """Eviction in the background pauses while this many keys wait for the disk."""
 LOG_INTERVAL_S = 60.0
 _REFUSED = "command not allowed when used memory > 'maxmemory': "
-"""The beginning of the error for a write that is refused at the data cap.  It is
-Redis's own text, by which its clients recognize an out-of-memory error."""
+"""The words by which clients of Redis recognize the error."""
 
 
 @dataclass(eq=False, repr=False)
@@ -79,19 +75,16 @@ class Evictor:
         self.evicted = 0
         """How many keys this node has evicted since its start."""
         self._debt = 0
-        """The bytes that this node has written, and for which eviction has not made
-        room yet.  If they grow too many, further writes are refused as overload."""
+        """The bytes of this node's writes for which it has not made room yet.  If they
+        grow too many, further writes are refused as overload."""
         self._exhausted = not self._settings.evicts
-        """Whether the eviction policy finds no key to evict; writes that add data are
-        then refused while the data exceeds the cap."""
+        """Whether the policy finds nothing to evict, so that the cap refuses writes."""
         self._useful_lap = 0
-        """The number of complete scans for eviction candidates (``Victims.laps``) when
-        a key was last evicted, or none had to be.  After two more scans without an
-        eviction, the store is taken to have no candidate."""
+        """``Victims.laps`` when a key was last evicted, or none had to be.  Two laps
+        later, the store is taken to have no candidate."""
         self._evicting_commit = math.inf
-        """The number of the commit with the latest evictions; infinite if there is none
-        to wait for.  Once it is durable, the store no longer lists those keys, and the
-        scan for candidates may restart."""
+        """The commit after which the store no longer lists the evicted keys, so that
+        the scan may restart; infinite if there is none to wait for."""
         self._was_over = self._stopped = False
         self._timer: IDelayedCall | None = None
         self._purging: tuple[Actor, Iterator[bool]] | None = None
@@ -99,10 +92,7 @@ class Evictor:
         self._logged_at = -math.inf
 
     def refusal(self) -> CapReached | None:
-        """
-        Return the error with which the data cap refuses writes that add data; None if
-        they are allowed.
-        """
+        """Return the error for writes that add data; None if they are allowed."""
         if not self._cap:
             return None
         settings, compactor = self._settings, self.compactor
@@ -126,8 +116,7 @@ class Evictor:
         self, size: int, writes: Iterable[tuple[str, bytes | None, int]]
     ) -> None:
         """
-        Count the bytes that this node is about to write against its data size limit, so
-        that ``keep_pace`` evicts keys to make room for them.
+        Count bytes that this node is about to write; ``keep_pace`` makes room for them.
 
         :param writes: the keys, each with its new value and expiry.
         :raises Overloaded: if eviction is too far behind the earlier writes.
@@ -145,10 +134,7 @@ class Evictor:
         self._debt += size
 
     def keep_pace(self) -> None:
-        """
-        Evict keys to make room for the writes that this node has just executed, and
-        resume compaction if it has fallen behind them.
-        """
+        """Evict and compact for the writes that this node has just executed."""
         if self._debt and self._able:
             until, excess = self.runtime.now() + TURN_S, self._excess(self._target())
             for _ in range(TURN_SLICES):
@@ -160,10 +146,7 @@ class Evictor:
         self.compactor.keep_pace()
 
     def beat(self) -> None:
-        """
-        Do the periodic work of eviction: share read times with the other replicas, log
-        problems, and schedule evictions if needed.  Call it in every round of gossip.
-        """
+        """Do the periodic work; call it in every round of gossip."""
         self._sharing.beat()
         self._log_trouble()
         if self._replica.bypass and not (
@@ -209,10 +192,7 @@ class Evictor:
 
     @property
     def _able(self) -> bool:
-        """
-        Whether eviction can run now: this node can write, and knows the exact size of
-        its data.
-        """
+        """Whether this node can write, and knows the size of its data."""
         committer = self.replica_set.committer
         # Until a large delta is folded, the versions that it replaces count, too.
         folds = committer.result.unfolded or self._replica.antichains.validating
@@ -221,17 +201,13 @@ class Evictor:
     @property
     def _receives(self) -> bool:
         """
-        Whether a large delta is arriving from a peer, and an ``allkeys`` policy lets
-        eviction make room for it in advance.
+        Whether a large delta is arriving, for which an ``allkeys`` policy makes room.
         """
         is_cache = self._settings.eviction_policy.startswith("allkeys")
         return is_cache and self.replica_set.storage.staged_bytes > 0
 
     def _target(self) -> int:
-        """
-        Return the data size in bytes down to which the node evicts: its cap, or less
-        while a large delta that is arriving from a peer needs room.
-        """
+        """Return the bytes of data that may stay; a large delta needs room, too."""
         if not self._receives:
             return self._cap
         spare = self._cap // OVERSHOOT_SHARE
@@ -239,20 +215,14 @@ class Evictor:
         return max(spare, min(self._cap, left))
 
     def _excess(self, limit: int) -> int:
-        """
-        Return by how many bytes the node's data, including writes that are not on disk
-        yet, exceeds ``limit``; 0 if it does not.
-        """
+        """Return by how many bytes the applied state exceeds a limit, or 0."""
         stored = self.replica_set.storage.usage.data
         if stored + self.replica_set.committer.waiting_bytes <= limit:
             return 0
         return max(0, stored + self._replica.antichains.growth_bytes() - limit)
 
     def _slice(self, excess: int) -> int:
-        """
-        Do one short slice of eviction for data that is ``excess`` bytes too large;
-        return how many of these bytes are left and can still be freed.
-        """
+        """Free some of ``excess`` bytes; return how many are left and can be freed."""
         if not excess:
             self._debt, self._useful_lap = 0, self._victims.laps
             return 0
@@ -288,10 +258,7 @@ class Evictor:
         return sum([len(one.key) + chosen[one.key].length for one in made])
 
     def _choose(self, size: int) -> list[Outline]:
-        """
-        Return the next versions to evict, for about ``size`` bytes.  The choice ends at
-        the first long list or stream, whose separately stored elements may free enough.
-        """
+        """Return the next victims, up to the first long list, which may suffice."""
         chosen, queries, antichains = list[Outline](), 0, self._replica.antichains
         while size > 0 and len(chosen) < SLICE_KEYS and queries < SLICE_QUERIES:
             if (victim := next(self._victims.order)) is None:
@@ -332,11 +299,7 @@ class Evictor:
         return bool(self._replica.bypass or self.replica_set.bypassed_by())
 
     def _purge(self) -> bool:
-        """
-        Do one slice of evicting the writes of members that compaction did not wait for
-        while they were absent, since these could bring back deleted keys
-        (``_evict_bypassed``).  Return whether another slice is due.
-        """
+        """Do a slice of ``_evict_bypassed``; return whether another one is due."""
         if not self._must_purge:
             self._purging = None
             return False
@@ -349,14 +312,14 @@ class Evictor:
 
     def _evict_bypassed(self) -> Iterator[bool]:
         """
-        Evict the writes that absent members made while compaction went on without them.
+        Evict what absent members wrote while compaction went on without them.
 
-        A tombstone that was compacted meanwhile may have hidden such a write, so
-        keeping it could bring back a deleted key.  The returning member evicts these
-        writes before it exchanges deltas; the replica that compacted without it evicts
-        any that arrive nevertheless.
+        A tombstone that is gone may have hidden such a write, so keeping it could bring
+        back a deleted key.  The returning member evicts these writes before it
+        exchanges deltas; the replica that bypassed it evicts any that arrive
+        nevertheless.
 
-        Yields after each slice of work whether more is left.
+        Yields after each slice whether more is left.
         """
         replica, done = self._replica, EMPTY
         while True:
@@ -377,13 +340,7 @@ class Evictor:
     def _evict_outdated(
         self, bypass: Bypass, done: VersionVector
     ) -> Generator[bool, None, VersionVector]:
-        """
-        Evict, in slices, the writes that absent members made while compaction went on
-        without them, since these could bring back deleted keys.
-
-        Skips those that the version vector ``done`` covers.  Returns the version vector
-        up to which they are now evicted.
-        """
+        """Evict bypassed writes above ``done`` in slices; return the new ``done``."""
         upto = bypass.writes_in(self._replica.durable.vv)
         for found in self._victims.written(join(done, bypass.had), upto):
             old = [one for one in found if one.ts <= bypass.until_us]
@@ -392,10 +349,7 @@ class Evictor:
         return upto
 
     def other_caps(self) -> dict[Name, Cap]:
-        """
-        Return the members whose data size limit or eviction policy differs from this
-        node's, each with its own settings.
-        """
+        """Return the members whose cap or policy differs from this node's."""
         own, of = Cap.of(self._settings), self.replica_set.of
         return {
             peer: of(peer).cap or Cap()
@@ -423,10 +377,7 @@ class Evictor:
 
 
 def _has_rows(version: Version) -> bool:
-    """
-    Whether a version is a long list or stream that stores elements under separate
-    internal keys (rows), not only in its own value (R42).
-    """
+    """Whether a version is a list or stream with rows (R42)."""
     value = version.value
     if value is None or not (merges(value) and kind_of(value).is_sequence):
         return False

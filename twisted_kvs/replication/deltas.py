@@ -42,8 +42,7 @@ from .standing import OwnStanding
 
 SESSION_BITS = 48
 EXPIRED = 404
-"""The status with which the sender of a multi-part delta refuses the next part, because
-it has closed the delta's snapshot."""
+"""The status that refuses the next part because its snapshot was closed."""
 PART_TRIES = 3
 """How often one part of a delta is requested.  A lost message costs only
 ``gossip_progress_s``, so the sender still has the snapshot for a retry."""
@@ -56,15 +55,13 @@ class _Session:
     peer: Name
     snapshot: Snapshot
     known: VersionVector
-    """The version vector of the writes that the peer has already; the delta omits
-    them."""
+    """What the peer has already; the delta omits it."""
     cursor: Cursor | None
     index: int
     touched: float
     listed: Cursor | None = None
-    """The cursor in the list of all this node's versions, which a full
-    resynchronisation sends after the missing writes so that the peer can remove what
-    was deleted (R10); None if nothing is left to list."""
+    """The cursor in the live dots of a full join (R10); None if none is left to
+    list."""
     last: PartAnswer | None = None
     scale: int = 1
 
@@ -74,9 +71,7 @@ class _Session:
 
 
 class DeltaSender:
-    """
-    Makes deltas, the writes that a peer lacks, and serves large ones part by part.
-    """
+    """Makes deltas, and serves large ones part by part."""
 
     _log = Logger()
 
@@ -105,11 +100,8 @@ class DeltaSender:
         scale: int = 1,
     ) -> Delta | None:
         """
-        Make a delta of the durable versions that a peer lacks.
-
-        If the peer is behind this node's floor (the vector below which tombstones were
-        compacted), the delta is a full join: it also lists all live dots, so that the
-        peer can remove what was deleted (R10).
+        Make a delta of the durable versions that a peer lacks; a full join if the peer
+        is behind this node's floor (R10).
 
         :param asker: the version vector of the peer.
         :param one_part: return None if the delta does not fit into one part.
@@ -217,10 +209,7 @@ class DeltaSender:
         return part
 
     def _part(self, session: _Session) -> PartAnswer:
-        """
-        Return the next part of a delta: first the missing versions, then, in a full
-        join (complete resync), the dots of all live versions.
-        """
+        """Return the next part: first versions, then, in a full join, the live dots."""
         if session.cursor is not None:
             versions, session.cursor = self._list(
                 session.snapshot, session.known, session.cursor, session.scale
@@ -233,9 +222,7 @@ class DeltaSender:
         return PartAnswer(versions=[], more=not session.ended, live=live)
 
     def forget_idle(self) -> None:
-        """
-        Close the snapshots of multi-part deltas that their receivers stopped fetching.
-        """
+        """Close the snapshots that their receivers have stopped fetching."""
         limit = self._runtime.now() - self._runtime.settings.delta_session_idle_s
         for number in [n for n, s in self._sessions.items() if s.touched < limit]:
             self._sessions.pop(number).snapshot.close()
@@ -281,10 +268,7 @@ class DeltaSender:
 
 @dataclass(eq=False, repr=False)
 class DeltaReceiver:
-    """
-    Applies deltas, the missing writes that peers send.  Receives only one multi-part
-    delta at a time (R7).
-    """
+    """Applies the deltas of peers; only one multi-part delta at a time (R7)."""
 
     _log = Logger()
 
@@ -305,8 +289,7 @@ class DeltaReceiver:
 
     def may_take(self, peer: Name, delta: Delta) -> bool:
         """
-        Return whether a delta may be applied: this node and the sender must agree on
-        which writes were given up as lost (the cuts, R28).  Records the sender's cuts.
+        Record the cuts of a delta's sender; return whether they allow the delta (R28).
         """
         return self.lost_writes.learn(peer, delta.cuts)
 
@@ -559,10 +542,7 @@ class Pulls:
     async def _ask(
         self, peer: Name, connect_s: float, *, one_part: bool, total_s: float = 0.0
     ) -> bool | None:
-        """
-        Pull and apply a peer's missing writes.  Return whether asking again is useless
-        for now; None if the peer sent no delta, as when it exceeds ``one_part``.
-        """
+        """Pull once; return as ``pull`` fires, or None if the delta was withheld."""
         replica, messenger = self.replica_set.replica, self.messenger
         if not replica.holds_all:
             return True

@@ -64,10 +64,7 @@ from .standing import ExchangeWanted, OwnStanding
 
 @dataclass(eq=False, repr=False)
 class Exchanges:
-    """
-    Starts and answers gossip (anti-entropy) exchanges, and answers the pulls and pushes
-    of peers.
-    """
+    """Starts and answers exchanges, and answers the pulls and pushes of peers."""
 
     _log = Logger()
 
@@ -94,10 +91,9 @@ class Exchanges:
             self.runtime, self.members, self.replica_set, self.messenger
         )
         self._dialled: dict[Name, float] = {}
-        """When this node last started a gossip exchange with each peer."""
+        """When this node last started an exchange with each peer."""
         self.under_way: dict[Name, list[Deferred[bool]]] = {}
-        """The running gossip exchanges that this node has started: for each peer, the
-        Deferreds to fire at the end."""
+        """For each exchange that this node runs: the Deferreds to fire at its end."""
         self._logged: dict[tuple[str, Name], float] = {}
         """When each repeated problem of a peer was last logged."""
         self.exchanges = 0
@@ -260,9 +256,8 @@ class Exchanges:
 
     def _pull_large(self, peer: Name, vectors: Vectors) -> None:
         """
-        Pull a large delta that a peer at another site has left out of its gossip
-        answer; then record the peer's version vectors as the writes that it has
-        confirmed, for compaction (R12).  Gossip with the peer goes on meanwhile (R41).
+        Pull a delta that a peer at another site has withheld, and then take the peer's
+        vectors as its report (R12).  Gossip with the peer goes on meanwhile (R41).
         """
         members, replica_set = self.members, self.replica_set
         if not (replica_set.replica.holds_all and self.standing.pulling):
@@ -317,10 +312,7 @@ class Exchanges:
         return delta, delta is None
 
     def _awaits_push(self, header: Header, vectors: Vectors) -> bool:
-        """
-        Whether gossip should send a peer no delta now, because the delta would repeat a
-        large value that is probably being pushed to that peer already.
-        """
+        """Whether a delta would repeat a large value that is being pushed to a peer."""
         serves = header.standing is Standing.SERVING
         return serves and self.large_values.is_under_way(vectors.vv)
 
@@ -332,10 +324,7 @@ class Exchanges:
         one_part: bool,
         staged: VersionVector = EMPTY,
     ) -> Delta | None:
-        """
-        Return the delta of the writes that a peer lacks; None if none may be sent now.
-        For a peer at another site, ``one_part`` allows only a small delta (R41).
-        """
+        """Make a delta; between sites, ``one_part`` allows only a small one (R41)."""
         if self.replica_set.bypassed_by():
             return None
         crosses = crosses_sites(self.members, peer)
@@ -348,10 +337,7 @@ class Exchanges:
         return delta
 
     def answer_hello(self, peer: Name, request: Hello) -> HelloAnswer:
-        """
-        Answer the first message of a gossip exchange: compare the state hashes, and
-        send version vectors only if they differ.
-        """
+        """Compare the digests, and send the vectors only if they differ."""
         header = self.messenger.header()
         equal = request.header.digest == header.digest
         vectors = None if equal else self.messenger.vectors(peer)
@@ -361,9 +347,8 @@ class Exchanges:
 
     def heard_hello(self, peer: Name, request: Hello) -> None:
         """
-        Process a peer's ``Hello`` (gossip opener or probe): record that the peer has
-        the same data as this node if their state hashes are equal, and expect silence
-        from it if it announces a long transaction or script.
+        Record that the sender of a ``Hello`` has the same data as this node, if their
+        digests are equal, and whether it announces a long step.
         """
         if request.blocks:
             self.members.expect_silence(peer)
@@ -375,10 +360,7 @@ class Exchanges:
             self._equal(peer, mine, request.header, vv, view, asked_s=None)
 
     async def answer_exchange(self, peer: Name, request: Exchange) -> ExchangeAnswer:
-        """
-        Answer a gossip exchange: apply the writes that the peer sent, and return those
-        that it lacks.
-        """
+        """Apply the writes that the peer has sent, and return those that it lacks."""
         messenger = self.messenger
         self._learn(peer, request.vectors)
         if request.delta is not None:
@@ -441,10 +423,7 @@ class Exchanges:
     async def answer_preloaded(
         self, peer: Name, request: PreloadedPush
     ) -> PushAnswer | Refused:
-        """
-        Apply and acknowledge a peer's push whose large values were sent ahead
-        (preloaded); if this node no longer has those values, pull the writes instead.
-        """
+        """Answer a push that refers to preloaded values; pull if they are gone."""
         try:
             if push := self.large_values.completed(peer, request):
                 return await self.answer_push(peer, push)
@@ -454,10 +433,7 @@ class Exchanges:
         return PushAnswer({})
 
     def _apply_pushed(self, peer: Name, request: Push, versions: list[Version]) -> bool:
-        """
-        Apply versions that a peer has pushed; return False, and apply nothing, if the
-        peer and this node disagree on which writes were given up as lost.
-        """
+        """Apply versions of a push; False, and none, if its sender has other cuts."""
         replica = self.replica_set.replica
         if request.cuts != cuts_id(replica.cuts.known):
             return False
@@ -469,8 +445,8 @@ class Exchanges:
 
     async def _apply_in_causal_order(self, peer: Name, request: Push) -> bool:
         """
-        Apply the writes that a node at another site has pushed, each after the writes
-        that it causally depends on; return False if those do not arrive in time (R39).
+        Apply a push from another site after the writes that it comes after; return
+        False if those do not arrive in time (R39).
         """
         replica, left = self.replica_set.replica, len(request.versions)
         # The push of a missing write may wait for the answer to the push before it.
@@ -484,20 +460,16 @@ class Exchanges:
         return not left
 
     def pull(self, peer: Name) -> None:
-        """
-        Pull missing writes from a peer soon, unless this node is receiving a large
-        delta.
-        """
+        """Pull from a peer soon, unless this node is receiving a large delta."""
         if self.standing.pulling and self.receiver.receiving is None:
             self.pulls.pull(peer, connect_s=self.runtime.settings.gossip_connect_s)
 
     def _learn(self, peer: Name, vectors: Vectors) -> bool:
         """
-        Record the view, the retired actors and the version vectors that a peer has sent
-        in gossip.
+        Record the view, the retired actors and the vectors that a peer has sent.
 
-        :returns: whether the vectors say what the peer has: both nodes agree on which
-            writes were given up as lost (R28).
+        :returns: whether the vectors say what the peer has: both nodes have the same
+            cuts (R28).
         """
         replica_set, replica, view = (
             self.replica_set,

@@ -40,39 +40,28 @@ from .replica_set import ReplicaSet
 
 PIECE_BYTES = MIB
 RECEIVED_BYTES_MAX = 65 * MIB
-"""The memory limit for large values that peers have sent ahead of their writes
-(preloaded); enough for four values of the maximum size."""
+"""Limit for the preloaded values of peers in memory: four of the largest."""
 KEPT_S = 5.0
-"""How long a replica keeps a large value that a peer sends ahead of its write, while
-waiting for the value's next chunk or for the push of the write itself."""
+"""How long a preloaded value waits for its next piece or for its push."""
 PUSH_S = 2.0
-"""For this long after the commit of a large value, gossip does not send it to a peer,
-because the eager push is probably delivering it already."""
+"""For this long after its commit, gossip leaves a large version to its push."""
 RECENT_MAX = 64
 
 
 @dataclass(slots=True)
 class _Received:
-    """
-    A large value that a peer sends to this node in chunks, ahead of the write that will
-    refer to it.
-    """
+    """A large value that a peer preloads at this node."""
 
     length: int
     until: float
     pieces: io.BytesIO
     value: bytes = b""
-    """The complete large value that a peer has sent in chunks; empty until the last
-    chunk has arrived."""
+    """The whole value; empty until its last piece has arrived."""
 
 
 @dataclass(eq=False, repr=False)
 class LargeValues:
-    """
-    Preloads large values: copies them to this node's disk and to the near replicas
-    ahead of their write, so that they do not hold up small writes.  Also receives the
-    values that peers preload here.
-    """
+    """Preloads large values at this node and its peers, and takes those of peers."""
 
     runtime: Runtime
     members: Members
@@ -85,21 +74,15 @@ class LargeValues:
         self._one_at_a_time = DeferredLock()
         self._stopped = False
         self._sent: dict[int, dict[Name, int]] = {}
-        """For each large value that is sent ahead of its write, by its ``id``: the
-        peers that have received all of it, each with the number (ticket) by which the
-        write's push refers to the value."""
+        """For the ``id`` of each value: the peers that have it, with its ticket."""
         self._received: dict[tuple[Name, int], _Received] = {}
         self._vv = self.replica_set.replica.durable.vv
         self._recent: deque[tuple[float, VersionVector, Dot]] = deque(maxlen=RECENT_MAX)
-        """The large versions that were committed last, so that gossip does not resend
-        one that is being pushed.  For each: the time of the commit, the version vector
-        before the commit, and the version's dot."""
+        """For the latest large versions: the time of the commit, the version vector
+        before it, and the dot."""
 
     def stop(self) -> None:
-        """
-        Make the writes fail whose large values are still being copied to disk and to
-        replicas, or wait for that, because the node is stopping.
-        """
+        """Refuse the writes whose values are not preloaded yet."""
         self._stopped = True
 
     def _check_running(self) -> None:
@@ -122,8 +105,7 @@ class LargeValues:
         self, writes: AsyncIterator[tuple[str, bytes]]
     ) -> AsyncIterator[None]:
         """
-        Copy large values to this node's disk and to the near replicas ahead of their
-        write, so that the commits and pushes within the context only refer to them.
+        Preload large values, for the commits and pushes within the context.
 
         :param writes: keys with their new values.
         :raises Overloaded: if the node stops meanwhile.
@@ -178,10 +160,7 @@ class LargeValues:
         holders[peer] = ticket
 
     def shortened(self, peer: Name, push: Push) -> Push:
-        """
-        Return a push of writes in which the large values that were sent to the peer in
-        advance (preloaded) are replaced by references.
-        """
+        """Return a push without the values that are preloaded at a peer."""
         versions, tickets = list(push.versions), {}
         for at, version in enumerate(versions):
             if peer in (holders := self._sent.get(id(version.value), {})):
@@ -193,10 +172,7 @@ class LargeValues:
     # At the other replicas.
 
     async def answer(self, peer: Name, piece: Preload) -> PreloadAnswer | Refused:
-        """
-        Receive one chunk of a large value that a peer sends ahead of its write; after
-        the last chunk, store the value.
-        """
+        """Take a piece of a peer's large value; after the last one, store the value."""
         name, until = (peer, piece.ticket), self.runtime.now() + KEPT_S
         held = sum([one.length for one in self._received.values()])
         if not piece.position and held + piece.length <= RECEIVED_BYTES_MAX:
@@ -217,10 +193,7 @@ class LargeValues:
         return PreloadAnswer()
 
     def completed(self, peer: Name, push: PreloadedPush) -> Push | None:
-        """
-        Return a peer's push of writes with its references replaced by the large values
-        that the peer has sent in advance; None if one of those values is missing.
-        """
+        """Return a push with its preloaded values; None if one of them is missing."""
         versions = list(push.versions)
         for at, ticket in push.tickets.items():
             found = self._received.get((peer, ticket))
@@ -232,19 +205,13 @@ class LargeValues:
         return replace(push, versions=versions, tickets={})
 
     def forget(self, peer: Name, tickets: Iterable[int]) -> None:
-        """
-        Drop the large values with these ids (tickets) that a peer has sent ahead of
-        their writes; a value that a commit has used stays in the store.
-        """
+        """Drop preloaded values of a peer, except where a commit has used them."""
         for ticket in tickets:
             if (found := self._received.pop((peer, ticket), None)) and found.value:
                 self._storage.end_preload(found.value)
 
     def forget_idle(self) -> None:
-        """
-        Drop the large values that peers have sent ahead of their writes, if the next
-        chunk or the write itself has not arrived within ``KEPT_S``.
-        """
+        """Drop peers' preloaded values whose next piece or push is ``KEPT_S`` late."""
         for (peer, ticket), found in list(self._received.items()):
             if found.until < self.runtime.now():
                 self.forget(peer, [ticket])
@@ -252,10 +219,7 @@ class LargeValues:
     # For gossip.
 
     def committed(self, commit: Commit) -> None:
-        """
-        Remember the versions with large values in a durable commit, so that gossip does
-        not resend them while they are being pushed.
-        """
+        """Note the large versions of a durable commit, for ``is_under_way``."""
         for version in commit.insert:
             if len(version.value or b"") > LARGE_BYTES:
                 self._recent.append((self.runtime.now(), self._vv, version.dot))
@@ -263,9 +227,8 @@ class LargeValues:
 
     def is_under_way(self, vv: VersionVector) -> bool:
         """
-        Whether a write with a large value is probably being pushed to the peer with the
-        version vector ``vv``: the write is recent, and the peer lacks it, but has all
-        that this node had before it.
+        Whether a large version is probably being pushed to the peer with ``vv``: it is
+        recent, and the peer lacks it, but has all that this node had before it.
         """
         since = self.runtime.now() - PUSH_S
         return any(

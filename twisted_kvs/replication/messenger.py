@@ -46,9 +46,8 @@ from .standing import OwnStanding
 
 _Message = TypeVar("_Message", bound=PeerRequest | PeerAnswer)
 _WITHOUT_MARKERS = Push, PushAnswer
-"""Message types whose version vectors are sent as they are, without abbreviating the
-entries of ended processes.  They hold only the causal pasts of new versions, and
-vectors of a few actors (R20)."""
+"""Messages whose vectors are sent without markers.  They hold only the pasts of new
+versions, and vectors of a few actors (R20)."""
 AGREED_ONLY = Hello, Exchange, Pull, NextPart, Push, Tell, Join
 """Requests that are always sent in the protocol version that all members have agreed
 on, never in a newer, assumed one.  They must reach members of an older release, or this
@@ -81,10 +80,7 @@ class Messenger:
         self._redis: Callable[[], RedisAddress | None] = lambda: None
 
     def announce(self, redis: Callable[[], RedisAddress | None]) -> None:
-        """
-        Set the function that returns this node's address for Redis clients; each
-        message header tells peers that address.
-        """
+        """Set the function that gives the Redis address for this node's headers."""
         self._redis = redis
 
     async def ask(
@@ -119,8 +115,7 @@ class Messenger:
 
     def read(self, message: _Message) -> _Message:
         """
-        Expand a received message: replace each marker in its vectors by the retired
-        actors (writers that have ended) that it stands for.
+        Return a received message with its markers expanded (R20).
 
         :raises BadPeerMessage: if this node does not know one of the markers.
         """
@@ -129,10 +124,7 @@ class Messenger:
         return grow(message, self._replica_set.replica.durable.retired)
 
     def written_for(self, peer: Name, message: _Message) -> _Message:
-        """
-        Shorten a message for a peer: in its vectors, replace the retired actors
-        (writers that have ended) by one marker, if the peer knows that marker.
-        """
+        """Shorten the vectors of a message by a marker, if the peer knows that."""
         if isinstance(message, _WITHOUT_MARKERS):
             return message
         retired = self._replica_set.replica.durable.retired
@@ -175,8 +167,7 @@ class Messenger:
 
     def vectors(self, peer: Name) -> Vectors:
         """
-        Return this node's durable version vectors, view, K and retired actors, as
-        gossip sends them to a peer.
+        Return this node's durable vectors, view, K and retired actors, for a peer.
         """
         replica = self._replica_set.replica
         durable, entries = replica.durable, self._members.reported_view.entries
@@ -199,10 +190,7 @@ class Messenger:
             self._standing.restarted(peer)
 
     def learn_header(self, peer: Name, boot_id: int, header: Header) -> None:
-        """
-        Record the state of a peer (catch-up state, place in the failover order, clocks
-        and so on) from the header of its message; call ``heard`` for the message first.
-        """
+        """Learn the state of a peer from the header of a message that was ``heard``."""
         self._protocol.heard(peer, header)
         self._members.heard_site(peer, header.site)
         replica, state = self._replica_set.replica, self._replica_set.of(peer)

@@ -35,10 +35,7 @@ _SERVING = Standing.SERVING  # Attributes of an enum are slow before Python 3.12
 
 
 class ExchangeWanted(NamedTuple):
-    """
-    A request to start gossip exchanges with some members at once, without waiting for
-    the next round.
-    """
+    """A request to gossip with some members at once, ahead of the next round."""
 
     peers: Sequence[Name]
     ended: Deferred[None]
@@ -46,26 +43,21 @@ class ExchangeWanted(NamedTuple):
 
 
 class OwnStanding:
-    """
-    Decides the role of this node (replica or proxy) and its standing (catch-up state).
-    """
+    """Decides the role of this node, replica or proxy, and its standing."""
 
     _log = Logger()
 
     def __init__(
         self, runtime: Runtime, members: Members, replica_set: ReplicaSet
     ) -> None:
-        """
-        Begin in the catch-up state lagging (not caught up); the search for a replica to
-        catch up with waits for ``start``.
-        """
+        """Start as lagging; nothing happens before ``start``."""
         self._runtime = runtime
         self._members = members
         self._replica_set = replica_set
         self.level = Standing.LAGGING
         self.pulling = True
-        """Whether this node pulls missing writes from peers; False for a replica that
-        was demoted to a proxy and has stopped doing so."""
+        """Whether this node pulls from peers; False once a demoted replica has
+        stopped."""
         self.wanted: DeferredQueue[ExchangeWanted] = DeferredQueue()
         """Requests for immediate gossip exchanges; ``Exchanges`` takes and starts
         them."""
@@ -75,9 +67,9 @@ class OwnStanding:
         self._alive: frozenset[Name] = frozenset()
         self._demoted_at: float | None = None
         self._covered_since: float | None = None
-        """Since when all replicas have had every write that this proxy has made and
-        stored itself, as during a partition; None if they lack one, or it stores none.
-        The proxy may delete its data ``demotion_s`` later."""
+        """Since when all replicas have had the writes that this proxy has made and
+        stored itself, as during a partition; None if they lack one, or it stores
+        none."""
         self._may_drop = False
         """Whether this proxy deletes all its data as soon as every replica is known to
         have it."""
@@ -86,36 +78,28 @@ class OwnStanding:
         lack writes that all replicas had by then."""
         self._served_since_promotion = False
         self._may_serve_first = False
-        """Whether this replica, while catching up, has got a complete delta from a
-        member that would know if any replica had caught up.  Only then may it declare
-        itself caught up when it finds none, as after a restart of the whole cluster."""
+        """Whether this replica has got a complete delta from a member that would know
+        of a serving one.  Only then may it serve first, as after a restart of the whole
+        cluster."""
         self._must_cover: dict[Name, VersionVector | None] = {}
-        """
-        The writes that this replica must fetch before it may declare itself caught up
-        when no other replica has caught up.
-
-        For each node that was asked: its version vector when it was first seen to know
-        this node's view (the member list); None until then.
-        """
+        """What this replica must have before it may serve first.  For each node that
+        was asked: its vector when it was first seen to know this node's view; None
+        until then."""
         self._alone_since = 0
-        """The number of the store's latest commit when this node declared itself caught
-        up because it was the cluster's only member.  If that commit is rolled back, the
-        removal of the other members may be, too, so the node must catch up again."""
+        """The last commit when this node began to serve as the only member.  If that is
+        rolled back, the removal of the others may be, too, so it must catch up
+        again."""
         self._search_waiters: list[Deferred[None]] | None = None
-        """The requests that wait while this node searches for a serving (caught-up)
-        replica; None if no search is under way."""
+        """The requests that wait for the search for a serving replica; None without
+        one."""
         self._searches = 0
-        """How many searches for a serving (caught-up) replica were started; only the
-        end of the last one counts."""
+        """How many searches were started; only the end of the last one counts."""
         self._search_timeout: IDelayedCall | None = None
         self._announcing: IDelayedCall | None = None
 
     @property
     def serves(self) -> bool:
-        """
-        Whether this node is a replica that has caught up, so that its answers need no
-        stale mark.
-        """
+        """Whether this node is a serving replica."""
         # A proxy that was suspended believes all others dead, and so itself a replica.
         # It must find that out in ``settle`` before it answers.
         return (
@@ -165,9 +149,7 @@ class OwnStanding:
         )
 
     def start(self) -> None:
-        """
-        Start in the catch-up state lagging, and look for a replica to catch up with.
-        """
+        """Start as lagging, and look for a replica to catch up with."""
         members, replica_set = self._members, self._replica_set
         members.follow_view()
         # Only presumed alive: nothing is logged until a member proves dead.
@@ -225,11 +207,7 @@ class OwnStanding:
         self._alive = alive
 
     def _settle_standing(self) -> None:
-        """
-        Update the catch-up state of a replica that has not caught up yet: it forwards
-        requests (lagging), gives answers that may be stale (provisional), or now counts
-        as caught up (serving) (R15).
-        """
+        """Choose the standing of a replica that does not serve yet (R15)."""
         members = self._members
         if members.joining or not self.catches_up:
             return
@@ -293,10 +271,7 @@ class OwnStanding:
             self.settle()
 
     def _knows_serving_replica(self) -> bool:
-        """
-        Whether another live replica has caught up, even if clients' requests avoid it
-        after a recent failure.
-        """
+        """Whether another live replica serves, even a skipped one."""
         return any(
             self._replica_set.of(name).standing is Standing.SERVING
             for name in self._members.replicas()
@@ -304,10 +279,7 @@ class OwnStanding:
         )
 
     def view_changed(self, change: ViewChange | None) -> None:
-        """
-        Adapt this node's role and catch-up state to a change of the view; ``change`` is
-        None if there was none.
-        """
+        """Adapt role and standing to a change of the view; None: there was none."""
         if change is None:
             return
         self._replica_set.forget_strangers()
@@ -353,9 +325,8 @@ class OwnStanding:
 
     def _may_predate_move(self, peer: Name) -> bool:
         """
-        Whether a peer's delta is not enough to end this replica's catch-up after the
-        view was reordered.  A reordering changes which members are replicas, and the
-        peer may lack writes that the former replicas accepted.
+        Whether a peer's delta may lack writes that the former replicas accepted before
+        the view was reordered, and so cannot end this node's catch-up.
         """
         if not self._after_move:
             return False
@@ -404,15 +375,13 @@ class OwnStanding:
 
     @property
     def searches(self) -> bool:
-        """Whether this node is searching for a serving (caught-up) replica."""
+        """Whether this node is searching for a serving replica."""
         return self._search_waiters is not None
 
     def search_ended(self) -> Deferred[None]:
         """
-        Wait until this node's search for a serving (caught-up) replica is over.
-
-        It ends when one is found, when all nodes have answered, or after
-        ``start_hold_s``.
+        Wait until the search for a serving replica is over: one is found, all nodes
+        have answered, or ``start_hold_s`` has passed.
         """
         if self._search_waiters is None:
             return succeed(None)
@@ -421,16 +390,12 @@ class OwnStanding:
         return waiter
 
     def restarted(self, peer: Name) -> None:
-        """
-        Let this node's catch-up stop waiting for the writes that a peer had before it
-        restarted: the peer may have lost them.
-        """
+        """Stop waiting for the data of a restarted peer, which may have lost it."""
         self._must_cover.pop(peer, None)
 
     def heard_header(self) -> None:
         """
-        End the search for a serving (caught-up) replica if a peer has just reported
-        that it is one.
+        End the search for a serving replica if a peer has just said that it is one.
         """
         if self._search_waiters is not None and self._replica_set.serving_peers():
             self._end_search()
@@ -470,12 +435,10 @@ class OwnStanding:
 
     def announce(self) -> None:
         """
-        Start a gossip exchange with every member at once, to tell them that this node
-        has caught up, or has declared writes lost.
+        Gossip with every member at once, because this node serves or has new cuts.
 
-        Neither should wait for the next round: proxies prefer replicas that have caught
-        up, and no node accepts versions from a peer that disagrees about which writes
-        are lost (R28).
+        Neither should wait for the next round: proxies prefer serving replicas, and no
+        node accepts versions from a peer with other cuts (R28).
         """
         self._want(self._members.peers)
 
@@ -509,11 +472,11 @@ class OwnStanding:
 
     def _was_long_covered(self) -> bool:
         """
-        Whether this proxy may delete the writes that it has made and stored itself, as
-        during a partition: all replicas have had them for ``demotion_s``.
+        Whether all replicas have had this proxy's own writes for ``demotion_s``, so
+        that it may delete them.
 
-        The wait saves writer identities (incarnations): each deletion costs one, and a
-        node that was partitioned once is often partitioned again soon.
+        The wait saves incarnations: each deletion costs one, and a node that was
+        partitioned once is often partitioned again soon.
         """
         now = self._runtime.now()
         if not self._replica_set.replica.applied.vv or not self._covered():
@@ -531,8 +494,8 @@ class OwnStanding:
 
     def heard_dropped(self, peer: Name, dropped: VersionVector) -> None:
         """
-        Let this node's catch-up stop waiting for writes that a peer deleted from its
-        store on becoming a proxy, because all replicas had them.
+        Stop waiting, during catch-up, for writes that a peer has dropped because all
+        replicas had them.
 
         If those replicas have lost the writes since, nothing would end the wait.
         """
@@ -543,9 +506,8 @@ class OwnStanding:
 
     def heard_vv(self, peer: Name) -> None:
         """
-        Handle the version vector that a peer has just reported in gossip: note the
-        writes that this node needs to catch up, or finish its demotion from replica to
-        proxy.
+        Use the version vector that a peer has just reported, for this node's catch-up
+        or demotion.
 
         A demoted node deletes its data here, once every replica has it.  It does so in
         the turn in which a replica confirms that: an older confirmation may be about a

@@ -18,8 +18,7 @@ from twisted_kvs.core.versions import SEAL_TS, Evicted, Version, has_crdt, stand
 from .replica import Replica
 
 _Removal: TypeAlias = tuple[tuple[str, bytes | None, int], int, Evicted]
-"""A planned eviction of one key: the write that removes the value, the timestamp for
-that write, and the ids and timestamps of the versions that it evicts."""
+"""A write that removes a value, its timestamp, and the versions that it names."""
 
 
 def evict(
@@ -43,10 +42,7 @@ def evict(
 
 
 def seal_rows(replica: Replica, keys: list[str]) -> None:
-    """
-    Delete unused internal keys that held list elements (rows).  This works even while
-    the replica lacks writes that it has heard of (R42).
-    """
+    """Remove unused rows of lists (R42), also while the replica lacks writes."""
     _remove(replica, [((key, None, 0), SEAL_TS, ()) for key in keys])
 
 
@@ -79,9 +75,5 @@ def _removal(
 
 
 def is_eviction(shown: Version, removal: Version) -> bool:
-    """
-    Return whether the version ``removal``, which removed the unexpired value ``shown``,
-    is an eviction and not a client's delete.  That decides between the keyspace
-    notifications ``evicted`` and ``del``.
-    """
+    """Return whether the removal of an unexpired value is an eviction, not a delete."""
     return removal.is_seal or removal.ts == shown.ts - 1

@@ -72,18 +72,14 @@ from .writers import Writer
 
 
 class Replica(AppliedState):
-    """
-    One node's copy of the data, with the operations of the replication protocol: read,
-    write, merge the writes of peers, compact.  A program may hold several.
-    """
+    """One node's copy of the data; a program may hold several."""
 
     def read(self, key: str, payload: Payload, *, wall_us: int = 0) -> Read:
         """
-        Read a key from the committed state, and advance the Lamport counter (R14).
+        Read a key from the durable state, and advance the Lamport counter (R14).
 
-        The returned causal payload covers all siblings, also the losers (H3).  It also
-        covers the compaction floor, which stands for removed keys (H16) and removed
-        causal history.
+        The returned payload covers all siblings, also the losers (H3).  It also covers
+        the floor, which stands for removed keys (H16) and dropped pasts.
 
         :param wall_us: the wall clock, by which values expire (R27).
         :returns: the winner unless that is a tombstone or has expired, and a payload
@@ -116,10 +112,7 @@ class Replica(AppliedState):
         )
 
     def lacks(self, key: str, vector: VersionVector) -> VersionVector:
-        """
-        Return the entries of a causal payload's vector that name writes missing here,
-        which a read of ``key`` has to wait for.
-        """
+        """Return the entries of ``vector`` that a read of ``key`` has to wait for."""
         if leq(vector, self.durable.vv):
             return EMPTY
         siblings = _self_contained(self.antichains.durable(key))
@@ -128,8 +121,8 @@ class Replica(AppliedState):
 
     def applied_lacks(self, key: str, vector: VersionVector) -> bool:
         """
-        Return whether a read of ``key`` would miss writes that a client's causal
-        payload (``vector``) depends on, even after the pending commits are on disk.
+        Return whether a read of ``key`` would miss writes that ``vector`` names even
+        after the pending commits are on disk.
         """
         if leq(vector, self._vv):
             return False
@@ -137,10 +130,7 @@ class Replica(AppliedState):
         return not leq(vector, join(self._vv, *(version.upto for version in siblings)))
 
     def etag(self, key: str, *, wall_us: int) -> str:
-        """
-        Return the ETag of a key, including changes that are not on disk yet; empty if
-        the key has no value.
-        """
+        """Return the ETag of a key in the applied state; empty if it has no value."""
         siblings = self.antichains.applied(key)
         return siblings_etag(siblings) if visible(siblings, wall_us=wall_us) else ""
 
@@ -148,8 +138,8 @@ class Replica(AppliedState):
         self, keys: Sequence[str], payload: Payload, *, repeated: bool = False
     ) -> Payload:
         """
-        Return the causal payload for an answer that is not a plain read, as for a
-        failed condition: it covers the client's and all committed writes of ``keys``.
+        Return the payload for an answer that shows no version, as for a failed
+        condition: it covers the client's and all durable writes of ``keys``.
 
         Advances the Lamport counter, as a read does.
 
@@ -162,8 +152,7 @@ class Replica(AppliedState):
 
     def has(self, keys: Sequence[str]) -> VersionVector:
         """
-        Return a version vector that covers all committed versions of ``keys`` and their
-        causal pasts.
+        Return a vector that covers the durable versions of ``keys`` and their pasts.
         """
         if not self.durable.vv:
             return EMPTY
@@ -173,9 +162,7 @@ class Replica(AppliedState):
     def put(
         self, key: str, value: bytes | None, payload: Payload, *, wall_us: int
     ) -> Minted:
-        """
-        Write one key locally, or delete it if ``value`` is None; see ``put_together``.
-        """
+        """Write one key, or delete it if ``value`` is None; see ``put_together``."""
         [written] = self.put_together([(key, value, 0)], payload, wall_us=wall_us)
         return written
 
@@ -248,8 +235,7 @@ class Replica(AppliedState):
         self, writes: Sequence[tuple[tuple[str, bytes | None, int], int, Evicted]]
     ) -> list[Version]:
         """
-        Write a batch on the node's own behalf, as for eviction.  With no client's
-        causal payload, it replaces only the versions that this node has.
+        Write a batch for no client: it replaces only the versions that this node has.
 
         :param writes: each as for ``put_together``, with its timestamp and the
             versions that it evicts.
@@ -265,8 +251,7 @@ class Replica(AppliedState):
     def has_all(self, *vectors: VersionVector) -> bool:
         """
         Return whether this node has every write that ``vectors`` name or that it has
-        heard of.  The causal past of a new write is then simply its version vector
-        (R3).
+        heard of.  The past of a new write is then simply VV (R3).
         """
         vv = self._vv
         for vector in vectors:
@@ -276,8 +261,8 @@ class Replica(AppliedState):
 
     def replaced(self, keys: Iterable[str]) -> VersionVector:
         """
-        Return the causal past for a new write of ``keys``: a version vector that covers
-        all their versions here, and the pasts of these.
+        Return the past for a new write of ``keys``: their versions here, with their
+        pasts.
 
         The vector covers no version of these keys that this node has only heard of,
         which the write would replace unseen (hole H21).
@@ -299,8 +284,7 @@ class Replica(AppliedState):
 
     def _advance(self, writer: Writer, knew: VersionVector) -> None:
         """
-        Add the latest local writes, made by ``writer`` with the causal past ``knew``,
-        to the replica's version vector and its vector of all writes heard of (clock).
+        Extend VV and clock by the latest writes of ``writer``, with the past ``knew``.
         """
         vv, upto = self._vv, writer.upto
         # Usually ``knew``, VV and the clock are one object, and no join is needed.
@@ -319,23 +303,17 @@ class Replica(AppliedState):
             self._lamport = lamport
 
     def hear_clock(self, vector: VersionVector) -> None:
-        """
-        On a proxy, record that the writes in a peer's version vector exist: merge it
-        into the clock, the vector of all writes heard of.  ``vector`` must cover the
-        causal past of each of its writes (R12).
-        """
+        """Join a peer's vector, which must be closed, into a proxy's clock (R12)."""
         self._clock = join(self._clock, vector)
 
     @property
     def reported_clock(self) -> VersionVector:
         """
-        The version vector of all writes that this node has heard of, to report to
-        peers, which decide by it what they may compact (R12).
+        The clock as it may be reported to peers, for compaction (R12).
 
-        While a commit is pending, this is the vector on disk: it must name nothing
-        heard after a local write that is not durable yet.  Otherwise peers could
-        compact a delete before that older write reaches them, and then show the write
-        (hole H20).
+        While a commit is pending, this is the durable clock: it must name nothing heard
+        after a local write that is not durable yet.  Otherwise peers could compact a
+        delete before that older write reaches them, and then show the write (hole H20).
         """
         return self._clock if self.idle else self.durable.clock
 
@@ -371,11 +349,11 @@ class Replica(AppliedState):
 
     def apply_delta(self, delta: Delta) -> int | None:
         """
-        Apply a single-part anti-entropy delta, as a whole or not at all (R7).
+        Apply a single-part delta, as a whole or not at all (R7).
 
-        :returns: the commit that makes it durable; None if the delta was discarded:
-            this node lacks writes that its base assumes (hole H5), the sender has given
-            up other lost writes (R28), or this is a proxy.
+        :returns: the commit that makes it durable; None if the delta was discarded: VV
+            does not cover its base (hole H5), the sender has other cuts (R28), or this
+            is a proxy.
         :raises BadPeerMessage: if the delta contradicts itself (``refuse_early``,
             ``refuse_floor``); nothing is changed.
         """
@@ -397,13 +375,11 @@ class Replica(AppliedState):
 
     def finish_stage(self, stage: Stage) -> int | None:
         """
-        Finish a multi-part anti-entropy transfer: make all its versions visible, and
-        advance the version vectors and the Lamport counter at the same time (R7).
+        Make a stage visible, and advance the vectors and the Lamport counter at the
+        same time (R7).  All parts must be durable.
 
-        All parts must be durable.
-
-        :returns: the commit that does it; None if the transfer can no longer be applied
-            (see ``Staging.void``) and was dropped.
+        :returns: the commit that does it; None if the stage is void (``Staging.void``)
+            and was dropped.
         """
         taken = self._holds_all and self.cuts.admit(stage.cuts, stage.claim, self._vv)
         if not taken or self.staging.void(stage, self._vv):
@@ -426,28 +402,21 @@ class Replica(AppliedState):
         )
 
     def fold(self, versions: int) -> None:
-        """
-        Let the next commit do part of the cleanup after a large anti-entropy transfer,
-        whose versions are at first stored apart from the others: merge up to
-        ``versions`` of them into the ordinary ones (R7).
-        """
+        """Let the next commit fold up to ``versions`` staged versions (R7)."""
         self._commits.fold(versions)
 
     @property
     def compactable(self) -> bool:
         """
-        Whether compaction may run: this node is a replica, and no pending commit is
-        making a multi-part delta visible.
+        Whether this node is a replica, and no pending commit makes a stage visible.
         """
         return self._holds_all and not self.antichains.validating
 
     @property
     def may_seal(self) -> bool:
         """
-        Whether this node has every write that it has heard of, and so may write seals,
-        the tombstones by which compaction ends a deleted key.
-
-        Otherwise a seal would replace writes that this node has never seen (hole H18).
+        Whether this node has every write that it has heard of.  Otherwise a seal would
+        replace writes that this node has never seen (hole H18).
         """
         return leq(self._clock, self._vv)
 
@@ -461,13 +430,9 @@ class Replica(AppliedState):
         kept_from_us: int = COUNTER_MAX,
     ) -> Compacted:
         """
-        Compact ``keys``: drop causal history that every member has, replace tombstones
-        and expired values by seals (tombstones that lose every conflict), and drop the
-        seals that every member has (R9, R11).
+        Drop the stable pasts and seals of ``keys``, and seal their tombstones and
+        expired values (R9, R11).  Only while ``compactable``.
 
-        Only while ``compactable``.
-
-        :param stable: the version vector of the writes that every member has (R12).
         :param seal: whether this node is the one that writes seals.
         :param passed_us: a time that the wall clocks of all members have passed (R27).
         :param kept_from_us: CRDTs that became empty at or after this time are kept
@@ -515,10 +480,7 @@ class Replica(AppliedState):
         return Compacted(commit=self.last_commit, changed=changed, seals=seals)
 
     def seal(self, keys: list[str]) -> None:
-        """
-        Delete unused internal keys that held list elements (rows, R42), by writing
-        final tombstones (seals).  Call only while ``may_seal`` is true.
-        """
+        """Remove unused rows (R42), by seals; only while ``may_seal``."""
         self.put_together(
             [(key, None, 0) for key in keys],
             Payload(EMPTY, 0),
@@ -533,8 +495,7 @@ class Replica(AppliedState):
 
     def forget_pasts(self, pasts: Pasts) -> None:
         """
-        Compact a range of stored versions: drop their causal pasts, if the compaction
-        floor, the version vector that then stands in for them, covers these (R11).
+        Drop the stored pasts of a range of versions, if the floor covers them (R11).
 
         That floor must already be on disk: a read may see a commit's changes in the
         store before the node uses the commit's floor.  Versions in the cache keep their
@@ -546,10 +507,10 @@ class Replica(AppliedState):
 
     def give_up(self, named: VersionVector) -> VersionVector:
         """
-        Give up lost writes, which no member has: extend the version vector over them as
-        if they had been overwritten, so that nothing waits for them (R28).
+        Extend VV over lost writes as if they had been overwritten, so that nothing
+        waits for them (R28).
 
-        :param named: covers the lost writes, and the causal past of each.
+        :param named: covers the lost writes, and the past of each.
         :returns: the entries of ``named`` that this node lacked.
         """
         lost = {a: n for a, n in named.items() if self._vv.get(a, 0) < n}
@@ -565,11 +526,8 @@ class Replica(AppliedState):
 
     def raise_floor(self, upto: VersionVector) -> None:
         """
-        Record that tombstones and causal history up to ``upto`` may be gone from this
-        replica (its compaction floor).
-
-        A peer that lacks such writes then gets a full resynchronisation, so that it
-        misses no delete (R10).  This node's version vector must cover ``upto``.
+        Raise the floor to ``upto``, which VV must cover.  A peer that lacks such writes
+        then gets a full join, so that it misses no delete (R10).
         """
         self._know(self._vv, upto)
 
@@ -590,8 +548,7 @@ class Replica(AppliedState):
 
 def _self_contained(siblings: Antichain) -> list[Version]:
     """
-    Return the siblings that can be read without waiting for earlier writes of their
-    key: all but lists and streams, whose elements are stored under separate internal
-    keys (rows) that this node may not have received yet (R42).
+    Return the siblings that show all earlier writes of their key.  A list does not: its
+    rows may be among the missing writes (R42).
     """
     return [one for one in siblings if not kind_of(one.value or b"").is_sequence]
