@@ -162,7 +162,7 @@ class CompactionPasses:
 
     async def _forget(self, covered: list[Pasts]) -> None:
         """
-        Pause until the raised floor is durable, then drop the pasts in ``covered``.
+        Wait until the raised floor is durable, pause, and drop the ``covered`` pasts.
         """
         replica = self._replica_set.replica
         if covered:

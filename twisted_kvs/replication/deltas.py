@@ -295,13 +295,12 @@ class DeltaReceiver:
 
     async def take(self, peer: Name, delta: Delta, asked_s: float | None) -> bool:
         """
-        Apply a delta (missing writes from a peer), after fetching its other parts if it
-        has any.
+        Apply a delta, after fetching its other parts if it has any.
 
         :param asked_s: when this node asked for the delta; None if it did not (R15).
-        :returns: whether it was applied and is durable; False if this node lacks writes
-            that the delta builds on, disagrees with the peer about lost writes, must
-            evict outdated values first, or is receiving another multi-part delta.
+        :returns: whether it was applied and is durable; False if this node does not
+            cover its base, has other cuts, must evict outdated values first, or is
+            receiving another multi-part delta.
         :raises KVSError: if the peer stopped sending or the disk is full; nothing is
             applied then.
         """

@@ -382,10 +382,7 @@ class Exchanges:
     async def _take(
         self, peer: Name, delta: Delta, vectors: Vectors, asked_s: float | None
     ) -> None:
-        """
-        Apply a peer's delta, then record the vectors sent with it as the writes that
-        the peer has confirmed, for compaction (R12).
-        """
+        """Apply a peer's delta, then take its vectors as its report (R12)."""
         boot_id = self.members.peer(peer).boot_id
         await self.receiver.take(peer, delta, asked_s)
         # After a restart of the peer the report is void: it may have lost its data.
@@ -510,12 +507,12 @@ class Exchanges:
         asked_s: float | None,
     ) -> None:
         """
-        Record that gossip has found a peer in sync, by equal state hashes: the peer has
-        exactly the writes ``vv``, which counts as an empty delta.
+        Record that a peer's digest equals this node's: the peer has exactly the writes
+        ``vv``, which counts as an empty delta.
 
-        :param view: the membership view that went into the hash; the peer may not know
-            a later one (R15).
-        :param asked_s: when this node asked for the peer's hash, if it did.
+        :param view: the view that went into the digest; the peer may not know a later
+            one (R15).
+        :param asked_s: when this node asked for the peer's digest, if it did.
         """
         replica_set = self.replica_set
         self.members.peer(peer).view = view

@@ -39,7 +39,7 @@ def digest(
     cuts: VersionVector = EMPTY,
 ) -> bytes:
     """
-    Return the 16-byte hash with which an exchange starts.
+    Return the 16-byte hash with which an exchange starts; it covers cuts, too (R28).
 
     :param retired: the hash of the known retired actors, ``Retired.log``.
     """

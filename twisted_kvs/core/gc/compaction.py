@@ -142,6 +142,7 @@ def awaits_seal(
     Return whether a key may be sealed: it is deleted or expired, and stable (R9, R27).
 
     :param passed_us: a time that the wall clocks of all members have passed.
+    :param cuts: if there are any, a tombstone with an expiry is kept until then (R28).
     :param kept_from_us: CRDTs that became empty at or after this time are kept (R34).
     """
     if cuts and any(v.value is None and v.expires > passed_us for v in siblings):

@@ -155,8 +155,7 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     release: Annotated[str, msgspec.Meta(max_length=32)] = ""
     auth: Annotated[bytes, msgspec.Meta(max_length=16)] | None = None
     """A keyed hash of the secrets in the sender's auth file (``Secrets.marks``), to
-    detect differing files; empty if its clients need no token.  From protocol version 6
-    on."""
+    detect differing files; empty if its clients need no token."""
     site: SiteName = ""
     """The name of the sender's site; empty if it has none (R39)."""
     cap: Cap | None = None
@@ -217,7 +216,6 @@ class Hello(PeerMessage, frozen=True, tag="Hello"):
     """
 
     header: Header
-    # Nodes that speak only protocol version 5 ignore the rest.
     takes_over: bool = False
     """Whether the sender wants to become the primary (R38)."""
     awaits: RequestIds = []
@@ -298,8 +296,8 @@ class PullAnswer(PeerMessage, frozen=True, tag="PullAnswer"):
     delta: Delta | None
     """None if the asker wants a single part, and the delta does not fit."""
     dropped: WireVector = {}
-    """The writes that the sender made and still lacks, having dropped its data when it
-    turned from replica to proxy (R15).  From protocol version 6 on."""
+    """The own writes that the sender dropped on becoming a proxy, if it still lacks
+    them (R15)."""
 
 
 class NextPart(PeerMessage, frozen=True, kw_only=True, tag="NextPart"):

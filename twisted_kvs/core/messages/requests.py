@@ -265,8 +265,8 @@ class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
     whole: bool = False
     """Whether the first failing command aborts the step, so that nothing is written."""
     divisible: bool = False
-    """Whether the client's node can run this command or script in parts, if it is too
-    large for one turn of the event loop.  Nodes of protocol version 5 ignore this."""
+    """Whether the client's node can run this in parts, if it is too large for a
+    turn."""
     wait: Wait | None = None
     """Set if the step is one blocking command whose client waits."""
 
@@ -333,19 +333,15 @@ class RequestOptions(
     patient: bool = False
     """For a read: whether the sender waits long enough for many megabytes."""
     repeats_after_s: Annotated[float, msgspec.Meta(ge=0)] | None = None
-    """For retried Redis commands: how long ago a replica got them and did not answer;
-    None on the first try.  A retry runs only commands that cannot count twice (R33).
-    From protocol version 6 on."""
+    """For retried steps: how long ago a replica got them and did not answer; None on
+    the first try.  A retry runs only commands that cannot count twice (R33)."""
     fetch_s: Annotated[float, msgspec.Meta(ge=0)] | None = None
-    """For a forwarded Redis command that is close to its one-second deadline: how long
-    the replica may still wait for missing writes.  From protocol version 6 on."""
+    """For a forwarded step that is close to its one-second deadline: how long the
+    replica may still wait for missing writes."""
     site: SiteName = ""
-    """The site whose primary runs the request; empty: the primary of the cluster (R39).
-    From protocol version 6 on."""
+    """The site whose primary runs the request; empty: that of the cluster (R39)."""
     origin: Name | None = None
-    """For Redis commands that may pop list elements: the client's node, which confirms
-    that the elements were delivered, or else they are put back (R43).  From protocol
-    version 6 on."""
+    """For steps that may pop: the client's node, which confirms the pops (R43)."""
 
 
 NO_OPTIONS = RequestOptions()

@@ -29,14 +29,12 @@ def evict(
     wall_us: int,
 ) -> list[Version]:
     """
-    Evict keys to free space, by writing versions that remove their values; return these
-    versions.
+    Evict keys, and return the new versions.
 
     A key is left out if its eviction might replace a write that the replica lacks.
 
-    :param shown: the winning version of each key to evict, including changes that are
-        not durable yet.
-    :param stable: the version vector of the writes that every member has (R12).
+    :param shown: the winners of different keys in the applied state.
+    :param stable: the writes that every member has (R12).
     """
     return _remove(replica, [_removal(replica, one, stable, wall_us) for one in shown])
 

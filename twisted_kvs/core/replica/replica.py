@@ -5,7 +5,7 @@ and compaction.
 VV is the replica's version vector: the writes whose effect is in its store.  The
 *clock* is a second version vector that also names writes which the replica has only
 heard of.  Below the *floor*, a third one, compaction has removed history.  To *mint* a
-version is to create it under a new dot (write id).
+version is to create it under a new dot.
 
 No I/O: methods take messages and return results.  ``AppliedState`` collects the changes
 into commits.
@@ -14,8 +14,7 @@ Invariants (R3, R6), checked by ``simulation.checks.invariants`` after every ste
 simulation:
 
 * Closure: a write that VV covers is live here, or dominated by a live version, or was
-  removed by compaction: the history of its key ended in a seal (compaction's tombstone)
-  below the floor.
+  removed by compaction: the history of its key ended in a seal below the floor.
 * Nothing early: VV covers every live version.
 * Antichain: the live versions of a key are pairwise concurrent.
 * Closed: a vector that is minted or handed out covers, with every write, its past.
@@ -431,7 +430,7 @@ class Replica(AppliedState):
     ) -> Compacted:
         """
         Drop the stable pasts and seals of ``keys``, and seal their tombstones and
-        expired values (R9, R11).  Only while ``compactable``.
+        expired values (R9, R11, R12).  Only while ``compactable``.
 
         :param seal: whether this node is the one that writes seals.
         :param passed_us: a time that the wall clocks of all members have passed (R27).
