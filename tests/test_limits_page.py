@@ -8,13 +8,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs import slots
 from twisted_kvs.commands import (
-    args,
     channel_names,
     excerpts,
     globs,
-    workload,
+    meter,
 )
-from twisted_kvs.commands.scripts import source
+from twisted_kvs.commands.scripts import running, source
 from twisted_kvs.commands.sequences import sequence
 from twisted_kvs.core import databases, keys, values
 from twisted_kvs.core.crdt import draft
@@ -53,8 +52,8 @@ LIMITS: dict[str, float] = {
     "elements of a list or stream in JSON": excerpts.ELEMENTS_MAX,
     "items of a value": draft.ITEMS_MAX,
     "names and contents of the items": draft.BYTES_MAX,
-    "items that a command processes": args.VISITS_MAX,
-    "items that a transaction or script processes": args.STEP_VISITS_MAX,
+    "items that a command processes": meter.COMMAND_US_MAX / meter.ITEM_US,
+    "items that a transaction or script processes": meter.STEP_US_MAX / meter.ITEM_US,
     "elements of a list or stream": sequence.LENGTH_MAX,
     "element of a list, or entry of a stream": sequence.ELEMENT_BYTES_MAX,
     "gaps in a list": sequence.GAPS_MAX,
@@ -83,7 +82,7 @@ LIMITS: dict[str, float] = {
     "commands in a transaction": multi.QUEUED_MAX,
     "watched keys": multi.WATCHED_MAX,
     "keys that a transaction or script writes": requests.STEP_WRITES_MAX,
-    "values that a command or transaction reads": args.QUOTA_BYTES,
+    "values that a command or transaction reads": meter.BYTES_MAX,
     "keys in a reply of `KEYS`": listings.LISTED_KEYS_MAX,
     "inline command": reader.LINE_BYTES_MAX,
     "entries of the slow log": tracing.SLOW_ENTRIES_MAX,
@@ -95,11 +94,11 @@ LIMITS: dict[str, float] = {
     "CPU time of a script": DEFAULTS.script_cpu_s,
     "memory of a script": worker.MEMORY_BYTES,
     "source of a script": source.SOURCE_BYTES_MAX,
-    "keys that `KEYS` and `SCAN` examine in a script": workload.EXAMINED_MAX,
-    "keys that `KEYS` and `SCAN` match in a script": workload.MATCHED_MAX,
+    "keys that `KEYS` and `SCAN` examine in a script": running.EXAMINED_MAX,
+    "keys that `KEYS` and `SCAN` match in a script": running.MATCHED_MAX,
     "keys that a script in parts matches": large_scripts.FOUND_MAX,
     "pages that a script in parts lists": large_scripts.PAGES_MAX,
-    "extra CPU time for the keys of a script": workload.EXTRA_S_MAX,
+    "extra CPU time for the keys of a script": running.EXTRA_S_MAX,
     "result of a script, or one of its commands": process.MESSAGE_BYTES_MAX,
     "message": DEFAULTS.small_value_bytes_max,
     "name of a channel": channel_names.NAME_BYTES_MAX,

@@ -7,7 +7,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from twisted_kvs.commands import keyspace
+from twisted_kvs.commands import keyspace, meter
 from twisted_kvs.core.crdt import state
 from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.messages.requests import Operation, RequestOptions, Write
@@ -195,8 +195,8 @@ class LargeValueTests(BusyCase):
 
     def test_commands_run_in_parts(self) -> None:
         """They give the same replies, keep their place, and take turns."""
-        self.patch(keyspace, "REPLACED_BYTES_MAX", 5000)
-        self.patch(keyspace, "QUOTA_BYTES", 5000)
+        self.patch(meter, "REPLACED_BYTES_MAX", 5000)
+        self.patch(meter, "BYTES_MAX", 5000)
         self.slow_down(keyspace.Keyspace, "delete", SCRIPT_S / 4)
         keys, count = self.KEYS, len(self.KEYS)
         pairs = [word for key in keys for word in (key, "v")]
@@ -218,7 +218,7 @@ class LargeValueTests(BusyCase):
 
     def test_a_transaction_stays_whole(self) -> None:
         """Its DEL is one commit, however large the values are."""
-        self.patch(keyspace, "REPLACED_BYTES_MAX", 5000)
+        self.patch(meter, "REPLACED_BYTES_MAX", 5000)
         [line] = self.lines(1)
         self.fill(line)
         before = self.node(0).committer.commits

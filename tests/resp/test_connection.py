@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from twisted_kvs.commands import args
+from twisted_kvs.commands import meter
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.limits.connection_limit import SURPLUS_MAX
 from twisted_kvs.resp.connection import COMMAND_S, PATIENCE_S, RedisConnection
@@ -210,7 +210,7 @@ class LimitTests(OneNodeCase):
 
     def test_reports_in_a_transaction(self) -> None:
         """Their replies have a limit, too."""
-        self.patch(args, "QUOTA_BYTES", 10_000)
+        self.patch(meter, "BYTES_MAX", 10_000)
         self.assert_replies(("MULTI", "OK"), *[("COMMAND", "QUEUED")] * 10)
         replies = self.ask("EXEC")
         assert isinstance(replies, list)

@@ -7,7 +7,7 @@ from itertools import takewhile
 
 from tests.resp.redis_case import OneNodeCase
 from tests.resp.test_failover import FailoverCase
-from twisted_kvs.commands import args, lists
+from twisted_kvs.commands import lists, meter
 from twisted_kvs.commands.sequences import sequence
 from twisted_kvs.core.rows import ROWS, is_internal
 from twisted_kvs.node import Node
@@ -116,16 +116,16 @@ class OneNodeTests(OneNodeCase):
         self.assertEqual(self.ask("LLEN", "k"), 2)
 
     def test_long_commands(self) -> None:
-        """Pushes and LRANGE run in parts beyond the work quota; a search is refused."""
-        self.patch(args, "VISITS_MAX", 5000)
+        """Pushes and LRANGE run in parts beyond the limit; a search is refused."""
+        self.patch(meter, "COMMAND_US_MAX", 2500)
         pushed = jobs("j", 3000, 8)
         self.assertEqual(self.ask("LPUSH", "k", *pushed), 3000)
         self.assertEqual(self.ask("LRANGE", "k", 5, -3), pushed[::-1][5:-2])
         self.assert_refused(self.ask("LREM", "k", 0, "x"), "too many elements")
 
-    def test_a_transaction_has_a_quota_for_each_command(self) -> None:
+    def test_a_transaction_has_a_limit_for_each_command(self) -> None:
         """Libraries move thousands of due jobs at once."""
-        self.patch(args, "VISITS_MAX", 500)
+        self.patch(meter, "COMMAND_US_MAX", 250)
         self.ask("MULTI")
         for job in jobs("j", 200):
             self.ask("RPUSH", "k", job)

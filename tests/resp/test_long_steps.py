@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from twisted_kvs.commands import keyspace, workload
+from twisted_kvs.commands import keyspace, meter
 from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.scripts import running
 from twisted_kvs.commands.store_view import Edit
 from twisted_kvs.lua import process
 from twisted_kvs.simulation.world.redis_client import encode_command
@@ -25,12 +26,12 @@ class SizeTests(OneNodeCase):
         """A script finds a few keys among thousands; too many get a clear error."""
         for group in range(12):
             self.ask("MSET", *[f"wp:{group}:{n // 2}" for n in range(1000)])
-        self.patch(workload, "MATCHED_MAX", 100)
+        self.patch(running, "MATCHED_MAX", 100)
         found = sorted(b"wp:%d:499" % group for group in range(12))
         for command in "EVAL", "EVAL_RO":
             self.assertEqual(self.ask(command, FIND, 0, "wp:*:499"), found)
         self.assert_refused(self.ask("EVAL", FIND, 0, "wp:1:*"), "100 that match")
-        self.patch(workload, "EXAMINED_MAX", 5000)
+        self.patch(running, "EXAMINED_MAX", 5000)
         self.assert_refused(self.ask("EVAL_RO", FIND, 0, "*:none"), "5000 keys")
 
     def test_search_with_any_pattern(self) -> None:
@@ -66,7 +67,8 @@ class SizeTests(OneNodeCase):
     def test_time_for_keys(self) -> None:
         """A script gets CPU time for each key that it uses."""
         self.start(1, k=1, script_cpu_s=0.02)
-        self.patch(workload.Workload, "grant", lambda _: 0.01)
+        self.patch(meter, "KEY_US", 10_000)
+        self.patch(running, "EXTRA_S_MAX", 50)
         script = TOUCH.replace("1100", "5000")
         self.assertEqual(self.connect().ask("EVAL", script, 0), 1)
 
@@ -97,7 +99,7 @@ class NoticeTests(RedisCase):
         finish = Keyspace.finish
 
         def slowly(keyspace: Keyspace, limit: int) -> dict[str, Edit]:
-            if keyspace.workload.seconds > workload.LONG_S:
+            if keyspace.meter.us > meter.LONG_US:
                 self.cluster.work(self.cluster.processes[0], 1.5)
             return finish(keyspace, limit)
 

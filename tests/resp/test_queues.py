@@ -63,7 +63,7 @@ class BlockingTests(QueueCase):
     def test_a_busy_primary(self) -> None:
         """A new client does not overtake those for which a request had no time."""
         workers = [self.block(3) for _ in range(4)]
-        self.patch(steps, "WORK_BYTES_MAX", 0)
+        self.patch(steps, "REQUEST_US", 0)
         self.process(self.first).disk.delay_s = 0.05, 0.05
         self.lines[self.first].send("RPUSH", "q", *"abcd")
         self.block(self.other)

@@ -14,6 +14,7 @@ from .args import NO_INTEGER, SYNTAX, Args, integer
 from .floats import doubles, score
 from .items import listed
 from .keyspace import Keyspace
+from .meter import ITEM_US
 from .replies import RedisError, Reply, Shape, Shaped
 from .sets import SET, members
 from .zsets import ZSET, spelled
@@ -38,12 +39,12 @@ class Combination(enum.Enum):
 def _combine(
     args: Args, how: Combination, sources: Sequence[Mapping[bytes, object]]
 ) -> list[bytes]:
-    args.quota.visit(sum(map(len, sources)) // 4)
+    args.meter.charge(sum(map(len, sources)) // 8)
     if how is Combination.UNION:
         return list({name: None for source in sources for name in source})
     names, wanted = list(sources[0]), how is Combination.INTER
     for source in sources[1:]:
-        args.quota.visit(len(names) // 16)
+        args.meter.charge(len(names) // 32)
         names = [name for name in names if (name in source) is wanted]
     return names
 
@@ -126,12 +127,12 @@ def _scored(
             raise RedisError(SYNTAX)
     if not weighs:
         names = _combine(args, how, sources)
-        args.quota.visit(len(sources[0]) // 2)
+        args.meter.charge(len(sources[0]) // 4)
         left = {name: sources[0][name] for name in names}
         return dict(_weighed(left, 1.0, nan=0.0)), scored
     # The smallest first, as Redis does: the order changes the last digits of a sum.
     weighted = sorted(zip(sources, weights, strict=True), key=lambda one: len(one[0]))
-    args.quota.visit(sum(map(len, sources)) * 4 // 3)
+    args.meter.charge(sum(map(len, sources)) * 2 // 3)
     first, weight = weighted[0]
     scores = dict(_weighed(first, weight, nan=0.0))
     for source, weight in weighted[1:]:
@@ -175,7 +176,7 @@ def _without_nan(scores: dict[bytes, float]) -> dict[bytes, float]:
 def combine_zsets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
     """ZUNION, ZINTER, ZDIFF: return the result of a set operation on sorted sets."""
     scores, scored = _scored(keyspace, args, how, stores=False)
-    args.quota.visit(len(scores) * (1 + scored))
+    args.meter.charge(ITEM_US * len(scores) * (1 + scored))
     names = Ranking(list(scores), list(scores.values())).names
     flat = listed(args, names)
     if not scored:
@@ -192,6 +193,6 @@ def store_zsets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
     """
     target = args.key()
     scores, _ = _scored(keyspace, args, how, stores=True)
-    args.quota.visit(len(scores))
+    args.meter.charge(ITEM_US * len(scores))
     keyspace.replace(target, Content(ZSET, spelled(scores)))
     return len(scores)

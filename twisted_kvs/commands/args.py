@@ -1,17 +1,15 @@
-"""Parses the arguments of a Redis command, and limits the work that it may do."""
+"""Parses the arguments of a Redis command."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
 
-from msgspec import Struct
-
 from twisted_kvs.core.databases import DATABASES
-from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.keys import stored_key
-from twisted_kvs.core.values import VALUE_BYTES_MAX, Converted, to_stored
+from twisted_kvs.core.values import Converted, to_stored
 
+from .meter import Meter
 from .replies import RedisError
 
 SYNTAX = "ERR syntax error"
@@ -19,68 +17,6 @@ INTEGERS = range(-(2**63), 2**63)
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 _CURSOR = re.compile(rb"(?:[-+]?[0-9]{1,20})?")
 NO_INTEGER = "ERR value is not an integer or out of range"
-QUOTA_BYTES = 2 * VALUE_BYTES_MAX
-VISITS_MAX = 80_000
-"""
-Limit for the CPU work of one command, in visits.  A visit is the work for
-one hash field or set member, about half a microsecond.
-"""
-STEP_VISITS_MAX = 1_000_000
-"""Limit for the CPU work of a whole transaction or script, in visits: one visit is the
-work for one hash field or set member."""
-
-
-class Quota(Struct, gc=False):
-    """
-    The work budget of one Redis command or transaction.
-
-    It counts the bytes that are returned or copied, and the fields and members that are
-    visited.
-    """
-
-    spent: int = 0
-    visits: int = 0
-    earlier: int = 0
-    """The work, in visits of fields and members, of the finished commands of a
-    transaction or script.  It does not count against the running command's limit."""
-
-    def end_command(self) -> int:
-        """
-        Reset the per-command work limit for the next command of a transaction; return
-        how many fields and members the finished command has visited.
-        """
-        before, self.earlier = self.earlier, self.visits
-        return self.visits - before
-
-    def visit(self, count: int) -> None:
-        """
-        Charge the hash fields or set members that a Redis command is about to process
-        to its CPU work limit; raise ``TooLarge`` if that, or the limit of its
-        transaction or script, is exceeded.
-        """
-        self.visits += count
-        if self.visits - self.earlier > VISITS_MAX or self.visits > STEP_VISITS_MAX:
-            raise TooLarge(
-                "the limit for the fields and members that one command goes through "
-                f"is {VISITS_MAX}, and {STEP_VISITS_MAX} for a transaction or script; "
-                "ask for less at once"
-            )
-
-    def spend(self, length: int) -> None:
-        """
-        Charge the bytes that a Redis command or transaction is about to return or copy
-        to its limit (``QUOTA_BYTES``); raise ``TooLarge`` if that is exceeded.
-        """
-        self.spent += length
-        self.check()
-
-    def check(self) -> None:
-        """Raise ``TooLarge`` if the command has used more than ``QUOTA_BYTES``."""
-        if self.spent > QUOTA_BYTES:
-            raise TooLarge(
-                f"the limit for what one command or transaction reads is {QUOTA_BYTES} "
-                "bytes; ask for less at once"
-            )
 
 
 class Args:
@@ -91,7 +27,7 @@ class Args:
         name: str,
         words: Sequence[bytes],
         value_bytes_max: int,
-        quota: Quota,
+        meter: Meter,
         *,
         database: int,
     ) -> None:
@@ -100,7 +36,7 @@ class Args:
 
         :param name: the command's name in lower case, for error messages.
         """
-        self.name, self.quota, self.database = name, quota, database
+        self.name, self.meter, self.database = name, meter, database
         self._words, self._at = words, 0
         self.value_bytes_max = value_bytes_max
 
@@ -111,10 +47,10 @@ class Args:
     def of(self, name: str, words: Sequence[bytes]) -> Args:
         """
         Return a parser for the arguments of a nested command, such as one that a script
-        calls.  It shares the work quota of the outer command.
+        calls.  It shares the meter of the outer command.
         """
         return Args(
-            name, words, self.value_bytes_max, self.quota, database=self.database
+            name, words, self.value_bytes_max, self.meter, database=self.database
         )
 
     def take(self) -> bytes:

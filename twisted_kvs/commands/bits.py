@@ -28,7 +28,7 @@ the CPU's cache."""
 _TYPE = re.compile(rb"([iu])([1-9][0-9]?)")
 _OPERATORS = {b"AND": operator.and_, b"OR": operator.or_, b"XOR": operator.xor}
 _FIELD_WORDS = {b"GET": 2, b"SET": 3, b"INCRBY": 3, b"OVERFLOW": 1}
-_FIELD_VISITS = 4
+_FIELD_US = 2
 
 
 def _read(content: memoryview | bytearray, offset: int, width: int) -> int:
@@ -95,11 +95,11 @@ def _range(args: Args, length: int) -> tuple[range, bool]:
 def _pieces(args: Args, offsets: range) -> Iterator[tuple[int, int]]:
     """
     Split a range of bits into chunks that fit the CPU's cache; yield the offset and
-    width of each, and charge its bytes to the command's work quota.
+    width of each, and charge its bytes to the meter.
     """
     for offset in offsets[::_PIECE_BITS]:
         width = min(_PIECE_BITS, offsets.stop - offset)
-        args.quota.spend(width // 8)
+        args.meter.charge_bytes(width // 8)
         yield offset, width
 
 
@@ -140,7 +140,7 @@ def bitop(keyspace: Keyspace, args: Args) -> Reply:
         raise RedisError("ERR BITOP NOT must be called with a single source key.")
     # Short ones first, so that each operation takes time only for its own source.
     sources = sorted([StringParts(keyspace, key).content for key in keys], key=len)
-    args.quota.spend(sum(map(len, sources)))
+    args.meter.charge_bytes(sum(map(len, sources)))
     length = len(sources[-1])
     numbers = (int.from_bytes(source, "little") for source in sources)
     if name == b"NOT":
@@ -222,7 +222,7 @@ def _run_fields(string: StringParts, fields: list[_Field], args: Args) -> list[R
     Run the GET, SET and INCRBY operations of a BITFIELD, and return their replies;
     write the string if it changes.
     """
-    args.quota.visit(_FIELD_VISITS * len(fields))
+    args.meter.charge(_FIELD_US * len(fields))
     old = string.content
     ends = [(f.offset + f.width + 7) // 8 for f in fields if f.action != b"GET"]
     if not ends:
@@ -232,7 +232,7 @@ def _run_fields(string: StringParts, fields: list[_Field], args: Args) -> list[R
     places = [field.offset // 8 for field in fields]
     start = min(places)
     before = bytes(old[start : max(places) + 9])
-    args.quota.spend(len(before))
+    args.meter.charge_bytes(len(before))
     part = bytearray(before.ljust(max(ends) - start, b"\0"))
     replies: list[Reply] = []
     for field in fields:

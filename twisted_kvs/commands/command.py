@@ -15,7 +15,8 @@ from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.messages.requests import Needs
 from twisted_kvs.metrics import Kind
 
-from .args import Args, Quota, wrong_count
+from .args import Args, wrong_count
+from .meter import Meter
 from .replies import RedisError
 
 _Subject = TypeVar("_Subject")
@@ -175,15 +176,12 @@ class RedisCall(Struct, frozen=True):
     database: int
 
     def args(self) -> Args:
-        """
-        Return a new parser for the arguments of this Redis command, with an unused work
-        quota (the limit on the command's CPU work and bytes).
-        """
+        """Return a new parser for the arguments, with a meter of its own."""
         return Args(
             self.command.name,
             self.words,
             self.value_bytes_max,
-            Quota(),
+            Meter(),
             database=self.database,
         )
 

@@ -62,5 +62,5 @@ def hincrbyfloat(keyspace: Keyspace, args: Args) -> Reply:
 def _sum_shown(args: Args, draft: Draft, name: bytes) -> bytes:
     text = draft.state.items[name]
     # A sum may have thousands of digits.
-    args.quota.visit(len(text) // 10)
+    args.meter.charge(len(text) // 20)
     return text

@@ -27,9 +27,10 @@ from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 
-from .args import VISITS_MAX, Args, Quota, integer
+from .args import Args, integer
 from .keyspace import Keyspace
 from .lists import span
+from .meter import COMMAND_US_MAX, Meter
 from .replies import RedisError, Reply
 from .sequences.copies import copy_in
 from .sequences.tracks import Element
@@ -39,7 +40,7 @@ from .streams import ID_BYTES, STREAM, id_at, id_text, last_id
 ELEMENTS_MAX, EXCERPT_BYTES = 1000, 256 * 1024
 """Limits for an excerpt, the page of a list or stream that is read or exported at once.
 It ends after this many elements, or with the element that reaches this many bytes.
-That fits into the work quota of a write."""
+That fits into the limit for the work of a command."""
 _HEADS = ValueKind.LIST.head, STREAM.head
 _BEFORE, _AFTER = b"<", b">"
 """The names under which an encoded excerpt (a page of a list or stream) records how
@@ -121,13 +122,13 @@ def is_sequence(value: bytes | None) -> bool:
     return value is not None and value.startswith(_HEADS)
 
 
-def _limited(elements: Iterable[Element], quota: Quota) -> list[Element]:
+def _limited(elements: Iterable[Element], meter: Meter) -> list[Element]:
     taken, size = [], 0
     for one in islice(elements, ELEMENTS_MAX):
         taken.append(one)
         size += len(one.content)
         # After many removals, each short element may need a row of its own.
-        if size >= EXCERPT_BYTES or quota.visits - quota.earlier > VISITS_MAX // 2:
+        if size >= EXCERPT_BYTES or meter.command_us > COMMAND_US_MAX / 2:
             break
     return taken
 
@@ -135,7 +136,7 @@ def _limited(elements: Iterable[Element], quota: Quota) -> list[Element]:
 def read_first(keyspace: Keyspace, key: str, kind: ValueKind) -> Excerpt:
     """Return the first elements of a list or stream, as many as fit into one page."""
     sequence = keyspace.sequence(key, kind)
-    shown = _limited(sequence.walk(), keyspace.used)
+    shown = _limited(sequence.walk(), keyspace.meter)
     return _excerpt(kind, shown, last_id(sequence), len(sequence))
 
 
@@ -154,7 +155,7 @@ def write_excerpts(
     edits: dict[str, Edit] = {}
     for key, value, expires in values:
         if value and is_sequence(value):
-            # Each has its own work quota; the batch has a limit for all elements.
+            # Each has its own meter; the batch has a limit for all elements.
             keyspace = Keyspace(store_view, {}, None)
             keyspace.check_first_run()
             _write(keyspace, key, value, expires)
@@ -211,8 +212,8 @@ def elements(keyspace: Keyspace, args: Args) -> Reply:
         except ValueError:
             raise RedisError("ERR invalid cursor") from None
     walk = takewhile(lambda one: one.position <= end, sequence.walk(start))
-    excerpt = _excerpt(kind, _limited(walk, args.quota), 0, 0)
-    args.quota.spend(sum(map(len, excerpt.contents)))
+    excerpt = _excerpt(kind, _limited(walk, args.meter), 0, 0)
+    args.meter.charge_bytes(sum(map(len, excerpt.contents)))
     following = next(walk, None)
     cursor = f"{following.position.hex()}-{end.hex()}".encode() if following else b"0"
     if kind is STREAM:

@@ -7,6 +7,7 @@ from twisted_kvs.core.crdt.contents import ValueKind
 from .args import Args, wrong_count
 from .items import listed
 from .keyspace import Keyspace
+from .meter import ITEM_US
 from .replies import OK, Reply
 
 HASH = ValueKind.HASH
@@ -41,16 +42,16 @@ def hsetnx(keyspace: Keyspace, args: Args) -> Reply:
 def hget(keyspace: Keyspace, args: Args) -> Reply:
     """HGET: return the value of a hash field."""
     content = keyspace.items(args.key(), HASH).get(args.take())
-    args.quota.spend(len(content or b""))
+    args.meter.charge_bytes(len(content or b""))
     return content
 
 
 def hmget(keyspace: Keyspace, args: Args) -> Reply:
     """HMGET: return the values of several hash fields."""
     items = keyspace.items(args.key(), HASH)
-    args.quota.visit(len(args))
+    args.meter.charge(ITEM_US * len(args))
     contents = [items.get(name) for name in args.rest()]
-    args.quota.spend(sum(map(len, filter(None, contents))))
+    args.meter.charge_bytes(sum(map(len, filter(None, contents))))
     return [*contents]
 
 

@@ -8,19 +8,18 @@ from twisted_kvs.core.values import from_stored
 
 from .args import Args
 from .keyspace import Keyspace
+from .meter import ITEM_US
 from .replies import OK, RedisError, Reply
 
 _EMPTY = bytes(hyperloglog.REGISTERS)
-_HASHED_BYTES = 64
-"""PFADD is charged one visit (the unit of a command's CPU quota) for hashing this many
-bytes of elements."""
+_HASHED_BYTES_PER_US = 128
 
 
 def _registers(keyspace: Keyspace, key: str) -> bytes | None:
     held = keyspace.get(key)
     if held is None:
         return None
-    keyspace.used.spend(max(len(held.value), hyperloglog.REGISTERS))
+    keyspace.meter.charge_bytes(max(len(held.value), hyperloglog.REGISTERS))
     content = from_stored(held.value)
     if not hyperloglog.has_header(content):
         raise RedisError("WRONGTYPE Key is not a valid HyperLogLog string value.")
@@ -41,7 +40,8 @@ def _store(keyspace: Keyspace, key: str, registers: bytes) -> None:
 def pfadd(keyspace: Keyspace, args: Args) -> Reply:
     """PFADD: add elements to a HyperLogLog; return whether that has changed it."""
     key, elements = args.key(), args.rest()
-    args.quota.visit(len(elements) + sum(map(len, elements)) // _HASHED_BYTES)
+    args.meter.charge(ITEM_US * len(elements))
+    args.meter.charge(sum(map(len, elements)) // _HASHED_BYTES_PER_US)
     before = _registers(keyspace, key)
     after = hyperloglog.add(before or _EMPTY, elements)
     if after != before:

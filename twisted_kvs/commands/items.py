@@ -13,24 +13,21 @@ from .args import INTEGERS, SYNTAX, Args, cursor_of, scan_count
 from .floats import doubles
 from .globs import PATTERN_BYTES_MAX, matcher
 from .keyspace import Keyspace
+from .meter import ITEM_US
 from .replies import RedisError, Reply, Shape, Shaped, score_text
 
 _OUT_OF_RANGE = "ERR value is out of range"
-_COMPARED_PER_VISIT = 200
-"""
-When HSCAN, SSCAN or ZSCAN matches names with a pattern, this many byte comparisons cost
-one visit (the unit of a command's CPU quota).  At worst, each byte of the pattern is
-compared with each byte of a name.
-"""
-_COMPILED_VISITS = 20
-"""The cost of compiling one byte of the MATCH pattern of HSCAN, SSCAN or ZSCAN, in
-visits (the unit of a command's CPU quota)."""
+_COMPARED_PER_US = 400
+"""Comparisons of bytes in a microsecond.  At worst, each byte of a pattern is compared
+with each byte of a name."""
+_COMPILED_US = 10
+"""The cost of compiling one byte of a pattern."""
 
 
 def listed(args: Args, texts: Collection[bytes]) -> list[Reply]:
-    """Return byte strings as an array reply, and charge them to the command's quota."""
-    args.quota.visit(len(texts))
-    args.quota.spend(sum(map(len, texts)))
+    """Return byte strings as an array reply, and charge them to the meter."""
+    args.meter.charge(ITEM_US * len(texts))
+    args.meter.charge_bytes(sum(map(len, texts)))
     return list(texts)
 
 
@@ -42,7 +39,7 @@ def with_contents(
     contents = [items[name] for name in names]
     flat[::2] = names
     if kind is ValueKind.ZSET:
-        args.quota.visit(len(names))
+        args.meter.charge(ITEM_US * len(names))
         flat[1::2] = doubles(contents)
     else:
         flat[1::2] = listed(args, contents)
@@ -63,7 +60,7 @@ def contains(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
 def remove(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
     """HDEL, SREM, ZREM: remove fields or members, and return how many existed."""
     draft = keyspace.draft(args.key(), kind)
-    args.quota.visit(len(args))
+    args.meter.charge(ITEM_US * len(args))
     names = [name for name in dict.fromkeys(args.rest()) if name in draft.state.items]
     draft.remove(names)
     return len(names)
@@ -83,10 +80,10 @@ def scan(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
     names = list(items)
     if b"MATCH" in options:
         (pattern,) = options[b"MATCH"]
-        args.quota.visit(_COMPILED_VISITS * min(len(pattern), PATTERN_BYTES_MAX))
+        args.meter.charge(_COMPILED_US * min(len(pattern), PATTERN_BYTES_MAX))
         matches, tried = matcher(pattern), pattern.rstrip(b"*").partition(b"*")[2]
-        args.quota.visit(sum(map(len, names)) * len(tried) // _COMPARED_PER_VISIT)
-        args.quota.visit(len(names) // 2)
+        args.meter.charge(sum(map(len, names)) * len(tried) // _COMPARED_PER_US)
+        args.meter.charge(len(names) // 4)
         names = list(filter(matches, names))
     if kind is ValueKind.SET:
         return [b"0", listed(args, names)]
@@ -104,7 +101,7 @@ def sample(
     fewer.
     """
     drawn = max(min(count, len(names) - count), 0)
-    args.quota.visit(2 * drawn)
+    args.meter.charge(2 * ITEM_US * drawn)
     chosen = keyspace.rng.sample(names, drawn)
     return chosen if drawn == count else [*filterfalse(set(chosen).__contains__, names)]
 
@@ -120,7 +117,7 @@ def pick(keyspace: Keyspace, args: Args, *, kind: ValueKind, option: bytes) -> R
     key = args.key()
     if not args:
         names = list(keyspace.items(key, kind))
-        args.quota.visit(len(names) // 16)
+        args.meter.charge(len(names) // 32)
         return listed(args, [keyspace.rng.choice(names)])[0] if names else None
     if not option and len(args) > 1:
         raise RedisError(SYNTAX)
@@ -136,9 +133,9 @@ def pick(keyspace: Keyspace, args: Args, *, kind: ValueKind, option: bytes) -> R
         raise RedisError(f"{_OUT_OF_RANGE}; the least count is {-ITEMS_MAX}")
     items = keyspace.items(key, kind)
     names = list(items)
-    args.quota.visit(len(names) // 16)
+    args.meter.charge(len(names) // 32)
     if names and count < 0:
-        args.quota.visit(-count // 2)
+        args.meter.charge(-count // 4)
         names = keyspace.rng.choices(names, k=-count)
     elif names:
         names = sample(keyspace, args, names, count)

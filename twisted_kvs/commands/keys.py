@@ -57,7 +57,7 @@ def copy(keyspace: Keyspace, args: Args) -> Reply:
     held = keyspace.whole(old)
     if held is None or (b"REPLACE" not in options and keyspace.has(new)):
         return 0
-    args.quota.spend(len(held.value))
+    args.meter.charge_bytes(len(held.value))
     keyspace.put(new, *held)
     return 1
 

@@ -7,7 +7,7 @@ writes all or nothing.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping
 
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.crdt.contents import (
@@ -44,33 +44,28 @@ from twisted_kvs.core.versions import (
     winner,
 )
 
-from .args import QUOTA_BYTES, Quota
 from .channel_names import check_speaker
 from .command import Command, Trait
 from .floats import doubles
+from .meter import ITEM_US, Meter
 from .receipts import MustLeaveSite, Receipt, add_receipt
 from .replies import RedisError, Reply
+from .scripts.running import Scripts
 from .sequences.copies import copy_in, copy_out
 from .sequences.row_buffer import RowBuffer
 from .sequences.sequence import SequenceDraft, SequenceView
 from .store_view import Edit, Held, StoreView
-from .workload import KEY_S, LIST_S, SCRIPTED_LIST_S, VISIT_S, MustDivide, Workload
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
-REPLACED_BYTES_MAX = 8 * 2**20
-"""
-Limit for the stored bytes that one multi-key command replaces or deletes at once, if it
-can be split.  Above it, the command runs in parts.  Removing this many bytes of
-sorted-set members takes about 0.1 s.
-"""
 _ABSENT = "-"
 """The prefix of WATCH's fingerprint of a key's versions if the key has no value."""
-_UNPACKED_SHARE = 4
-"""Decoding or encoding this many fields or members of a CRDT costs one visit (the unit
-of a Redis command's CPU quota)."""
-_COUNTED_VISITS = 12
-"""The extra cost, in visits (units of a command's CPU quota), of overwriting a CRDT's
-field or member that has a history of increments or removals."""
+_DECODED_PER_US, _ENCODED_PER_US = 8, 32
+"""The items of a CRDT that are decoded, or encoded, in a microsecond."""
+_COUNTED_US = 6
+"""The further cost of overwriting an item with a history of increments or removals."""
+_LIST_US, _SCRIPTED_LIST_US = 100, 500
+"""The overhead of a change of a list.  That in a script includes the script's other
+calls for the same queued job."""
 
 
 class Keyspace:
@@ -95,10 +90,10 @@ class Keyspace:
 
         :param earlier: the buffered writes of earlier commands of the same request.
         :param token: says which keys the client may use; None: all.
-        :param divisible: whether to raise ``MustDivide`` for large values.
+        :param divisible: whether the client's node can run the step in parts.
         :param wait: set if a blocking command may wait.
         """
-        self.divisible, self.wait = divisible, wait
+        self.wait = wait
         self._reads, self.converted = store_view.reads, store_view.converted
         self._store_view, self._earlier, self._token = store_view, earlier, token
         self.wall_us, self.rng = store_view.wall_us, store_view.rng
@@ -106,24 +101,13 @@ class Keyspace:
         self._drafts: dict[str, Draft] = {}
         """By key, the working copies of the CRDT values that Redis commands are
         changing.  A read uses such a copy rather than the key's buffered write."""
-        self.used = Quota()
-        """The CPU work and bytes used so far, to limit a Redis command or
-        transaction."""
         # A blocked command runs in the request of another client, which cannot wait.
-        self.workload = Workload((lambda: True) if wait else store_view.may_block)
-        self._read_quota = Quota()
+        may_block = None if wait else store_view.may_block
+        self.meter = Meter(may_block, divisible, writes=store_view.editor is not None)
+        self.scripts = Scripts(store_view.lua, self.meter)
         self._antichains: dict[str, Antichain] = {}
         """A cache of the stored siblings (concurrent versions) of each key that this
         Redis command, transaction or script has read or written."""
-        self.stored_bytes = 0
-        """The total size of the stored values that the commands have loaded.  It limits
-        the work of one request: above a bound, a multi-key command is split, or further
-        commands wait for the next request."""
-        self._scripts_s: float | None = None
-        """The Lua interpreter's CPU clock when this transaction's first script began;
-        the time limit that all its scripts share runs from there."""
-        self.messages: list[Reply] = []
-        """The pub/sub messages of scripts, as a flat list: channel, text, and so on."""
         self._rows: RowBuffer | None = None
         self.receipts: dict[str, Receipt] = {}
         """The elements that the commands have popped, as receipts by their storage
@@ -153,20 +137,10 @@ class Keyspace:
                 continue
             decoded = Decoded(value, draft.state, draft.ranking)
             self._store_view.decoded.keep(key, decoded)
-            self.used.visits += len(draft.state.items) // _UNPACKED_SHARE**2
+            self.meter.charge_done(len(draft.state.items) // _ENCODED_PER_US)
         if self._rows is not None:
             self._edits.update(self._rows.finish())
         return self._edits
-
-    def end_command(self) -> None:
-        """
-        Add the work of a finished command, also of one in a script, to the estimated
-        duration of its transaction, and reset the per-command work limit.
-        """
-        if self.used.visits:
-            self.workload.add(VISIT_S * self.used.end_command())
-        if self._scripts_s is not None:
-            self._store_view.lua.extend(self.workload.grant())
 
     def begin(self, command: Command[Keyspace, Reply]) -> None:
         """
@@ -226,7 +200,7 @@ class Keyspace:
             return Held(pack_content(content), self.expiry(key) or 0)
         if draft is None:
             return self._intact(key)
-        self.used.visit(len(draft.state.items) // _UNPACKED_SHARE)
+        self.meter.charge(len(draft.state.items) // _DECODED_PER_US)
         held = Held(pack_content(draft.state), draft.state.expires)
         return held if draft.state.items else None
 
@@ -311,14 +285,6 @@ class Keyspace:
 
     # For scripts.
 
-    def run_script(
-        self, script: Sequence[object], call: Callable[[list[bytes], int], object]
-    ) -> object:
-        """Run a Lua script; all scripts of a transaction share one CPU limit."""
-        if self._scripts_s is None:
-            self._scripts_s = self._store_view.scripts_s
-        return self._store_view.lua.run(script, call, since_s=self._scripts_s)
-
     def keys(self, prefix: str, choose: KeyFilter) -> list[str]:
         """Return, sorted, the existing keys that match a Lua script's KEYS or SCAN."""
         if self._token is not None:
@@ -336,8 +302,8 @@ class Keyspace:
     def publish(self, channel: bytes, text: bytes) -> None:
         """Buffer a script's pub/sub message; the client's node publishes it later."""
         check_speaker(self._token, channel)
-        self.used.spend(len(channel) + len(text))
-        self.messages += channel, text
+        self.meter.charge_bytes(len(channel) + len(text))
+        self.scripts.messages += channel, text
 
     # Lists, streams and pops.
 
@@ -348,7 +314,7 @@ class Keyspace:
         that hold the elements of long lists and streams.
         """
         if self._rows is None:
-            self._rows = RowBuffer(self._store_view, self._earlier, self.used)
+            self._rows = RowBuffer(self._store_view, self._earlier, self.meter)
         return self._rows
 
     def sequence(self, key: str, kind: ValueKind) -> SequenceView:
@@ -359,7 +325,8 @@ class Keyspace:
         """
         Open a Redis list or stream to change it; this voids earlier handles on it.
         """
-        self.workload.add(LIST_S if self._scripts_s is None else SCRIPTED_LIST_S)
+        is_scripted = self.scripts.since_s is not None
+        self.meter.charge_overhead(_SCRIPTED_LIST_US if is_scripted else _LIST_US)
         return SequenceDraft(key, self.draft(key, kind), self.rows)
 
     def offers(self, key: str, kind: ValueKind) -> bool:
@@ -435,7 +402,7 @@ class Keyspace:
             return Ranking([], [])
         owner = self._drafts.get(key) or self._decoded(key)
         if owner.ranking is None:
-            self.used.visit(len(items))
+            self.meter.charge(ITEM_US * len(items))
             owner.ranking = Ranking(list(items), doubles(items.values()))
         return owner.ranking
 
@@ -445,7 +412,7 @@ class Keyspace:
         found = cache.find(key, held.value)
         if found is None:
             cache.keep(key, found := Decoded(held.value, content_of(held.value)))
-            self.used.visit(len(found.content.items) // _UNPACKED_SHARE)
+            self.meter.charge(len(found.content.items) // _DECODED_PER_US)
         return found
 
     def draft(self, key: str, kind: ValueKind) -> Draft:
@@ -467,16 +434,16 @@ class Keyspace:
         return draft
 
     def fill(self, draft: Draft, items: Items) -> None:
-        """Write fields or members into a CRDT value; charge the command's CPU quota."""
+        """Write fields or members into a CRDT value; charge the meter."""
         draft.put(items, self._count_writes(draft, items))
 
     def _count_writes(self, draft: Draft, items: Items) -> list[bytes]:
         """
-        Charge the command's CPU quota for writing fields or members into a CRDT; return
+        Charge the meter for writing fields or members into a CRDT; return
         the names of those with a history to overwrite, such as increments or removals.
         """
         counted = draft.state.with_cells(items)
-        self.used.visit(len(items) + _COUNTED_VISITS * len(counted))
+        self.meter.charge(ITEM_US * len(items) + _COUNTED_US * len(counted))
         return counted
 
     def _open(self, key: str) -> Draft:
@@ -495,7 +462,7 @@ class Keyspace:
             state, ranking = cache.take(key, won.value) if won else (None, None)
             draft = editor.begin(siblings, self.wall_us, state=state)
         if state is None:
-            self.used.visit(len(draft.state.items) // _UNPACKED_SHARE)
+            self.meter.charge(len(draft.state.items) // _DECODED_PER_US)
         elif draft.state.items:  # Else the value may have expired just now.
             draft.ranking = ranking
         if edit is not None and not edit.merged:
@@ -505,8 +472,7 @@ class Keyspace:
 
     def _read(self, key: str) -> None:
         self._check(key, "read")
-        if size := self._load(key):
-            self._read_quota.spend(size)
+        self._load(key, reads=True)
         if self._reads and self._antichains[key]:
             self._reads.note(key, self.wall_us)
 
@@ -530,22 +496,13 @@ class Keyspace:
                 f"{in_words(key)}; nothing was written"
             )
 
-    def _load(self, key: str) -> int:
-        """Cache a key's stored siblings; return how many bytes were newly loaded."""
-        size = 0
+    def _load(self, key: str, *, reads: bool = False) -> None:
         if key not in self._antichains:
-            self.workload.add(KEY_S)
             self._antichains[key] = siblings = self._store_view.siblings(key)
+            size = 0
             for version in siblings:
                 size += len(version.value or b"")
-            self.stored_bytes += size
-            if self.divisible:
-                only_reads = self._store_view.editor is None
-                if self.stored_bytes > (
-                    QUOTA_BYTES if only_reads else REPLACED_BYTES_MAX
-                ):
-                    raise MustDivide
-        return size
+            self.meter.charge_load(size, reads=reads)
 
     def _siblings(self, key: str) -> Antichain:
         loaded = self._antichains.get(key)

@@ -64,7 +64,7 @@ def lrange(keyspace: Keyspace, args: Args) -> Reply:
     sequence = keyspace.sequence(key, LIST)
     wanted = span(first, last, len(sequence))
     contents = [one.content for one in islice(sequence.walk(wanted.start), len(wanted))]
-    args.quota.spend(sum(map(len, contents)))
+    args.meter.charge_bytes(sum(map(len, contents)))
     if contents:
         keyspace.peeked.add(key)
     return [*contents]
@@ -76,7 +76,7 @@ def lindex(keyspace: Keyspace, args: Args) -> Reply:
     element = sequence.at(args.integer()) if sequence.items else None
     if element is None:
         return None
-    args.quota.spend(len(element.content))
+    args.meter.charge_bytes(len(element.content))
     keyspace.peeked.add(sequence.key)
     return element.content
 

@@ -8,6 +8,7 @@ from twisted_kvs.core.values import from_stored
 
 from .args import SYNTAX, Args, integer
 from .keyspace import Keyspace
+from .meter import ITEM_US
 from .replies import RedisError, Reply, Status
 
 _EMBEDDED_BYTES_MAX, _PACKED_BYTES_MAX, _INTSET_MAX = 44, 64, 512
@@ -59,13 +60,13 @@ def _encoding(keyspace: Keyspace, key: str) -> bytes | None:
     if kind.is_string:
         held = keyspace.get(key)
         assert held is not None
-        keyspace.used.spend(len(held.value))
+        keyspace.meter.charge_bytes(len(held.value))
         text = from_stored(held.value)
         if _is_integer(text):
             return b"int"
         return b"embstr" if len(text) <= _EMBEDDED_BYTES_MAX else b"raw"
     items = keyspace.items(key, kind)
-    keyspace.used.visit(min(len(items), _INTSET_MAX))
+    keyspace.meter.charge(ITEM_US * min(len(items), _INTSET_MAX))
     if kind is ValueKind.SET:
         is_packed = len(items) <= _INTSET_MAX and all(map(_is_integer, items))
         return b"intset" if is_packed else b"hashtable"

@@ -30,7 +30,7 @@ NO_ARRAY = Shaped(Shape.MISSING, [])
 _ENDS = b"LEFT", b"RIGHT"
 _RESTORED_MAX = 250
 """The elements of an unanswered pop are pushed back into their list this many at a
-time.  So many of any size fit into the work quota of one push."""
+time.  So many of any size fit into the limit for one push."""
 
 
 def timeout_at(words: Sequence[bytes], at: int) -> float:
@@ -93,7 +93,7 @@ def move(keyspace: Keyspace, args: Args) -> Reply:
     if element is None:
         return _wait(keyspace, [source], None)
     keyspace.check_may_pop()
-    args.quota.spend(len(element.content))
+    args.meter.charge_bytes(len(element.content))
     # The push comes first, so that a list of one element keeps its TTL when it rotates.
     place = keyspace.changing(target, LIST).push(
         [element.content], left=ends[1] == b"LEFT"
@@ -150,7 +150,7 @@ def _take(keyspace: Keyspace, key: str, count: int, *, left: bool) -> list[bytes
     contents = [one.content for one in elements]
     if elements:
         keyspace.check_may_pop()
-        keyspace.used.spend(sum(map(len, contents)))
+        keyspace.meter.charge_bytes(sum(map(len, contents)))
         keyspace.keep_receipt(key, Receipt([*contents], left))
         sequence.remove(elements)
     return contents
@@ -191,9 +191,8 @@ def restore(keyspace: Keyspace, args: Args) -> Reply:
         for at in range(0, len(contents), _RESTORED_MAX):
             part = contents[at : at + _RESTORED_MAX]
             keyspace.changing(key, LIST).push(part, left=receipt.left)
-            keyspace.end_command()
             # Pushes cost more than pops, and no limit may keep elements from returning.
-            keyspace.used.visits = keyspace.used.earlier = 0
+            keyspace.meter.renew_limits()
     else:
         draft = keyspace.draft(key, ZSET)
         members = zip(receipt.contents, receipt.scores, strict=True)

@@ -18,6 +18,7 @@ from .args import SYNTAX, Args, integer
 from .floats import double
 from .items import listed, with_contents
 from .keyspace import Keyspace
+from .meter import ITEM_US
 from .replies import RedisError, Reply, Shape, Shaped
 from .zsets import ZSET
 
@@ -61,7 +62,7 @@ def _chooser(by: By, low: bytes, high: bytes, *, reverse: bool = False) -> Choos
         keys: list[Any] = ranking.scores if by is By.SCORE else ranking.names
         if by is By.NAME and ranking.scores[:1] != ranking.scores[-1:]:
             # The names are sorted only if all scores are equal.
-            args.quota.visit(len(keys) // 4)
+            args.meter.charge(len(keys) // 8)
             inside = map(and_, map(above, keys), map(below, keys))
             return list(compress(range(len(keys)), inside))[::order]
         end = bisect_left(keys, True, key=lambda key: not below(key))
@@ -162,7 +163,7 @@ def zremrange(keyspace: Keyspace, args: Args, *, by: By) -> Reply:
     draft = keyspace.draft(key, ZSET)
     ranking = keyspace.ranking(key)
     names = [ranking.names[at] for at in choose(args, ranking)]
-    args.quota.visit(len(names))
+    args.meter.charge(ITEM_US * len(names))
     draft.remove(names)
     return len(names)
 
@@ -177,7 +178,7 @@ def pop_members(
     ranked = keyspace.ranking(key).names
     names = [ranked[at] for at in range(len(ranked))[::order][:count]]
     reply = with_contents(args, draft.state.items, names, ZSET)
-    args.quota.visit(len(names) // 2)
+    args.meter.charge(len(names) // 4)
     draft.remove(names)
     return reply
 
@@ -199,7 +200,8 @@ def zmpop(keyspace: Keyspace, args: Args) -> Reply:
     for key in keys:
         if keyspace.has(key):
             size = len(keyspace.draft(key, ZSET).state.items)
-            args.quota.visit(4 * min(count, size))  # Each member gets a list.
+            # Each member gets a list.
+            args.meter.charge(4 * ITEM_US * min(count, size))
             flat = pop_members(keyspace, args, key, count, 1 if lowest else -1).items
             return [
                 database_and_name(key)[1],

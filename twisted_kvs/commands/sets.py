@@ -9,13 +9,14 @@ from twisted_kvs.core.crdt.contents import ValueKind
 from .args import SYNTAX, Args
 from .items import listed, sample
 from .keyspace import Keyspace
+from .meter import ITEM_US
 from .replies import RedisError, Reply, Shape, Shaped
 
 SET = ValueKind.SET
 
 
 def members(args: Args, names: Collection[bytes]) -> Shaped:
-    """Return set members as a RESP set reply, and charge the command's quota."""
+    """Return set members as a RESP set reply, and charge the meter."""
     return Shaped(Shape.SET, listed(args, names))
 
 
@@ -35,7 +36,7 @@ def smembers(keyspace: Keyspace, args: Args) -> Reply:
 def smismember(keyspace: Keyspace, args: Args) -> Reply:
     """SMISMEMBER: return for each name whether it is a member of a set."""
     items = keyspace.items(args.key(), SET)
-    args.quota.visit(len(args))
+    args.meter.charge(ITEM_US * len(args))
     return [int(name in items) for name in args.rest()]
 
 
@@ -47,7 +48,7 @@ def spop(keyspace: Keyspace, args: Args) -> Reply:
     count = args.count() if args else None
     draft = keyspace.draft(key, SET)
     names = list(draft.state.items)
-    args.quota.visit(len(names) // 16)
+    args.meter.charge(len(names) // 32)
     names = sample(keyspace, args, names, 1 if count is None else count)
     draft.remove(names)
     reply = members(args, names)

@@ -17,12 +17,11 @@ from .command import SORT_OPTIONS, sort_target
 from .floats import scores
 from .keyspace import Keyspace
 from .lists import LIST, checked
+from .meter import ITEM_US
 from .replies import RedisError, Reply
 
-_SORT_VISITS = 6
-_LOOKUP_VISITS = 2
-"""The cost of each key that SORT reads for its option BY or GET, in visits (the unit of
-a command's CPU quota)."""
+_SORT_US, _LOOKUP_US = 3, 1
+"""The cost of sorting an element of a list, and of reading a key for BY or GET."""
 
 
 @dataclass(slots=True)
@@ -82,7 +81,7 @@ def sort(keyspace: Keyspace, args: Args, *, may_store: bool = True) -> Reply:
         elements.reverse()
     chosen = elements[options.offset :][: options.count if options.count >= 0 else None]
     patterns = options.gets or [b"#"]
-    args.quota.visit(len(chosen) * len(patterns) // 2)
+    args.meter.charge(len(chosen) * len(patterns) // 4)
     found = [look_up(pattern, one) for one in chosen for pattern in patterns]
     if options.target is None:
         if found and keyspace.kind(key) is LIST:
@@ -99,14 +98,14 @@ def _elements(keyspace: Keyspace, args: Args, key: str) -> list[bytes]:
     kind = keyspace.kind(key)
     if kind is LIST:
         sequence = keyspace.sequence(key, LIST)
-        sequence.charge(_SORT_VISITS * len(sequence))
+        sequence.charge(_SORT_US * len(sequence))
         return [one.content for one in sequence.walk()]
     if kind is ValueKind.ZSET:
         names = keyspace.ranking(key).names
-        args.quota.visit(len(names))
+        args.meter.charge(ITEM_US * len(names))
         return list(names)
     members = keyspace.items(key, ValueKind.SET)
-    args.quota.visit(len(members))
+    args.meter.charge(ITEM_US * len(members))
     return sorted(members)
 
 
@@ -139,7 +138,7 @@ def _look_up(
     found = element if pattern == b"#" else None
     before, star, after = pattern.partition(b"*")
     if star:
-        args.quota.visit(_LOOKUP_VISITS)
+        args.meter.charge(_LOOKUP_US)
         end, _, name = after.partition(b"->")
         key = stored_key(args.database, before + element + (end if name else after))
         kind = keyspace.kind(key)
@@ -147,5 +146,5 @@ def _look_up(
             found = keyspace.items(key, kind).get(name)
         elif not name and kind and kind.is_string and (held := keyspace.get(key)):
             found = from_stored(held.value)
-    args.quota.spend(len(pattern) + len(found or b""))
+    args.meter.charge_bytes(len(pattern) + len(found or b""))
     return found

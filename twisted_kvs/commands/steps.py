@@ -19,44 +19,23 @@ from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.messages.requests import WRITES_MAX, Needs, Step
 from twisted_kvs.core.settings import LARGE_BYTES
 
-from .args import VISITS_MAX, Args
+from .args import Args
 from .command import RedisCall, Trait
 from .keyspace import Keyspace
+from .meter import BYTE_US, CALL_US, REQUEST_US, RunInParts, RunLater
 from .receipts import MustLeaveSite, handed_out
 from .replies import RedisError, Reply, Shape, Shaped, Status, pack_reply
-from .sequences.row_buffer import WRITE_VISITS, LongWalk, pack_internal
+from .sequences.row_buffer import WRITE_US, pack_internal
 from .store_view import Edit, StoreView
 from .table import KEY_COMMANDS, NODE_COMMANDS, SORTED, UNNAMED
 from .waiting import STILL_WAITING, WaitingRoom, WouldBlock
-from .workload import COMMAND_S, LongStep, MustDivide
 
-WORK_BYTES_MAX = 4 * 2**20
-"""
-The work budget of one request with Redis commands, in bytes read and replied.  When it
-is used up, the remaining commands of the request are not run.
-"""
-_VISIT_BYTES = 4 * WORK_BYTES_MAX // VISITS_MAX
-"""
-Converts CPU work to bytes for a request's work budget, ``WORK_BYTES_MAX``: each hash
-field or set member that a Redis command goes through counts as this many bytes.  A
-quarter of the CPU work that one command may do uses that budget up.
-"""
-DIVIDE = 0
-"""The result code by which a replica tells the client's node that a Redis command is
-too large to run atomically, and must be split into several smaller ones."""
+IN_PARTS = 0
+"""The outcome that tells the client's node to run a step in parts."""
 LEAVE_SITE = 1
 """The outcome code that tells the client's node to resend a command or transaction to
 the primary of the whole cluster, because it would pop elements (R43)."""
 _WITH_MERGES = {Needs.MERGES, Needs.WRITES}, {Needs.MERGES, Needs.READS}
-
-
-class LongRead(Exception):
-    """
-    A read-only Redis command that another node has forwarded with a short time limit
-    loads too many bytes to be answered in time, so the request gets no replies.
-
-    ``StoreView.siblings`` raises it.
-    """
 
 
 class StepPlan(Struct, frozen=True):
@@ -137,10 +116,9 @@ def run_steps(
     :returns: the packed outcome of each step that has run, and what they write.  An
         outcome is a list with the reply to each command, and then what scripts have
         published; None if a watched key has changed; or an error, and then the step
-        writes nothing.  ``DIVIDE`` or ``LEAVE_SITE`` is always the only outcome.
+        writes nothing.  ``IN_PARTS`` or ``LEAVE_SITE`` is always the only outcome.
     :raises ValueDamaged: if the first step should run at another replica.
-    :raises LongRead: if the store view raises it for the first step.
-    :raises LongStep: if the first step must run again in a later turn.
+    :raises RunLater: if the first step cannot run now.
     """
     outcomes: list[bytes] = []
     request, room = _Request(store_view, goes_on, {}), store_view.room
@@ -151,14 +129,12 @@ def run_steps(
             outcomes.append(
                 request.try_blocking(step, room) if step.wait else request.run(step)
             )
-        except _Full:
-            break  # The step runs again with the next request.
-        except (LongRead, LongStep, ValueDamaged):
+        except (RunLater, ValueDamaged):
             if outcomes:
-                break
+                break  # The step runs again with the next request.
             raise
-        except (MustDivide, MustLeaveSite) as error:
-            outcome = DIVIDE if isinstance(error, MustDivide) else LEAVE_SITE
+        except (RunInParts, MustLeaveSite) as error:
+            outcome = IN_PARTS if isinstance(error, RunInParts) else LEAVE_SITE
             return outcomes or [pack_reply(outcome)], request.edits
         request.may_refuse = True
         if room is not None and room.ready:
@@ -166,13 +142,6 @@ def run_steps(
         if not request.has_room():
             break
     return outcomes, request.edits
-
-
-class _Full(Exception):
-    """
-    Raised to put a Redis command or script off until a later request, because the
-    current one has used up its limit for written keys, or its work budget.
-    """
 
 
 class _Request(Struct):
@@ -184,14 +153,15 @@ class _Request(Struct):
     store_view: StoreView
     goes_on: Callable[[], bool]
     edits: dict[str, Edit]
-    size: int = 0
+    us: float = 0.0
+    """The work of the steps beyond their overhead, which ``goes_on`` limits."""
     may_refuse: bool = False
     """Whether a Redis command or transaction of this request has already run.  Only
     then may one that writes too many further keys be left to the next request, so each
     request makes progress."""
 
     def has_room(self) -> bool:
-        return self.size <= WORK_BYTES_MAX and self.goes_on()
+        return self.us <= REQUEST_US and self.goes_on()
 
     def run(self, step: Step) -> bytes:
         """
@@ -207,19 +177,16 @@ class _Request(Struct):
             outcome, more = _finish(step, keyspace, _run(step, keyspace))
             may_exceed = edits and len(edits) + len(more) > WRITES_MAX
             if may_exceed and self.may_refuse and len(edits.keys() | more) > WRITES_MAX:
-                raise _Full
+                raise RunLater
             edits.update(more)
             if room:
                 room.written(more)
         except ValueDamaged:
             raise
         except KVSError as error:
-            if keyspace.divisible and isinstance(error, LongWalk):
-                raise MustDivide from None
             outcome = error
-        packed = pack_reply(outcome)
-        self.size += len(packed) + keyspace.used.spent + keyspace.stored_bytes
-        self.size += _VISIT_BYTES * keyspace.used.visits
+        packed, meter = pack_reply(outcome), keyspace.meter
+        self.us += meter.us - meter.overhead_us + BYTE_US * len(packed)
         return packed
 
     def try_blocking(self, step: Step, room: WaitingRoom | None) -> bytes:
@@ -253,11 +220,11 @@ class _Request(Struct):
                     break
                 try:
                     if room.served and not self.has_room():
-                        raise _Full
+                        raise RunLater
                     room.serve(waiter, self.run(waiter.step))
                 except (WouldBlock, ValueDamaged):
                     continue
-                except _Full:
+                except RunLater:
                     room.ready[key] = None
                     return
 
@@ -275,7 +242,7 @@ def _finish(
     receipts = keyspace.receipts and handed_out(keyspace.receipts, replies)
     if not receipts:
         return replies, edits
-    keyspace.rows.charge(WRITE_VISITS * len(receipts))
+    keyspace.rows.charge(WRITE_US * len(receipts))
     edits.update({key: pack_internal(one) for key, one in receipts.items()})
     return Shaped(Shape.POPPED, [[*map(Status, receipts)], replies]), edits
 
@@ -285,19 +252,20 @@ def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
         if keyspace.has_changed(key, mark):
             return None
     replies: list[Reply] = []
-    keyspace.workload.add(COMMAND_S * len(step.commands))
+    meter = keyspace.meter
+    meter.charge_overhead(CALL_US * len(step.commands))
     for name, words, database in step.commands:
         command = KEY_COMMANDS.get(name.upper()) or NODE_COMMANDS.get(name.upper())
         if command is None:
             raise BadRequest(f"the replica does not know the command {name!r}")
         try:
-            limit, used = step.value_bytes_max, keyspace.used
-            args = Args(command.name, words, limit, used, database=database)
+            limit = step.value_bytes_max
+            args = Args(command.name, words, limit, meter, database=database)
             keyspace.begin(command)
             replies.append(command.run(keyspace, args))
         except RedisError as error:
             replies.append(error)
             if step.whole:
                 break
-        keyspace.end_command()
-    return replies + keyspace.messages
+        meter.end_command()
+    return replies + keyspace.scripts.messages

@@ -146,8 +146,3 @@ class StoreView:
     """The large string values in a request's SET and similar commands, each paired with
     its stored encoding.  The node encodes them beforehand in pieces, so that the
     commands do not block it for that."""
-
-    @property
-    def scripts_s(self) -> float:
-        """The CPU seconds that Lua scripts have used so far on this node."""
-        return self.lua.spent_s

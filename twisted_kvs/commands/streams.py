@@ -32,7 +32,7 @@ STREAM = ValueKind.STREAM
 ID_BYTES = 16
 _PART_MAX, _ID_MAX = 2**64 - 1, 2**128 - 1
 _ID = re.compile(rb"\+?([0-9]{1,60})(?:-\+?([0-9]{1,60}))?")
-_ENTRY_VISITS = 4
+_ENTRY_US = 2
 
 
 def parse_id(raw: bytes, sequence_number: int = 0) -> int:
@@ -191,7 +191,7 @@ def xdel(keyspace: Keyspace, args: Args) -> Reply:
     """XDEL: remove entries of a stream by their ids, and return how many."""
     stream = keyspace.changing(args.key(), STREAM)
     ids = dict.fromkeys(map(parse_id, args.rest() if stream.items else ()))
-    args.quota.visit(10 * _ENTRY_VISITS * len(ids))
+    args.meter.charge(10 * _ENTRY_US * len(ids))
     found = [entry for one in ids for entry in _between(stream, one, one)]
     stream.remove(found)
     return len(found)
@@ -212,8 +212,8 @@ def _entries(args: Args, found: Iterator[Element], count: int | None) -> list[Re
     entries: list[Reply] = []
     for one in islice(found, count):
         fields = decode(one.content)
-        args.quota.spend(len(one.content))
-        args.quota.visit(_ENTRY_VISITS + len(fields) // 2)
+        args.meter.charge_bytes(len(one.content))
+        args.meter.charge(_ENTRY_US + len(fields) // 4)
         entries.append([id_text(id_at(one.position)), fields])
     return entries
 

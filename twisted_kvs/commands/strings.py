@@ -21,7 +21,7 @@ _OF_GETEX = {**TIME_OPTIONS, b"PERSIST": 0}
 def _shown(args: Args, held: Held | None) -> bytes | None:
     if held is None:
         return None
-    args.quota.spend(len(held.value))
+    args.meter.charge_bytes(len(held.value))
     return from_stored(held.value)
 
 

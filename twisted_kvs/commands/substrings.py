@@ -13,9 +13,9 @@ from .keyspace import Keyspace
 from .replies import RedisError, Reply
 from .store_view import Held
 
-_COPIED_BYTES, _CONVERTED_BYTES = 8192, 1024
-"""How many bytes of a string cost one visit (the unit of a command's CPU quota): if
-they are only copied, and if they are converted from or to JSON text."""
+_COPIED_PER_US, _CONVERTED_PER_US = 16_384, 2048
+"""The bytes of a string that are copied in a microsecond, and those that are converted
+from or to JSON text."""
 _EMPTY = Held(b'""')
 
 
@@ -35,7 +35,7 @@ class StringParts:
         self._keyspace, self._key, self._held = keyspace, key, held or _EMPTY
         self.exists = held is not None
         if not is_binary(self._held.value):
-            keyspace.used.visit(len(self._held.value) // _CONVERTED_BYTES)
+            keyspace.meter.charge(len(self._held.value) // _CONVERTED_PER_US)
         self.content = content_view(self._held.value)
         """The bytes of the Redis string value, as a client sees them; empty if the key
         does not exist."""
@@ -51,8 +51,8 @@ class StringParts:
         old, (value, expires), end = self.content, self._held, offset + len(part)
         check_size(end, max(bytes_max, len(old)))
         length = max(end, len(old))
-        self._keyspace.used.visit(length // _COPIED_BYTES)
-        self._keyspace.used.spend(length - len(old))
+        self._keyspace.meter.charge(length // _COPIED_PER_US)
+        self._keyspace.meter.charge_bytes(length - len(old))
         parts = old[:offset], bytes(max(offset - len(old), 0)), part, old[end:]
         if is_binary(value):
             value = b"".join([value[: len(value) - len(old)], *parts])
@@ -83,7 +83,7 @@ def getrange(keyspace: Keyspace, args: Args) -> Reply:
     if last < first < 0:
         return b""
     wanted = span(first, last, len(content))
-    args.quota.spend(len(wanted))
+    args.meter.charge_bytes(len(wanted))
     return bytes(content[wanted.start : wanted.stop])
 
 

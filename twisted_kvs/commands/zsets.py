@@ -13,6 +13,7 @@ from twisted_kvs.core.crdt.numbers import spell_score
 from .args import SYNTAX, Args
 from .floats import score, scores, texts_of
 from .keyspace import Keyspace
+from .meter import ITEM_US
 from .replies import RedisError, Reply
 
 ZSET = ValueKind.ZSET
@@ -31,7 +32,7 @@ def zadd(keyspace: Keyspace, args: Args) -> Reply:
         return _increment(keyspace.draft(key, ZSET), words[1], amount, flags)
     given = zip(words[1::2], scores(words[::2]), strict=True)
     draft = keyspace.draft(key, ZSET)
-    args.quota.visit(len(words) // 2 * (2 if flags else 1))
+    args.meter.charge(ITEM_US * (len(words) // 2) * (2 if flags else 1))
     before = len(draft.state.items)
     written, changed = _allowed(draft, given, flags) if flags else (dict(given), 0)
     if written:
@@ -111,7 +112,7 @@ def zincrby(keyspace: Keyspace, args: Args) -> Reply:
 def zmscore(keyspace: Keyspace, args: Args) -> list[Reply]:
     """ZMSCORE: return the scores of several members of a sorted set."""
     items = keyspace.items(args.key(), ZSET)
-    args.quota.visit(len(args))
+    args.meter.charge(ITEM_US * len(args))
     return [float(items[name]) if name in items else None for name in args.rest()]
 
 

@@ -17,7 +17,8 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.turn_budget import TURN_BUDGET_S
 from twisted_kvs.commands.excerpts import Excerpt, is_sequence, read_first
 from twisted_kvs.commands.keyspace import Keyspace
-from twisted_kvs.commands.steps import WORK_BYTES_MAX, LongRead, run_steps
+from twisted_kvs.commands.meter import BYTE_US, REQUEST_US, RunLater
+from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.commands.store_view import Lua, StoreView
 from twisted_kvs.core.causality import Dot, Name, covers, join
 from twisted_kvs.core.crdt.contents import kind_of
@@ -106,24 +107,24 @@ class Lookups:
 
         :raises ValueDamaged: if a value is damaged here; another replica should be
             asked.
-        :raises LongStep: if the commands must run again in a later turn.
+        :raises RunLater: if the commands must run again in a later turn.
         """
         replica, (vector, lamport) = self._replica_set.replica, request.payload
         looked: dict[str, Antichain] = {}
         examined: list[Antichain] = []
         named = request.keys
         hurried = request.asker_left is not None and not request.options.patient
-        room = WORK_BYTES_MAX if hurried else math.inf
+        left_us = REQUEST_US if hurried else math.inf
 
         def siblings(key: str) -> Antichain:
-            nonlocal room
+            nonlocal left_us
             if key not in looked:
                 if len(looked) % _KEYS_AHEAD == 1:
                     replica.antichains.prepare(named[len(looked) :][:_KEYS_AHEAD])
                 looked[key] = replica.antichains.durable(key)
-                room -= sum([len(version.value or b"") for version in looked[key]])
-            if room < 0:
-                raise LongRead
+                left_us -= BYTE_US * sum([len(one.value or b"") for one in looked[key]])
+            if left_us < 0:
+                raise RunLater
             return looked[key]
 
         def noted(keys: Iterator[_Found]) -> Iterator[_Found]:
@@ -151,7 +152,9 @@ class Lookups:
             upto = join_upto([*looked.values(), *examined])
             if not request.options.steps:
                 upto = replica.durable.closed  # A barrier asks what this node has.
-        except LongRead:
+        except RunLater:
+            if left_us >= 0:
+                raise
             # The replica that then runs the commands shows at least this node's state.
             replies, upto = [], replica.durable.closed
         seen = replica.seen((), Payload(join(vector, upto), lamport))

@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.excerpts import is_sequence
-from twisted_kvs.commands.workload import LongStep
+from twisted_kvs.commands.meter import RunLater
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.errors import (
     Overloaded,
@@ -324,7 +324,7 @@ class ReadRequests:
         while request.operation is Operation.QUERY:
             try:
                 return self._flagged(self._lookups.query(request))
-            except LongStep:
+            except RunLater:
                 await self._lookups.wait_for_turn(request)
         found = self._list(request)
         for _ in range(RELISTS_MAX):

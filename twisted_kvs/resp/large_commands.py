@@ -15,11 +15,12 @@ from typing import cast
 from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
-from twisted_kvs.commands.args import QUOTA_BYTES, Quota, wrong_count
+from twisted_kvs.commands.args import wrong_count
 from twisted_kvs.commands.command import RedisCall, Trait
 from twisted_kvs.commands.lists import checked
+from twisted_kvs.commands.meter import BYTES_MAX, Meter
 from twisted_kvs.commands.replies import Encoded, Reply
-from twisted_kvs.commands.steps import DIVIDE, StepPlan, plan
+from twisted_kvs.commands.steps import IN_PARTS, StepPlan, plan
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.requests import WRITES_MAX
 
@@ -43,7 +44,7 @@ def is_long(call: RedisCall) -> bool:
 def _exceeds_message(call: RedisCall) -> bool:
     """Return whether a command sets strings that may not fit into one peer message."""
     keys = call.command.keys
-    return bool(keys and keys.value) and sum(map(len, call.words)) > QUOTA_BYTES
+    return bool(keys and keys.value) and sum(map(len, call.words)) > BYTES_MAX
 
 
 async def run_whole_or_in_parts(client: RedisClient, call: RedisCall) -> Reply:
@@ -70,7 +71,7 @@ async def run_in_parts(client: RedisClient, call: RedisCall) -> Reply:
         while width > 1 and args:
             args.take()
             args.value()
-    count, texts, quota = 0, list[bytes](), Quota()
+    count, texts, meter = 0, list[bytes](), Meter()
     reply: Reply = 0
     for part in _divide(call, WRITES_MAX * width):
         step_keys = 1 if _exceeds_message(part) else STEP_KEYS
@@ -85,7 +86,7 @@ async def run_in_parts(client: RedisClient, call: RedisCall) -> Reply:
             for reply in replies:
                 if isinstance(reply, list):
                     texts.append(b"".join([encode(v, client.protocol) for v in reply]))
-                    quota.spend(len(texts[-1]))
+                    meter.charge_bytes(len(texts[-1]))
                 count += reply if isinstance(reply, int) else 0
     if texts:
         return Encoded(b"*%d\r\n%b" % (len(call.words), b"".join(texts)))
@@ -109,7 +110,7 @@ async def _push(client: RedisClient, call: RedisCall) -> Reply:
 async def _read_list(client: RedisClient, call: RedisCall) -> Reply:
     """Run LRANGE page by page; pushes and pops meanwhile do not shift its range."""
     key, *indexes = call.words
-    cursor, count, texts, quota = b":".join(indexes), 0, list[bytes](), Quota()
+    cursor, count, texts, meter = b":".join(indexes), 0, list[bytes](), Meter()
     while cursor != b"0":
         # One page in each turn of the reactor.
         await deferLater(client.shared.node.runtime.clock, 0)
@@ -118,7 +119,7 @@ async def _read_list(client: RedisClient, call: RedisCall) -> Reply:
         [reply] = await run_some(client, [plan([page], {}, client.token())])
         cursor, elements = cast("tuple[bytes, list[bytes]]", reply)
         texts.append(b"".join([encode(one, client.protocol) for one in elements]))
-        quota.spend(len(texts[-1]))
+        meter.charge_bytes(len(texts[-1]))
         count += len(elements)
     return Encoded(b"*%d\r\n%b" % (count, b"".join(texts)))
 
@@ -143,7 +144,7 @@ async def run_some(client: RedisClient, plans: Sequence[StepPlan]) -> list[Reply
         if not batch.add(StepBatch.of(one)):
             break
     for outcome in await client.run(batch):
-        if outcome == DIVIDE:
+        if outcome == IN_PARTS:
             break
         reply = outcome[0] if isinstance(outcome, list) else outcome
         if isinstance(reply, KVSError):

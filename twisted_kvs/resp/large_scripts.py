@@ -15,13 +15,12 @@ from contextlib import closing
 
 from twisted.internet.task import deferLater
 
-from twisted_kvs.commands.args import Quota
 from twisted_kvs.commands.command import RedisCall
+from twisted_kvs.commands.meter import KEY_US, Meter
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.commands.scripts.conversions import from_lua, to_lua
 from twisted_kvs.commands.scripts.evaluation import read_request
 from twisted_kvs.commands.steps import plan
-from twisted_kvs.commands.workload import KEY_S
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.messages.requests import LISTED_MAX
 from twisted_kvs.lua.process import LuaProcess
@@ -89,7 +88,7 @@ class _LargeScript:
                 request, self._call, self._client.shared.turn.keep
             )
         self._expect(b"0")
-        reply = from_lua(result, Quota())
+        reply = from_lua(result, Meter())
         await self._flush.delete(self._deleted)
         return reply
 
@@ -127,8 +126,8 @@ class _LargeScript:
             raise _NotDivisible from None
         marks = self._flush.marks(entries)
         new = [name for name in marks if name not in self._listed]
-        args.quota.spend(sum(map(len, new)))
-        self._lua.extend(KEY_S * (1 + len(new)))
+        args.meter.charge_bytes(sum(map(len, new)))
+        self._lua.extend(KEY_US * (1 + len(new)) / 1e6)
         self._listed |= marks
         self._pages += 1
         if len(self._listed) > FOUND_MAX or self._pages > PAGES_MAX:

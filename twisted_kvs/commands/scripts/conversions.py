@@ -7,7 +7,7 @@ A value of Lua is a number, bytes, a boolean, None, or a table: a list or a dict
 
 from __future__ import annotations
 
-from twisted_kvs.commands.args import VISITS_MAX, Quota
+from twisted_kvs.commands.meter import COMMAND_US_MAX, Meter
 from twisted_kvs.commands.replies import (
     RedisError,
     Reply,
@@ -19,9 +19,8 @@ from twisted_kvs.commands.replies import (
 from twisted_kvs.core.errors import TooLarge
 
 _ONE_LINE = bytes.maketrans(b"\r\n", b"  ")
-_VISITS = 4
-"""The cost of converting one item of a Lua script's result to a Redis reply, in visits
-(the unit of a command's CPU quota)."""
+_CONVERTED_US = 2
+"""The cost of converting one item of a script's result."""
 
 
 def to_lua(reply: Reply, protocol: int) -> object:
@@ -57,33 +56,31 @@ def to_lua(reply: Reply, protocol: int) -> object:
     return None if protocol == 3 else False
 
 
-def from_lua(value: object, quota: Quota) -> Reply:
+def from_lua(value: object, meter: Meter) -> Reply:
     """
     Convert the Lua value that a script has returned to a Redis reply.
 
-    :raises TooLarge: if it exceeds the quota.
+    :raises TooLarge: if it exceeds a limit of the meter.
     """
     if value is False:
         return None
     if isinstance(value, bytes):
-        quota.spend(len(value))
+        meter.charge_bytes(len(value))
         return value
     if isinstance(value, int):
         return value
     if isinstance(value, list):
-        if _VISITS * len(value) > VISITS_MAX:
-            raise TooLarge(
-                f"the limit for the result of a script is {VISITS_MAX // _VISITS} items"
-            )
-        quota.visit(_VISITS * len(value))
-        return [from_lua(item, quota) for item in value]
+        if len(value) > (most := COMMAND_US_MAX // _CONVERTED_US):
+            raise TooLarge(f"the limit for the result of a script is {most} items")
+        meter.charge(_CONVERTED_US * len(value))
+        return [from_lua(item, meter) for item in value]
     assert isinstance(value, dict), value
     [(kind, content)] = value.items()
     if kind == b"double":
         return float(content)
     if kind == b"boolean":
         return Shaped(Shape.BOOLEAN, [int(content)])
-    match kind, from_lua(content, quota):
+    match kind, from_lua(content, meter):
         case b"err", bytes(text):
             return RedisError(text.decode(errors="replace"))
         case b"ok", bytes(text):

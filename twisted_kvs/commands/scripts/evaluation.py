@@ -15,9 +15,7 @@ from twisted_kvs.commands.command import Command, Trait
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.refusals import REASONS, unknown
 from twisted_kvs.commands.replies import RedisError, Reply
-from twisted_kvs.commands.workload import MustDivide
-from twisted_kvs.core.errors import BadRequest, Overloaded, TooLarge
-from twisted_kvs.core.messages.requests import WRITES_MAX
+from twisted_kvs.core.errors import BadRequest
 
 from .conversions import from_lua, to_lua
 from .extras import EXTRAS
@@ -31,17 +29,14 @@ def evaluate(
 ) -> Reply:
     """EVAL, EVAL_RO: run a Lua script, which may use keys that it has not declared."""
     request, script_writes = read_request(args)
-    may_write, workload = may_write and script_writes, keyspace.workload
-    # Large values or lists are no reason to divide a script.
-    workload.only_flushes, keyspace.divisible = keyspace.divisible and may_write, False
+    may_write, scripts = may_write and script_writes, keyspace.scripts
     refusals: set[str] = set()
 
     def call(words: list[bytes], protocol: int) -> object:
         reply: Reply
         name = words[0].upper()
         entry = commands.get(name) or EXTRAS.get(name)
-        if entry is None or Trait.FLUSHES not in entry.traits:
-            workload.only_flushes = False
+        scripts.begin_call(flushes=entry is not None and Trait.FLUSHES in entry.traits)
         try:
             command = _checked(entry, words, may_write=may_write)
             inner = args.of(command.name, words[1:])
@@ -52,16 +47,10 @@ def evaluate(
             reply = error
             if name in REASONS:
                 refusals.add(str(error))
-        keyspace.end_command()
+        scripts.end_call()
         return to_lua(reply, protocol)
 
-    try:
-        returned = keyspace.run_script(request, call)
-    except (TooLarge, Overloaded):
-        if workload.only_flushes and workload.examined > WRITES_MAX:
-            raise MustDivide from None
-        raise
-    result = from_lua(returned, args.quota)
+    result = from_lua(scripts.run(request, call, may_write=may_write), args.meter)
     if isinstance(result, RedisError) and str(result).startswith(tuple(refusals)):
         # The script was written for Redis, where it would not have stopped halfway.
         raise BadRequest(str(result).removeprefix("ERR "))

@@ -51,9 +51,9 @@ def _find(keyspace: Keyspace, database: int, pattern: bytes) -> list[bytes]:
 
     def choose(keys: list[str]) -> list[str]:
         compared = sum(map(len, keys)) * tried // _COMPARED_PER_KEY
-        keyspace.workload.search(examined=max(len(keys), compared))
+        keyspace.scripts.charge_search(examined=max(len(keys), compared))
         chosen = [k for k in keys if text in k and matches(database_and_name(k)[1])]
-        keyspace.workload.search(matched=len(chosen))
+        keyspace.scripts.charge_search(matched=len(chosen))
         return chosen
 
     found = [key for prefix in prefixes for key in keyspace.keys(prefix, choose)]

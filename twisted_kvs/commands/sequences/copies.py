@@ -11,7 +11,7 @@ from twisted_kvs.core.crdt.positions import INLINE, LAST_ID
 
 from .sequence import SequenceDraft, SequenceView
 
-_COPY_VISITS = 3
+_COPY_US = 1.5
 
 
 def copy_out(sequence: SequenceView) -> Items:
@@ -19,7 +19,7 @@ def copy_out(sequence: SequenceView) -> Items:
     Return all elements of a list or stream as the items of one self-contained value, to
     copy them to another key.
     """
-    sequence.charge(_COPY_VISITS * len(sequence))
+    sequence.charge(_COPY_US * len(sequence))
     items = {INLINE + one.position: one.content for one in sequence.walk()}
     if LAST_ID in sequence.items:
         items[LAST_ID] = sequence.items[LAST_ID]

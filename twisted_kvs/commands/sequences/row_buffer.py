@@ -11,16 +11,16 @@ from typing import TypeAlias
 
 import msgspec
 
-from twisted_kvs.commands.args import Quota
+from twisted_kvs.commands.meter import Meter
 from twisted_kvs.commands.store_view import SEALED, Edit, Held, StoreView
 from twisted_kvs.core.errors import TooLarge, ValueDamaged
 from twisted_kvs.core.rows import INTERNAL_VALUE
 from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX
 from twisted_kvs.core.versions import has_any_value
 
-READ_VISITS, WRITE_VISITS, BYTES_PER_VISIT = 30, 140, 80
-"""The cost, in visits of a command's work quota, of reading and of writing a row (a
-stored chunk of list elements), and the bytes read that cost one more visit."""
+READ_US, WRITE_US, _BYTES_PER_US = 15, 70, 160
+"""The cost of reading and of writing a row, and its bytes that are read in a further
+microsecond."""
 SEALS_MAX = 100
 """Limit for the emptied rows (stored chunks of list elements) that a command deletes
 itself; the background sweeper deletes the others."""
@@ -29,13 +29,11 @@ Row: TypeAlias = dict[int, tuple[bytes, int, bytes]]
 """A row, one stored chunk of a list or stream.  It maps each element's number to its
 position in the list, the timestamp of its last LSET, and its content."""
 _decode = msgspec.msgpack.Decoder(Row).decode
-
-
-class LongWalk(TooLarge):
-    """
-    A Redis command goes through more list or stream elements than its work quota
-    allows; the quota keeps one command from blocking the node's event loop.
-    """
+_TOO_MANY = (
+    "this goes through too many elements of a list or stream at once; the limit for "
+    "one command is about 20,000 short ones, 3,000 of 1 kB or 8 MB of large ones, and "
+    "a quarter of that if they are changed"
+)
 
 
 def pack_internal(content: object) -> Edit:
@@ -59,7 +57,7 @@ class RowBuffer:
     """
 
     def __init__(
-        self, store_view: StoreView, earlier: Mapping[str, Edit], quota: Quota
+        self, store_view: StoreView, earlier: Mapping[str, Edit], meter: Meter
     ) -> None:
         """
         Create an empty buffer for the stored chunks (rows) of lists and streams.
@@ -67,24 +65,14 @@ class RowBuffer:
         :param earlier: the buffered writes of earlier Redis commands of the same
             request; reads prefer them to the store.
         """
-        self.store_view, self._earlier, self._quota = store_view, earlier, quota
+        self.store_view, self._earlier, self._meter = store_view, earlier, meter
         self._rows: dict[str, Row] = {}
         self._changed: dict[str, Row] = {}
         self.seals_left = SEALS_MAX
 
-    def charge(self, visits: int) -> None:
-        """
-        Charge work on list or stream elements to the command's quota; raise
-        ``LongWalk`` if the quota is used up.
-        """
-        try:
-            self._quota.visit(visits)
-        except TooLarge:
-            raise LongWalk(
-                "this goes through too many elements of a list or stream at once; the "
-                "limit for one command is about 20,000 short ones, 3,000 of 1 kB or "
-                "8 MB of large ones, and a quarter of that if they are changed"
-            ) from None
+    def charge(self, us: float) -> None:
+        """Charge work on elements, whose refusal names the limits for lists."""
+        self._meter.charge(us, _TOO_MANY)
 
     def values(self, key: str) -> list[bytes]:
         """
@@ -99,7 +87,7 @@ class RowBuffer:
             raise ValueDamaged("a value is damaged on the disk of this node")
         # The largest elements must stay usable, also where several lanes are compared.
         size = sum(map(len, values))
-        self.charge(READ_VISITS + min(size // BYTES_PER_VISIT, 100 + size // 2000))
+        self.charge(READ_US + min(size // _BYTES_PER_US, 50 + size // 4000))
         return [value[1:] for value in values]
 
     def read(self, key: str) -> Row:
@@ -121,7 +109,7 @@ class RowBuffer:
         place; ``finish`` writes it.
         """
         if key not in self._changed:
-            self.charge(WRITE_VISITS)
+            self.charge(WRITE_US)
             self._changed[key] = self.read(key)
         return self._changed[key]
 
@@ -141,7 +129,7 @@ class RowBuffer:
         buffered = chain(self._earlier, self._changed)
         found = [key for key in buffered if key >= first and key.startswith(prefix)]
         for key, siblings in self.store_view.listed(first):
-            self.charge(READ_VISITS // 3)
+            self.charge(READ_US // 3)
             if not key.startswith(prefix):
                 break
             if has_any_value(siblings):

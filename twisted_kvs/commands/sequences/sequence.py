@@ -41,7 +41,7 @@ from twisted_kvs.core.rows import rows_of
 
 from .row_buffer import RowBuffer
 from .tracks import (
-    WALK_VISITS,
+    WALK_US,
     Element,
     ElementMissing,
     LaneTrack,
@@ -64,7 +64,7 @@ _PROBED_MAX = 8
 """Before a list's length is counted, one element is read from each of at most this many
 lanes (per-process logs of pushes).  That finds lanes whose stored elements are gone, as
 when an old disk has brought back a deleted list."""
-_PUSH_VISITS, _CUT_VISITS = 12, 30
+_PUSH_US, _CUT_US = 6, 15
 
 _T = TypeVar("_T")
 
@@ -93,7 +93,7 @@ class SequenceView:
         number."""
         self._known_tracks: list[Track] | None = None
         gaps = sum([len(lane.runs) for lane in self._lanes.values()])
-        rows.charge(len(items) // 4 + gaps // 16)
+        rows.charge(len(items) // 8 + gaps // 32)
 
     def _lane_tracks(self) -> list[LaneTrack]:
         runs = {name: lane.runs for name, lane in self._lanes.items()}
@@ -234,7 +234,7 @@ class SequenceDraft(SequenceView):
 
     def push(self, contents: list[bytes], *, left: bool) -> bytes:
         """Add elements to one end of a list, one by one; return the last position."""
-        self._rows.charge(_PUSH_VISITS * len(contents))
+        self._rows.charge(_PUSH_US * len(contents))
         distance, position = outermost(self.edges()), b""
         for content in contents:
             tag = self.draft.new_tag()
@@ -247,7 +247,7 @@ class SequenceDraft(SequenceView):
     def extend(self, entries: Iterable[tuple[bytes, bytes]]) -> None:
         """Add entries to a stream, given their ascending ids and their contents."""
         for entry_id, content in entries:
-            self._rows.charge(_PUSH_VISITS)
+            self._rows.charge(_PUSH_US)
             tag = self.draft.new_tag()
             self._append(entry_id + tag, content, tag, left=False)
         self._store()
@@ -304,7 +304,7 @@ class SequenceDraft(SequenceView):
 
     def remove(self, elements: list[Element]) -> None:
         """Remove the given elements, as ``walk`` yields them, from a list or stream."""
-        self._rows.charge(WALK_VISITS * len(elements))
+        self._rows.charge(WALK_US * len(elements))
         stored = sorted([(one.lane, one.number) for one in elements if one.lane])
         start = None
         for (name, number), following in zip_longest(stored, stored[1:]):
@@ -338,7 +338,7 @@ class SequenceDraft(SequenceView):
         """
         self.draft.new_tag()
         lane, first = self._lanes[name], row_numbers(name, start)
-        self._rows.charge(_CUT_VISITS + len(lane.runs) // 128)
+        self._rows.charge(_CUT_US + len(lane.runs) // 256)
         before, lane.runs = lane.runs, without(lane.runs, start, stop)
         rows = range(first.start, stop, len(first))
         for number in islice(rows, max(self._rows.seals_left, 0)):

@@ -21,12 +21,11 @@ from twisted_kvs.core.crdt.lanes import Runs, grows_left, row_name, row_numbers
 
 from .row_buffer import Row, RowBuffer
 
-WALK_VISITS, _SEEK_VISITS = 2, 11
-"""The cost, in visits of a command's work quota, of iterating over one list element,
-and of skipping a gap or moving to the next stored chunk (row)."""
-_LARGE_BYTES_PER_VISIT, _LARGE_VISITS_MAX = 128, 20_000
-"""Iterating over a large list element, one that is stored alone, costs one extra visit
-(the unit of a command's CPU quota) per this many bytes, up to this many visits."""
+WALK_US, _SEEK_US = 1, 5.5
+"""The cost of going through one element, and of skipping a gap or moving to the next
+row."""
+_LARGE_BYTES_PER_US, _LARGE_US_MAX = 256, 10_000
+"""The further cost of an element that has a row of its own."""
 
 
 class Element(Struct, frozen=True, order=True, gc=False):
@@ -115,10 +114,10 @@ class LaneTrack:
                     raise ElementMissing(self, number)
                 yield Element(entry[0], entry[2], name, number)
             left -= len(numbers)
-            self._rows.charge(_SEEK_VISITS + WALK_VISITS * len(numbers))
+            self._rows.charge(_SEEK_US + WALK_US * len(numbers))
             if len(shared) == 1:
-                visits = len(row[first][2]) // _LARGE_BYTES_PER_VISIT
-                self._rows.charge(min(visits, _LARGE_VISITS_MAX))
+                us = len(row[first][2]) // _LARGE_BYTES_PER_US
+                self._rows.charge(min(us, _LARGE_US_MAX))
 
 
 Track: TypeAlias = LaneTrack | list[Element]

@@ -20,9 +20,9 @@ from twisted.python.failure import Failure
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.excerpts import write_excerpts
+from twisted_kvs.commands.meter import KEY_US, Meter, RunLater
 from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.commands.store_view import Lua, StoreView
-from twisted_kvs.commands.workload import KEY_S, LongStep, Workload
 from twisted_kvs.core.causality import (
     EMPTY,
     VersionVector,
@@ -161,7 +161,7 @@ class WriteExecutor:
             done += 1
             try:
                 self._execute(request, result)
-            except LongStep:
+            except RunLater:
                 done -= 1
                 break
             except Exception:
@@ -437,7 +437,7 @@ class WriteExecutor:
         store_view = self._store_view(request, batch)
         if len(request.writes) > WRITES_MAX:
             # Else a long transaction would run in part before it is announced.
-            Workload(store_view.may_block).add(KEY_S * len(request.writes))
+            Meter(store_view.may_block).charge_overhead(KEY_US * len(request.writes))
             antichains = self._replica_set.replica.antichains
             store_view.siblings = antichains.reading_ahead(request.keys)
         goes_on = self._runtime.turn.piece()

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 from twisted.internet.task import deferLater
 
-from twisted_kvs.commands.args import SYNTAX, Args, Quota, cursor_of, integer
+from twisted_kvs.commands.args import SYNTAX, Args, cursor_of, integer
 from twisted_kvs.commands.globs import Matcher, fixed_bytes, matcher
 from twisted_kvs.commands.replies import OK, Encoded, RedisError, Reply
 from twisted_kvs.core.crdt.contents import kind_of
@@ -156,13 +156,13 @@ async def _walk(
 
 async def keys(client: RedisClient, args: Args) -> Reply:
     """KEYS: return all keys that match a pattern."""
-    pattern, found, quota = args.take(), list[bytes](), Quota()
+    pattern, found = args.take(), list[bytes]()
     matches, count = matcher(pattern), 0
 
     async def take(entries: list[Entry]) -> None:
         nonlocal count
         names = _names(await _matching(client, entries, matches))
-        quota.spend(sum(map(len, names)))
+        args.meter.charge_bytes(sum(map(len, names)))
         found.append(b"".join([encode(name, client.protocol) for name in names]))
         count += len(names)
         if count > LISTED_KEYS_MAX:

@@ -8,8 +8,9 @@ from contextlib import suppress
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, ensureDeferred
 
-from twisted_kvs.commands.args import Args, Quota, database_of
+from twisted_kvs.commands.args import Args, database_of
 from twisted_kvs.commands.command import RedisCall, Runs
+from twisted_kvs.commands.meter import check_bytes
 from twisted_kvs.commands.replies import OK, Encoded, NoArray, RedisError, Reply
 from twisted_kvs.core.databases import NAME_BYTES_MAX
 from twisted_kvs.core.errors import KVSError, TooLarge
@@ -95,12 +96,12 @@ async def execute(client: RedisClient, args: Args) -> Reply:
         raise RedisError("EXECABORT Transaction discarded because of previous errors.")
     replies: list[Reply] = []
     sent: dict[int, Deferred[Reply]] = {}
-    quota = Quota()
+    size = 0
     for part in _parts(queue):
         calls = [call for call in part if call.command.keys]
         failed: KVSError | None = None
         try:
-            quota.check()
+            check_bytes(size)
             outcome = await client.run_step(calls, None if replies else watched)
         except KVSError as error:
             if not replies:
@@ -116,13 +117,13 @@ async def execute(client: RedisClient, args: Args) -> Reply:
                 continue
             await client.shared.turn.keep()
             if not call.command.keys and call.command.run is not publish:
-                reply = await _without_keys(client, call, quota)
+                reply = await _without_keys(client, call, size)
             elif not call.command.keys and failed is None:
                 # All messages wait for the other nodes together.
-                sent[len(replies)] = ensureDeferred(_without_keys(client, call, quota))
+                sent[len(replies)] = ensureDeferred(_without_keys(client, call, size))
             wire = encode(reply, client.protocol)
             replies.append(Encoded(wire))
-            quota.spent += len(wire)
+            size += len(wire)
     for place, count in sent.items():
         replies[place] = await count
     return replies
@@ -137,10 +138,10 @@ def _parts(queue: list[RedisCall]) -> list[list[RedisCall]]:
     return parts
 
 
-async def _without_keys(client: RedisClient, call: RedisCall, quota: Quota) -> Reply:
-    """Run a command without keys as a part of a transaction."""
+async def _without_keys(client: RedisClient, call: RedisCall, size: int) -> Reply:
+    """Run a command without keys in a transaction that has replied ``size`` bytes."""
     try:
-        quota.check()
+        check_bytes(size)
         if Runs.WAITING in call.command.runs:
             name = call.command.name.upper()
             raise RedisError(f"ERR {name} is not possible in MULTI")
