@@ -34,7 +34,7 @@ PARTITIONED = (
     Cause.SPLIT,
     Cause.LAST_REPLICA_STOPS,
 )
-"""The faults that the guarantees count as a partition."""
+"""The faults that the guarantees count as a partition or a node failure."""
 
 TWO_WINNERS = (
     *PARTITIONED,
