@@ -33,6 +33,7 @@ from twisted_kvs.web.port import connection as http_connection
 from twisted_kvs.web.port import readers
 
 from .pages import PROJECT
+from .resp.redis_case import OneNodeCase
 
 ROW = re.compile(r"^\| (.+?) \| (\d[\d,.]*) ?(KiB|MiB|ms)?", re.MULTILINE)
 """What is limited, and the number and the unit with which the next cell begins."""
@@ -140,3 +141,22 @@ class LimitsPageTests(SynchronousTestCase):
             if shown.get(what) != limit
         }
         self.assertEqual(wrong, {})
+
+
+class SafeLengthTests(OneNodeCase):
+    """The page's length for lists and streams is safe for the costliest commands."""
+
+    def test_commands(self) -> None:
+        """None refuses 1,000 elements, or fewer and larger ones, of 500 kB together."""
+        for count in 1000, 50, 5:
+            element = b"x" * (500_000 // count)
+            self.ask("DEL", "list", "stream")
+            self.assertEqual(self.ask("RPUSH", "list", *[element] * count), count)
+            for _ in range(count):
+                self.ask("XADD", "stream", "*", "f", element[1:])
+            for key in "list", "stream":
+                self.assertEqual(self.ask("COPY", key, "copy", "REPLACE"), 1)
+                self.assertEqual(self.ask("RENAMENX", "copy", "renamed"), 1)
+                self.assertEqual(self.ask("DEL", "renamed"), 1)
+            self.assertEqual(self.ask("SORT", "list", "ALPHA", "STORE", "to"), count)
+            self.assertEqual(self.ask("LREM", "list", 0, element), count)
