@@ -45,7 +45,7 @@ from . import (
     watching,
     writes,
 )
-from .observing import file_system, machine_cpu_s, machine_line
+from .observing import machine_cpu_s, machine_line, system_line
 from .processes import NotInstalled, RunFailed, Sandbox
 from .report import Row, as_json, table, without
 from .wire import BrokenAnswer
@@ -87,7 +87,7 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         prog="python -m bench", description="Measure a node and a cluster on loopback."
     )
     parser.add_argument(
-        "--quick", action="store_true", help="smaller numbers, about three minutes"
+        "--quick", action="store_true", help="smaller numbers, about six minutes"
     )
     parser.add_argument(
         "--large",
@@ -96,9 +96,11 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     )
     parser.add_argument(
         "--only",
-        action="append",
+        action="extend",
+        nargs="+",
         choices=sorted([*MEASUREMENTS, "sites"]),
-        help="only this measurement; may be given again",
+        metavar="NAME",
+        help="only these measurements: %(choices)s",
     )
     parser.add_argument(
         "--against",
@@ -155,9 +157,10 @@ def main() -> int:
     signal.signal(signal.SIGTERM, _end)
     signal.signal(signal.SIGHUP, _end)
     directory = options.directory.resolve()
-    machine = f"{machine_line()}, stores on {file_system(directory)}"
+    machine, system = machine_line(directory), system_line()
     began, busy = time.monotonic(), machine_cpu_s()
     rows: list[Row] = []
+    finished: list[str] = []
     failed = False
     try:
         for name, module, plan in _chosen(options):
@@ -165,6 +168,7 @@ def main() -> int:
             try:
                 with Sandbox(parent=directory) as sandbox:
                     rows += module.measure(sandbox, plan)
+                finished.append(name)
             except NotInstalled as error:
                 rows.append(without(name, f"other rows of {name}", str(error)))
             except (RunFailed, BrokenAnswer, OSError) as error:
@@ -180,9 +184,17 @@ def main() -> int:
         f"{max(others, 0):.2f} of the machine's {os.cpu_count()} cores"
     )
     print(table(rows))
-    print(f"\n{machine}\n{run}")
+    print(f"\n{machine}\n{system}\n{run}")
     if options.json:
-        found = {"machine": machine, "run": run, "rows": as_json(rows)}
+        found = {
+            "date": time.strftime("%Y-%m-%d"),
+            "machine": machine,
+            "system": system,
+            "run": run,
+            "quick": options.quick,
+            "measurements": finished,
+            "rows": as_json(rows),
+        }
         options.json.write_text(json.dumps(found, indent=2) + "\n")
     return int(failed)
 

@@ -56,6 +56,7 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         unit=" points",
         at_least=-5,
         besides=f"{ours:.1f} % with {own_keys} keys against {theirs:.1f} % with {keys}",
+        samples={"percent": ours, "redis_percent": theirs},
     )
     roomy = _start(sandbox, 2**40)
     for connections, together in (1, 1), (32, 1), (32, 16):

@@ -61,6 +61,7 @@ def _rows(nodes: list[Node], plan: Plan) -> Iterator[Row]:
         median(writing.result()),
         unit=" ms",
         besides=f"{spent_ms:.0f} ms of CPU at its node, which has {memory:.0f} MiB",
+        samples={"memory_mib": memory},
     )
     for name, asking in others.items():
         waits = sorted(asking.result())
@@ -71,6 +72,7 @@ def _rows(nodes: list[Node], plan: Plan) -> Iterator[Row]:
             unit=" ms",
             at_most=TARGET_MS,
             besides=f"95 % within {percentile(waits, 95):.0f} ms",
+            samples={"p95_ms": percentile(waits, 95)},
         )
 
 

@@ -75,13 +75,20 @@ def median(samples: Sequence[float]) -> float:
     return statistics.median(samples) if samples else 0.0
 
 
-def machine_line() -> str:
-    """Describe what was measured on."""
-    packages = ", ".join(f"{name} {_version(name)}" for name in _SHOWN)
+def machine_line(directory: Path) -> str:
+    """Name the processor, the interpreter, and the file system of the stores."""
     return (
         f"{len(os.sched_getaffinity(0))} cores ({_processor()}), "
-        f"{platform.system()} {platform.release()}, "
-        f"{platform.python_implementation()} {platform.python_version()}, {packages}, "
+        f"{platform.python_implementation()} {platform.python_version()}, "
+        f"{file_system(directory)}"
+    )
+
+
+def system_line() -> str:
+    """Name the kernel, the packages of a node, and the load."""
+    packages = ", ".join(f"{name} {_version(name)}" for name in _SHOWN)
+    return (
+        f"{platform.system()} {platform.release()}, {packages}, "
         f"load {os.getloadavg()[0]:.1f} at the start"
     )
 

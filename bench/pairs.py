@@ -103,6 +103,7 @@ class Pairs:
     def _samples(self, ratios: list[float]) -> dict[str, object]:
         return {
             "ratios": ratios,
+            "cpu_ratios": self._ratios("cpu_us"),
             "measured": [asdict(one) for one in self.measured],
             "reference": [asdict(one) for one in self.reference],
         }

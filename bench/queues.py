@@ -143,5 +143,5 @@ def _celery(node: Node, redis: Node, plan: Plan) -> Row:
         unit=" jobs/s",
         besides=f"one Redis {shown(median([theirs for _, theirs in rates]))} jobs/s; "
         f"ratio {spread(ratios)}",
-        samples={"rates": rates},
+        samples={"ratios": ratios, "redis": [theirs for _, theirs in rates]},
     )

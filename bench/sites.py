@@ -54,7 +54,11 @@ def _latencies(lab: Lab, layout: str, plan: Plan) -> Iterator[Row]:
             unit=" ms",
             at_most=5,
             besides=f"{' at '.join(worst)}; {_summary(far)}; at 0 ms {_summary(near)}",
-            samples={" at ".join(key): ms for key, ms in far.times_ms.items()},
+            samples={
+                "ms": {" at ".join(key): ms for key, ms in far.times_ms.items()},
+                "near": _figures(near),
+                "far": _figures(far),
+            },
         )
     lab.set_links(Link(round_trip_ms=250, loss=0.02))
     with measurements.clients(lab, Record()) as record:
@@ -65,6 +69,7 @@ def _latencies(lab: Lab, layout: str, plan: Plan) -> Iterator[Row]:
         len(record.errors),
         at_most=0,
         besides=_summary(record),
+        samples={**_figures(record)},
     )
 
 
@@ -85,12 +90,20 @@ def _thin_links(lab: Lab, layout: str, plan: Plan) -> Iterator[Row]:
         at_most=10,
         besides=f"{shown(found.link_bytes / 1e6)} MB in one direction for 1 MB of "
         f"values from each site; {_summary(found.record)}",
+        samples={"link_mb": found.link_bytes / 1e6, **_figures(found.record)},
     )
+
+
+def _figures(record: Record) -> dict[str, float]:
+    times = record.all_ms
+    return {
+        "median_ms": median(times),
+        "p99_ms": times[len(times) * 99 // 100],
+        "failed": len(record.errors),
+        "commands": len(times),
+    }
 
 
 def _summary(record: Record) -> str:
-    times = record.all_ms
-    return (
-        f"median {shown(median(times))}, p99 {shown(times[len(times) * 99 // 100])} "
-        f"ms, {len(record.errors)} of {len(times)} failed"
-    )
+    form = "median {median_ms:.1f}, p99 {p99_ms:.1f} ms, {failed} of {commands} failed"
+    return form.format_map(_figures(record))

@@ -1,6 +1,6 @@
 """
-How long a node takes from its start to its first answer, with and without keys; and
-how much memory it has then, and after it was read for a while.
+How long a node takes from its start to its first answer, with and without keys; how
+much memory it has then, and after it was read for a while; and the size of its store.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from .churn import directory_bytes
 from .load import Order, get, key_name, run
 from .observing import median
 from .preload import Contents, make_stores
@@ -35,6 +36,7 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     address = sandbox.address()
     contents = Contents(keys=plan.keys)
     (full,) = make_stores(sandbox.directory, [address], contents, holders=1)
+    store_bytes = directory_bytes(full)
     request = get_request(key_path(key_name(plan.keys - 1)))
     times: dict[int, list[float]] = {0: [], plan.keys: []}
     memory: dict[int, list[float]] = {0: [], plan.keys: []}
@@ -75,4 +77,11 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         unit=" MiB",
         besides=f"just started {median(memory[plan.keys]):.0f} MiB, "
         f"with an empty store {median(memory[0]):.0f} MiB",
+        samples={"started_mib": memory[plan.keys]},
+    )
+    yield row(
+        f"disk.{plan.keys}",
+        f"bytes on disk for a key of {plan.keys}, before compaction",
+        store_bytes / plan.keys,
+        unit=" bytes",
     )
