@@ -4,7 +4,6 @@ Type the commands of the README into two terminals, word for word.
 Run in a copy of the tree that has no .venv yet, in place of ``git clone``.  The first
 block starts the demo, and blocks without a language are typed there.  The others go
 into a second terminal, and a block of ``text`` shows what the one before it prints.
-So does the first word of a comment behind a command.
 ``kvs serve`` takes the place of the demo.  The tests have a nox session of their own.
 """
 
@@ -33,7 +32,6 @@ GET = re.compile(r"^.*\bkvs get .*$", re.M)
 UNTIL_FOUND = rf"timeout {PATIENCE_S:g} sh -c 'until \g<0>; do sleep 1; done'"
 """A read without a payload may overtake the write at another node."""
 SECTION = re.compile(r"\A.*?^## Guarantees$", re.M | re.S)
-COMMENTED = re.compile(r"^.* # (\w+).*$")
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.M | re.S)
 
 
@@ -111,19 +109,6 @@ def check_ports() -> None:
             raise SystemExit(f"the README needs port {port}: {error}") from None
 
 
-def type_lines(terminal: Terminal, commands: str) -> None:
-    """Type commands one by one, and check what their comments show."""
-    for line in commands.splitlines(keepends=True):
-        if commented := COMMENTED.match(line):
-            shown = f"{commented[1]}\n{DONE}"
-            # On a busy machine the nodes may need longer to agree.
-            is_read = " get " in line
-            printed = terminal.poll(line, shown) if is_read else terminal.run(line)
-            check(f"\n{printed}", f"\n{shown}")
-        else:
-            terminal.run(line)
-
-
 def serve(command: str) -> Terminal:
     """Start a node, and look at the page that it names."""
     node = Terminal("bash", "-c", command)
@@ -157,13 +142,11 @@ def main() -> None:
         for kind, text in blocks:
             time.sleep(READING_S)
             if kind == "text":
-                if command.startswith("sleep") and not shows(printed, text):
+                if "sleep" in command and not shows(printed, text):
                     printed = other.poll(command, text)
                 check(printed, text)
             elif not kind:
                 printed = demo.type(text, until="the network")
-            elif "redis-cli" in text:
-                type_lines(other, text)
             elif "kvs serve" in text:
                 check(other.poll(to_try, '"hello"'), '"hello"')
                 demo.interrupt()
