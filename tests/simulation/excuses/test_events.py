@@ -108,7 +108,7 @@ class PrimaryTests(ExcuseCase):
         self.simulation.redis_races.race(1, 0, False)
         counts = self.simulation.testbed.verdicts.counts
         self.assertEqual(
-            [counts["order", Event.PARTITION], counts["order", None]], [1, 1]
+            [counts["order", Event.NODE_FAILURE], counts["order", None]], [1, 1]
         )
 
 
