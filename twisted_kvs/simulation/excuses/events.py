@@ -25,7 +25,6 @@ from enum import Enum, StrEnum
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.core.causality import Name, actor_name
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.node import Node
 from twisted_kvs.requests.view import ViewResult
 from twisted_kvs.simulation.world.cluster import Process, SimulatedCluster
@@ -73,7 +72,6 @@ class Cause(Enum):
     START = Event.NODE_FAILURE, "a node that was down starts, or a twin does"
     SPLIT = Event.PARTITION, "machines have different numbers of groups"
     VIEW_CHANGE = Event.MEMBERSHIP_CHANGE, "the members, their order or K change"
-    OLD_VIEW_CHANGE = Event.MEMBERSHIP_CHANGE, "the same, beside the last release"
     REMOVED = Event.MEMBERSHIP_CHANGE, "a node was removed, and is not back everywhere"
     NOT_ADDED = Event.MEMBERSHIP_CHANGE, "a new node has not been added yet"
     JOINING = Event.MEMBERSHIP_CHANGE, "the same, for a node with seeds"
@@ -82,7 +80,6 @@ class Cause(Enum):
     LAST_REPLICA_STOPS = Event.NODE_FAILURE, "the same, while a node stops or is down"
     SLOW_TAKEOVER = Event.OVERLOAD, "a disk is slow while the primary may change"
     STOP = Event.OVERLOAD, "a process is told to stop, and still runs"
-    OLD_STOP = Event.OVERLOAD, "the same, for a process of the last release"
     FULL_DISK = Event.OVERLOAD, "a disk is full"
     SLOW_DISK = Event.OVERLOAD, "a disk is slow"
     SLOW_NETWORK = Event.OVERLOAD, "messages are slow"
@@ -313,8 +310,6 @@ class Timeline:
         it with another replication factor.
         """
         self.note(Cause.VIEW_CHANGE, name)
-        if self._cluster.speaks:
-            self.note(Cause.OLD_VIEW_CHANGE, name)
 
     def stops(self, process: Process) -> None:
         """Record that a process begins an orderly stop, so that its end is no crash."""
@@ -426,8 +421,6 @@ class Timeline:
                     note(Cause.STALL, process.name)
         for process in self._stopping:
             note(Cause.STOP, process.name)
-            if process.node.runtime.speaks < PROTOCOL_VERSION:
-                note(Cause.OLD_STOP, process.name)
         for name in cluster.twins:
             note(Cause.TWIN, name)
         for name, skew_us in cluster.skew_us.items():

@@ -42,9 +42,6 @@ TWO_WINNERS = (
     Cause.OLD_DISK,
     Cause.TWIN,
     Cause.RAN_ALONE,
-    # The last release does not hand the primary over.
-    Cause.OLD_STOP,
-    Cause.OLD_VIEW_CHANGE,
 )
 """The faults after which two conditional writes that exclude each other may both
 succeed."""
@@ -70,7 +67,6 @@ NO_ANSWER = (
     Cause.PAUSE,
     Cause.SLOW_DISK,
     Cause.SLOW_NETWORK,
-    Cause.OLD_STOP,
     Cause.LAST_REPLICA_STOPS,
 )
 """The faults after which a replica may get a request and not answer in time, so that
