@@ -91,6 +91,37 @@ class RemovedNodeTests(MergingCase):
         self.take_back()
         self.assert_everywhere("SMEMBERS k", [b"new"])
 
+    def test_its_changes_arrive_long_after_its_confirmation(self) -> None:
+        """A delete is kept until the members have the node's last writes."""
+        self.delete_meanwhile()
+        held = [
+            self.patch(self.node(at).receiver, "may_take", lambda *_: False)
+            for at in (0, 1)
+        ]
+        self.injector.heal()
+        self.cluster.advance(REMOVED_S)
+        self.assertEqual(self.node(0).members.unaware(), [])
+        for patch in held:
+            patch.restore()
+        self.take_back()
+        self.assert_everywhere("SMEMBERS k", [b"new"])
+
+    def test_it_forgets_its_removal(self) -> None:
+        """Compaction waits 30 s even for a node that has confirmed it (R12)."""
+        self.ask(0, "SET k 10")
+        self.cluster.advance(1)
+        self.injector.backup(2)
+        self.remove()
+        self.ask(0, "DEL k")
+        self.cluster.advance(15)
+        self.assertEqual(self.node(0).members.unaware(), [])
+        self.injector.partition(0b100)
+        self.injector.restore(2)
+        self.cluster.advance(4)
+        self.assertEqual(self.ask(2, "INCR k"), 11)
+        self.take_back()
+        self.assert_everywhere("GET k", b"1")
+
     def test_it_has_confirmed_only_an_earlier_removal(self) -> None:
         """A delete is kept for the node until it confirms its last removal (R16)."""
         last, members = self.names[2], self.node(0).members

@@ -8,15 +8,14 @@ from twisted.internet.defer import Deferred, ensureDeferred, succeed
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.replica_case import ReplicaCase
-from tests.protocol.history_case import HistoryCase
-from tests.protocol.versions import A, B, C, version
+from tests.protocol import names
+from tests.protocol.versions import A, B, version
+from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Actor, Name, VersionVector
 from twisted_kvs.core.messages.peer import Delta, Standing
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.versions import Version, dominates, maximal
-from twisted_kvs.simulation.fault_kinds import FAULTS
-from twisted_kvs.simulation.histories import draw, run
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.cluster import Client, SimulatedCluster
 from twisted_kvs.storage.memory import MemoryStorage
@@ -237,28 +236,28 @@ class FoldingTests(SynchronousTestCase):
         cluster = SimulatedCluster(1, k=2, settings=settings)
         disks: dict[Name, Any] = cluster.disks
         # Its commits are durable at once, unlike those of a disk.
-        disks[B] = MemoryStorage()
-        cluster.start([A], view=[A, B])
+        disks[names.B] = MemoryStorage()
+        cluster.start([names.A], view=[names.A, names.B])
         cluster.advance(1)
         for number in range(400):
-            Answers(cluster.nodes[A]).put(f"k{number}", b"1", EMPTY_PAYLOAD)
+            Answers(cluster.nodes[names.A]).put(f"k{number}", b"1", EMPTY_PAYLOAD)
         cluster.advance(1)
-        cluster.start([B], view=[A, B])
+        cluster.start([names.B], view=[names.A, names.B])
         cluster.advance(3)
-        self.assertEqual(disks[B].result.unfolded, 0)
-        self.assertEqual(disks[B].count(), 400)
+        self.assertEqual(disks[names.B].result.unfolded, 0)
+        self.assertEqual(disks[names.B].count(), 400)
 
 
 class BusyTests(SynchronousTestCase):
     """A node that receives a delta in parts takes no other one meanwhile."""
 
     def test_a_read_asks_a_busy_peer_again(self) -> None:
-        """Found by `kvs simulate`: it was answered at once, and marked."""
+        """The read waits, and is not marked as stale."""
         cluster = SimulatedCluster(6)
-        cluster.start([A, B, C])
+        cluster.start([names.A, names.B, names.C])
         cluster.advance(1)
         asked: list[Name] = []
-        pulls = cluster.nodes[C].pulls
+        pulls = cluster.nodes[names.C].pulls
         ask = pulls.pull
 
         def busy_at_first(
@@ -270,19 +269,26 @@ class BusyTests(SynchronousTestCase):
             return ask(peer, connect_s=connect_s, large=large)
 
         pulls.pull = busy_at_first  # type: ignore[method-assign] # the others are busy
-        cluster.network.cut(B, C)
-        cluster.nodes[B].pushes.push = lambda versions: None  # type: ignore[method-assign] # no peer gets it
+        cluster.network.cut(names.B, names.C)
+        cluster.nodes[names.B].pushes.push = lambda versions: None  # type: ignore[method-assign] # no peer gets it
         client = cluster.client()
-        client.put(B, "k", "v")
+        client.put(names.B, "k", "v")
         cluster.network.heal()
-        self.assertEqual(client.get(C, "k"), "v")
+        self.assertEqual(client.get(names.C, "k"), "v")
         self.assertFalse(client.stale)
         self.assertGreaterEqual(len(asked), 4)
 
 
-class AbandonedDeltaTests(HistoryCase):
+class AbandonedDeltaTests(ClusterCase):
     """A delta that no node waits for blocks no other."""
 
     def test_abandoned_deltas_of_one_peer(self) -> None:
-        """Deltas that one peer has given up keep no other from pulling (R7)."""
-        run(draw(912001465, tuple(FAULTS)))
+        """A peer that has begun as many deltas as allowed keeps none from pulling."""
+        self.start(3, k=3, delta_part_versions_max=1, delta_sessions_max=2)
+        for key in "abc":
+            self.client().put(self.names[0], key, "v")
+        sender = self.node(0).sender
+        for _ in range(2):
+            sender.make(self.names[1], {}, one_part=False)
+        self.assertEqual(sender.sending, 2)
+        self.assertIsNotNone(sender.make(self.names[2], {}, one_part=False))

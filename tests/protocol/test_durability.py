@@ -80,7 +80,7 @@ class TakenBackTests(SynchronousTestCase):
     """What was applied and found no room on the disk has not happened (R6)."""
 
     def test_a_view_change_without_room_lets_no_replica_serve(self) -> None:
-        """Found by `kvs simulate`: alone for a moment, a node served for good."""
+        """A node that was alone only for a moment does not go on serving."""
         cluster = SimulatedCluster(7, disk_s=(0.05, 0.06))
         cluster.start([A, B])
         cluster.advance(1)

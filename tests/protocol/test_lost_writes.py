@@ -13,9 +13,6 @@ from twisted_kvs.core.keys import NO_KEY
 from twisted_kvs.core.payload import Checkpoint
 from twisted_kvs.core.queries.feed import Feed
 from twisted_kvs.core.versions import Version
-from twisted_kvs.simulation.fault_kinds import Op
-from twisted_kvs.simulation.histories import ORDINARY
-from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.cluster import Client
 from twisted_kvs.simulation.world.disk import SimulatedDisk
 from twisted_kvs.simulation.world.inspection import still_kept
@@ -251,7 +248,7 @@ class ReturnTests(LostWriteCase):
         self.assertEqual({v.value for v in siblings}, {b'"new"', b'"newer"'})
 
     def test_the_last_seal_deletes_no_value(self) -> None:
-        """Found by `kvs simulate --groups`: with nothing to copy, it had the key -."""
+        """The seal that ends a return has no key of a client, such as ``-``."""
         self.start(3, lost_after_s=AFTER_S, leaving_s=AFTER_S)
         gone, client = self.names[2], self.client()
         for value in ("old", "kept"):
@@ -274,19 +271,20 @@ class ReturnTests(LostWriteCase):
         )
 
     def test_a_copy_replaces_no_write_that_another_key_names(self) -> None:
-        """Found by `kvs simulate --groups`: an acknowledged increment was lost."""
-        history: list[Op] = [
-            ("change_crdt", 0, 0),
-            ("cut_one_way", 1, 0),
-            ("list_crdts", 1, 890),
-        ]
-        history += [
-            ("move_crdt_session", 0, 0, 0),
-            ("write_in_one_turn", 0, 0, 0),
-            ("return_deleted_write", 0, 0),
-        ]
-        simulation = Simulation(ORDINARY, seed=3194, nodes=2, k=2, keys=1)
-        self.assertGreater(simulation.run(history, brief=True).events["returned"], 0)
+        """A returning write names a value of another key, which its node lacks."""
+        self.start(3, lost_after_s=AFTER_S, leaving_s=AFTER_S).injector.partition(0b100)
+        gone, client = self.names[2], self.client()
+        client.put(self.names[0], "key", "here")
+        client.put(gone, "a key before it", "names that value")
+        client.put(self.names[0], "mail", "names the lost write")
+        other = self.client()
+        other.put(gone, "key", "there")
+        other.put(self.names[0], "more mail", "names the lost write")
+        self.remove(gone)
+        self.come_back(gone)
+        self.assertTrue(self.simulation.events["returned"])
+        siblings = self.cluster.disks[self.names[0]].versions("key")
+        self.assertEqual({v.value for v in siblings}, {b'"here"', b'"there"'})
 
     def test_one_of_several_nodes_writes_again(self) -> None:
         """Else there would be as many copies of each write; here two sides part."""

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from tests.core.replica_case import ReplicaCase
-from tests.protocol.history_case import HistoryCase
 from tests.protocol.versions import A, version
-from twisted_kvs.core.causality import join
+from tests.simulation.cluster_case import ClusterCase
+from twisted_kvs.core.causality import Actor, join
 from twisted_kvs.core.errors import BadPayload, BadPeerMessage
+from twisted_kvs.core.gc.retired_actors import MARKER
 from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.core.messages.peer import Push
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, before
 from twisted_kvs.simulation.simulation import Simulation
+from twisted_kvs.web.answers import Answers
 
 
 class PayloadTests(ReplicaCase):
@@ -142,13 +144,14 @@ class PayloadTests(ReplicaCase):
             self.assertGreater(got.lamport, wrote.lamport)
 
 
-class UnknownMarkerTests(HistoryCase):
-    """A payload may have a marker that its receiver does not know (R20)."""
+class UnknownMarkerTests(ClusterCase):
+    """All disks that knew the marker of a client's payload may be lost (R20)."""
 
-    def test_payload_with_a_forgotten_generation(self) -> None:
-        """The primary takes a forwarded payload whose marker no node knows (R20)."""
-        history = (
-            "lose_only_copy 0 0 1; concurrent_requests 0 0 0; publish 0; wipe 0; "
-            "replace 1"
-        )
-        self.assert_passes(history, seed=2000304, nodes=2, k=3, settings="spread")
+    def test_a_forwarded_read(self) -> None:
+        """The replica takes the payload, and answers from its data."""
+        self.start(2, k=1)
+        self.client().put(self.names[0], "key", "v")
+        self.cluster.advance(1)
+        payload = Payload({Actor(MARKER + "0" * 16): 1}, 0)
+        answer = self.cluster.wait(Answers(self.node(1)).get("key", payload))
+        self.assertEqual(answer.status, 200)

@@ -2,67 +2,81 @@
 
 from __future__ import annotations
 
+import msgspec
+from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.protocol.history_case import HistoryCase, SitesCase
-from twisted_kvs.simulation.fault_kinds import FAULTS
-from twisted_kvs.simulation.group_histories import draw_groups
-from twisted_kvs.simulation.histories import SETTINGS, draw, run
-from twisted_kvs.simulation.runner import Order
-from twisted_kvs.simulation.simulation import Simulation
+from tests.protocol.written import play_at_sites
+from tests.resp.test_failover import FailoverCase
+from twisted_kvs.core.messages.peer import Hello
 from twisted_kvs.simulation.world.sites import Sites
 
 
-class OvertakenHeaderTests(SynchronousTestCase):
-    """Each message says which place its sender has in the queue (R23)."""
-
-    def test_one_replica_decides_in_a_new_cluster(self) -> None:
-        """Found by seed 152: a late answer said that the first one had no place."""
-        simulation = Simulation(
-            SETTINGS["small limits"], seed=152, nodes=5, k=3, keys=1
-        )
-        nodes = simulation.cluster.nodes.values()
-        self.assertEqual(sum(node.primary_order.is_first() for node in nodes), 1)
-
-
-class RestartTests(HistoryCase):
-    """A node stops cleanly, and finds the primary when it starts."""
-
-    def test_stop_while_a_request_times_out(self) -> None:
-        """A node whose last request ends in the tick of its timer stops cleanly."""
-        history = "change_crdts_at_all 0; cut_one_way 4 1; pause 0 4000; "
-        history += "move_crdt_session 0 4 172; stop 1 1"
-        self.assert_passes(history, seed=3100306, nodes=3, k=3, older=True, brief=True)
-
-    def test_forwarded_write_at_a_stopped_node(self) -> None:
-        """A write that outlasts the stop of its replica logs no internal error."""
-        run(draw_groups(805001297, tuple(FAULTS), merging=False))
-
-    def test_restart_while_a_stand_in_is_the_primary(self) -> None:
-        """A restarted node finds a primary that stands in for a dead replica (R23)."""
-        run(draw(904012131, tuple(FAULTS)))
-
-    def test_stop_with_a_full_disk(self) -> None:
-        """A primary whose last commit fails still hands over before it stops (R38)."""
-        run(draw(620865632, tuple(FAULTS)))
-
-
-class FarRestartTests(SitesCase):
+class FarRestartTests(SynchronousTestCase):
     """Commands keep one order while nodes of several sites restart."""
 
     def test_restart_beside_a_stand_in(self) -> None:
         """A restarted replica finds a primary that stands in for a dead member."""
-        self.assert_passes("kill 1; restart_site 3 497", Sites("aabb", 140), k=3)
+        play_at_sites("kill 1; restart_site 3 497", Sites("aabb", 140), k=3)
 
     def test_order_through_restarts(self) -> None:
         """The primary of a site moves to another site and back, in one order."""
-        self.assert_passes("restart_site 1 0", Sites("abbb", 20), k=1)
+        play_at_sites("restart_site 1 0", Sites("abbb", 20), k=1)
 
     def test_one_order_during_an_update(self) -> None:
         """While a member runs the last release, all sites have the same primary."""
         history = "update 1; advance 6000; race 1 0 0"
-        self.assert_passes(history, Sites("ab", 80), k=2, older=True)
+        play_at_sites(history, Sites("ab", 80), k=2, older=True)
 
-    def test_stop_of_a_primary_with_a_slow_disk(self) -> None:
-        """Its successor does not pop an element that it has popped (R38)."""
-        run(Order(seed=0, runs=1, queues=True, sites=True).plan(620865440))
+
+class QueueTests(FailoverCase):
+    """All nodes agree on the first replica of the failover queue (R23)."""
+
+    def test_an_overtaken_header(self) -> None:
+        """A message from before a replica had its place does not take that away."""
+        first, other = self.node(self.first), self.node(self.other)
+        header = first.messenger.header()
+        early = msgspec.structs.replace(header, place=0, wall_us=header.wall_us - 10**7)
+        self.cluster.wait(
+            other.answer_peer(first.me, first.runtime.boot_id, Hello(early))
+        )
+        self.assertEqual(other.primary_order.queue()[0], first.me)
+
+    def test_restart_while_a_stand_in_is_the_primary(self) -> None:
+        """A restarted node finds a primary that stands in for a dead replica."""
+        injector = self.start(4, k=2).injector
+        injector.kill(0)
+        self.cluster.advance(6)
+        injector.restart(1)
+        self.cluster.advance(6)
+        self.assertEqual(self.primaries(), [2])
+        injector.restart(3)
+        line = self.connect(3)
+        line.send("INCR", "n")
+        self.cluster.advance(0.5)
+        self.assertEqual(line.received(), [1])
+
+
+class StopTests(FailoverCase):
+    """A node that stops tells the members first, and logs no error (R38)."""
+
+    def test_stop_with_a_full_disk(self) -> None:
+        """A node whose last commit fails still waits until the members know."""
+        node = self.node(self.first)
+        self.cluster.network.faults.delay_s = 0.05, 0.05
+        self.simulation.injector.full(self.first, True)
+        self.lines[self.first].send("SET", "k", "v")
+        self.assertTrue(self.cluster.advance(1, until=lambda: not node.replica.idle))
+        self.cluster.wait(node.hand_over())
+        self.assertTrue(node.committer.full)
+        self.assertNotIn(node.me, self.node(3).primary_order.queue())
+
+    def test_stop_while_a_request_times_out(self) -> None:
+        """The last request of a node may end in the tick of its timer."""
+        keepalive = self.node(3)._keepalive
+        waiting = ensureDeferred(
+            keepalive.wait(Deferred[None](), self.names[0], "id", silence_s=0.1)
+        )
+        stopping = waiting.addErrback(lambda _: keepalive.stop())
+        self.cluster.advance(1)
+        self.assertIsNone(self.successResultOf(stopping))

@@ -60,7 +60,7 @@ class DroppedWriteTests(SynchronousTestCase):
     """Writes that a proxy has dropped, and that the replicas have lost since."""
 
     def test_a_replica_does_not_wait_for_them_forever(self) -> None:
-        """Found by `kvs simulate`: with K=1 it flagged its answers for good."""
+        """With K=1 it would mark its answers as stale for good."""
         cluster = SimulatedCluster(1, k=1)
         cluster.start([A, B])
         cluster.advance(3)

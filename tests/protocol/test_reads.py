@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.protocol.history_case import HistoryCase, SitesCase
 from tests.protocol.names import A, B, C
+from tests.protocol.written import play_at_sites
+from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Name
-from twisted_kvs.simulation.histories import run
-from twisted_kvs.simulation.runner import Order
+from twisted_kvs.core.messages.requests import Operation, RequestOptions
+from twisted_kvs.core.messages.results import Listed
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.cluster import Client, SimulatedCluster
 from twisted_kvs.simulation.world.sites import Sites
@@ -51,7 +53,7 @@ class LostDotTests(SynchronousTestCase):
     """Writes that no node has are not waited for again for a while (H12)."""
 
     def test_what_has_come_since_holds_up_nothing_after_it(self) -> None:
-        """Found by `kvs simulate`: a write after one that had come was not fetched."""
+        """A write is fetched once the missing one before it has arrived."""
         cluster = SimulatedCluster(6)
         cluster.start([A, B, C])
         cluster.advance(1)
@@ -68,50 +70,83 @@ class LostDotTests(SynchronousTestCase):
         self.assertEqual(fetch.obtainable({actor: 2}), {actor: 2})
 
 
-class SessionTests(HistoryCase):
-    """A read waits for the writes that it comes after."""
-
-    def test_page_while_pushes_cross(self) -> None:
-        """A page of keys waits for a write that one of its keys comes after (R24)."""
-        self.assert_passes(
-            "restart 2; seal_without_loser 0 0; read_own_write 0 0 2; "
-            "return_after_compaction 2 2; change_in_old_backup 2 1; read_own_write 0 "
-            "1 0; overwrite_crdt 0 0; overwrite_crdt 0 0; rollback 3; race 188 0 1; "
-            "list 0 0 0; change_crdts_at_all 761; overwrite_crdt 0 0; "
-            "seal_without_loser 3 4; change_crdts_at_all 77; compare_and_set 1 0 0; "
-            "advance 200",
-            seed=3200472,
-            nodes=4,
-            k=3,
-            keys=3,
-            settings="local",
-        )
-
-    def test_own_write_at_a_removed_primary(self) -> None:
-        """A client reads its own write that only a removed node has yet (R14)."""
-        history = (
-            "publish 392; overwrite_crdt 3 2; duplicate 50; advance 50; lose 20; "
-            "view 2 3; renew_deleted_value 3 1; rewind 1 7200; pause 1 300; "
-            "rollback 4; twin 2 0; change_on_both_sides 2 968; remove_each_other 3 3; "
-            "partition 24; backup 4; remove_primary 1 482"
-        )
-        self.assert_passes(
-            history, seed=712000823, nodes=4, k=3, settings="small limits", brief=True
-        )
-
-
-class FarReadTests(SitesCase):
+class FarReadTests(SynchronousTestCase):
     """Reads are fresh although their writes are far away."""
-
-    def test_bounded_staleness_with_a_far_proxy(self) -> None:
-        """One round trip is enough to learn which writes a proxy has dropped."""
-        run(Order(seed=0, runs=1, sites=True).plan(2261))
 
     def test_session_moves_to_a_far_proxy(self) -> None:
         """The proxy leaves its replica the time to fetch the session's writes."""
         history = "put 0 1 0; advance 10; put 0 1 0; advance 10; get 0 2 0"
-        self.assert_passes(history, Sites("abab", 300), k=2)
+        play_at_sites(history, Sites("abab", 300), k=2)
 
-    def test_one_pull_makes_a_read_fresh(self) -> None:
-        """Also if the writes that an earlier probe named are still on the way (R25)."""
-        run(Order(seed=0, runs=1, sites=True).plan(620865525))
+
+class SessionTests(ClusterCase):
+    """A read waits for the writes that it comes after."""
+
+    def test_page_while_pushes_cross(self) -> None:
+        """A page of keys waits for a write that one of its keys comes after (R24)."""
+        self.start(3, k=3).injector.cut(0, 2)
+        for node in self.nodes():
+            self.patch(node, "beat", lambda: None)
+        client = self.client()
+        client.put(self.names[0], "first", "v")
+        client.put(self.names[1], "second", "v")
+        self.cluster.advance(0.05)
+        self.assertEqual(self.cluster.versions(self.names[2]), {"second": "v"})
+        listing = self.node(2).reads.look(
+            Operation.KEYS, "", EMPTY_PAYLOAD, RequestOptions()
+        )
+        page = self.cluster.wait(listing)
+        assert isinstance(page, Listed)
+        self.assertEqual((len(page.entries), page.fresh), (2, True))
+
+    def test_own_write_at_a_removed_node(self) -> None:
+        """A client reads its own write that only a removed node has yet."""
+        injector = self.start(3, k=3).injector
+        for node in self.nodes():
+            self.patch(node, "beat", lambda: None)
+        injector.partition(0b100)
+        client = self.client()
+        client.put(self.names[2], "key", "mine")
+        self.change_view(0, "remove", self.names[2])
+        injector.heal()
+        self.cluster.advance(self.cluster.settings.peer_skip_s)
+        self.assertEqual(self.cluster.versions(self.names[0]), {})
+        self.assertEqual(
+            (client.get(self.names[0], "key"), client.stale), ("mine", False)
+        )
+
+
+class StalenessTests(ClusterCase):
+    """One pull is enough for a bound on staleness; two may be too slow (R25)."""
+
+    def assert_one_pull_is_enough(self, peer: int) -> None:
+        """Check that the first node then knows that it has all writes of a peer."""
+        node, name = self.node(0), self.names[peer]
+        since = node.runtime.moment()
+        self.cluster.wait(node.pulls.pull(name, connect_s=1))
+        self.assertFalse(node.replica_set.has_all_until(name).before(since))
+
+    def test_a_proxy_that_has_dropped_writes(self) -> None:
+        """Its answer names them."""
+        injector = self.start(2, k=1, demotion_s=1.0).injector
+        injector.partition(0b10)
+        self.client().put(self.names[1], "key", "v")
+        injector.heal()
+        self.cluster.advance(10)
+        self.assertTrue(self.node(1).replica.durable.dropped)
+        for node in self.nodes():
+            self.patch(node, "beat", lambda: None)
+        self.cluster.advance(1)
+        self.assert_one_pull_is_enough(1)
+
+    def test_an_earlier_vector_is_not_covered(self) -> None:
+        """A probe has named writes that are still on their way."""
+        self.start(2, k=2)
+        for node in self.nodes():
+            self.patch(node, "beat", lambda: None)
+        self.patch(self.node(1).pushes, "_kick", lambda *_: None)
+        self.client().put(self.names[1], "key", "v")
+        node, vv = self.node(0), self.node(1).replica.durable.vv
+        node.replica_set.told(self.names[1], node.runtime.moment(), vv, vv)
+        self.cluster.advance(0.1)
+        self.assert_one_pull_is_enough(1)

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
+from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.protocol.history_case import HistoryCase
 from tests.protocol.names import NAMES, A, B, C, D
+from tests.resp.redis_case import RedisCase
 from twisted_kvs.core.messages.forwards import Forward
 from twisted_kvs.core.messages.peer import Refused
 from twisted_kvs.core.messages.requests import Operation, RequestOptions, Write
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica.executed import forwarding_id
-from twisted_kvs.simulation.histories import SETTINGS
-from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.web.answers import Answers
 
@@ -21,7 +20,7 @@ class LateWriteTests(SynchronousTestCase):
     """A write that its forwarder has given up is not made later."""
 
     def test_not_by_a_node_that_was_still_looking(self) -> None:
-        """Found by review: the look took no time from the write's own."""
+        """The search for a replica counts as part of the write's time."""
         cluster = SimulatedCluster(1, k=1)
         cluster.start([A, B, C])
         cluster.advance(3)
@@ -44,7 +43,7 @@ class LateWriteTests(SynchronousTestCase):
         self.assertEqual({client.get(name, "k") for name in (A, B, C)}, {"new"})
 
     def test_a_write_is_refused_if_its_sender_gave_up_during_the_wait(self) -> None:
-        """Found on a lossy link: the sender had written the value itself meanwhile."""
+        """The sender may have written the value itself meanwhile."""
         cluster = SimulatedCluster(1, k=3)
         cluster.start(NAMES)
         cluster.advance(3)
@@ -68,51 +67,27 @@ class LateWriteTests(SynchronousTestCase):
         self.assertIsNone(cluster.client().get(B, "k"))
 
 
-class RepeatedRequestTests(SynchronousTestCase):
-    """The ids of requests travel with their writes (R22)."""
-
-    def test_a_request_is_not_executed_a_third_time(self) -> None:
-        """Found by `kvs simulate`: a delta did not name the second execution."""
-        simulation = Simulation(
-            SETTINGS["small limits"], seed=5000377, nodes=4, k=2, keys=2
-        )
-        simulation.run(
-            [
-                ("read_own_write", 0, 0, 0),
-                ("reconnect_and_read", 3, 0),
-                ("concurrent_requests", 2, 0, 0),
-                ("repeat", 0, 2),
-                ("give_up_on_both_sides", 2, 3),
-                ("repeat", 1, 0),
-                ("put_with_ttl", 0, 2, 1, 1),
-                ("write_at_same_time", 0, 1, 1),
-                ("give_up_on_both_sides", 0, 1),
-                ("batch", 0, 1, 0),
-                ("repeat", 1, 3),
-            ]
-        )
-        self.assertGreater(simulation.events["write repeated"], 0)
-
-
-class SilentReplicaTests(HistoryCase):
-    """An increment is not repeated where its outcome stays unknown."""
+class SilentReplicaTests(RedisCase):
+    """A proxy's only replica gets its messages, but does not answer (R33)."""
 
     def test_increment_over_a_one_way_link(self) -> None:
-        """An increment is not sent to a replica whose answers do not arrive."""
-        self.assert_passes(
-            "cut_one_way 0 0; list_crdts 4 158; change_crdts_at_all 0; advance 700; "
-            "change_crdts_at_all 0",
-            seed=3100561,
-            nodes=3,
-            k=1,
-            brief=True,
-        )
+        """Once the proxy has noticed that, it sends the replica no increment."""
+        self.start(3, k=1).injector.cut_one_way(0, 1)
+        self.cluster.advance(5)
+        line = self.connect(1)
+        line.send("INCR", "n")
+        self.cluster.advance(12)
+        self.assertEqual(self.cluster.network.forwards[self.names[1]], 0)
+        self.assertEqual(line.received(), [1])
 
     def test_write_that_waits_for_the_data_in_vain(self) -> None:
         """A write that may have run gets UNKNOWN when its wait for a replica ends."""
-        self.assert_passes(
-            "k 0 1; downgrade 0; fill 0; lose 5; race_compare_and_set 0 0; race 0 0 0",
-            seed=3200552,
-            nodes=4,
-            k=2,
-        )
+        self.start(2, k=1)
+        self.cluster.advance(2)
+        answers = [Deferred[Refused]()]
+
+        async def answer(*_: object) -> Refused:
+            return await answers.pop() if answers else Refused(421, "not serving")
+
+        self.patch(self.node(0)._forwarded, "answer", answer)
+        self.assert_refused(self.connect(1).ask("DEL", "k", limit_s=12), "UNKNOWN")

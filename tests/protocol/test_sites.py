@@ -2,28 +2,24 @@
 
 from __future__ import annotations
 
-from tests.protocol.history_case import LOCAL, SitesCase
-from twisted_kvs.simulation.histories import run
-from twisted_kvs.simulation.runner import Order
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.protocol.written import LOCAL, play_at_sites
+from tests.resp.test_sites import LOCAL_S, SitesCase
 from twisted_kvs.simulation.world.sites import Sites
 
 
-class LocalReplyTests(SitesCase):
+class LocalReplyTests(SynchronousTestCase):
     """Plain commands are answered within their site."""
 
     def test_count_of_subscribers(self) -> None:
         """PUBLISH counts no subscriber of another site, however fast that answers."""
-        self.assert_passes("publish 72", Sites("aabb", 0), k=3)
+        play_at_sites("publish 72", Sites("aabb", 0), k=3)
 
     def test_plain_command_after_a_far_decision(self) -> None:
         """With ``KVS_REDIS_LOCAL``, a decision delays no plain command."""
         history = "; ".join(f"race {draw} 0 0" for draw in range(6))
-        self.assert_passes(history, Sites("abbb", 250), k=1, settings=LOCAL)
-
-    def test_far_write_at_one_node_of_a_site(self) -> None:
-        """No client waits if only the primary has it, or only a demoted replica."""
-        for seed in (1046, 481):
-            run(Order(seed=0, runs=1, sites=True).plan(seed))
+        play_at_sites(history, Sites("abbb", 250), k=1, settings=LOCAL)
 
     def test_writes_of_two_far_nodes(self) -> None:
         """No client waits because a far write has overtaken the one before it."""
@@ -31,4 +27,26 @@ class LocalReplyTests(SitesCase):
             "put 0 0 0; advance 20; put 0 0 0; advance 10; put 0 1 1; advance 160; "
             "renew 1; renew 0"
         )
-        self.assert_passes(history, Sites("aab", 300), k=3)
+        play_at_sites(history, Sites("aab", 300), k=3)
+
+
+class NearFetchTests(SitesCase):
+    """A node fetches a far write from its own site if it can."""
+
+    def test_only_a_demoted_replica_has_it(self) -> None:
+        """That node goes on pulling for a while, and shows what it has."""
+        self.spread("aabb", k=2)
+        self.simulation.injector.return_after_failover(2)
+        replica, demoted = self.node(2), self.node(3)
+        self.assertTrue(replica.standing.serves and demoted.replica.holds_all)
+        for node in self.nodes():
+            self.patch(node, "beat", lambda: None)
+        self.simulation.injector.cut(0, 2)
+        self.cluster.advance(1)
+        client = self.client()
+        client.put(self.names[0], "key", "far")
+        self.cluster.wait(demoted.pulls.pull(self.names[0], connect_s=1))
+        self.assertEqual(self.cluster.versions(replica.me), {})
+        began = self.cluster.clock.seconds()
+        self.assertEqual(client.get(replica.me, "key"), "far")
+        self.assertLess(self.cluster.clock.seconds() - began, LOCAL_S)

@@ -2,49 +2,25 @@
 
 from __future__ import annotations
 
-from tests.protocol.history_case import LOCAL, HistoryCase, SitesCase
-from twisted_kvs.simulation.fault_kinds import FAULTS
-from twisted_kvs.simulation.histories import draw, run
-from twisted_kvs.simulation.runner import Order
+from collections.abc import Container
+from itertools import count
+
+from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.internet.task import deferLater
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.protocol.written import LOCAL, play_at_sites
+from tests.resp.test_failover import FailoverCase
+from tests.resp.test_sites import SitesCase
+from tests.simulation.cluster_case import ClusterCase
+from twisted_kvs.core.messages.peer import Refused
+from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.simulation.world.redis_client import RefusedCommand
 from twisted_kvs.simulation.world.sites import Sites
 
 
-class ReplyTimeTests(HistoryCase):
-    """The waits on the way of a request do not add up (R30)."""
-
-    def test_many_silent_tries(self) -> None:
-        """All tries of an increment together end within the promised 12 s."""
-        history = "change_crdts_at_all 0; list_crdts 0 796; reorder 50; "
-        history += "readd_on_both_sides 4 0; move_crdt_session 4 1 0; lose 20; "
-        history += "list_crdts 3 607; fill 0; change_crdts_at_all 0"
-        self.assert_passes(history, seed=2000127, nodes=3, k=2, brief=True)
-
-    def test_request_that_is_passed_on_to_a_silent_primary(self) -> None:
-        """The timeouts of two nodes on the way of a request do not add up (R30)."""
-        history = (
-            "race_compare_and_set 2 0; backup 0; reorder 50; advance 700; rollback 0; "
-            "reconnect_and_read 2 0; pause 0 300; advance 200; lose 20; "
-            "cut_one_way 2 4; script 696 0"
-        )
-        self.assert_passes(
-            history, seed=612700128, nodes=5, k=3, settings="small limits"
-        )
-
-    def test_command_is_forwarded_late(self) -> None:
-        """A SET keeps its second although two primaries wait for missing writes."""
-        run(draw(904005420, tuple(FAULTS)))
-
-    def test_late_refusal_between_two_silent_primaries(self) -> None:
-        """A Redis command gets its reply within 12 s while no node is busy (R30)."""
-        run(draw(620865345, tuple(FAULTS)))
-
-
-class RoundTripTests(SitesCase):
+class RoundTripTests(SynchronousTestCase):
     """Time limits follow the round trip (R40)."""
-
-    def test_a_far_primary_that_keeps_refusing(self) -> None:
-        """A plain write stops waiting early enough to run elsewhere in time."""
-        run(Order(seed=0, runs=1, sites=True).plan(718300032))
 
     def test_far_condition_that_fails(self) -> None:
         """A far client that has just written gets 412 in time, and not 504."""
@@ -52,17 +28,93 @@ class RoundTripTests(SitesCase):
             "put 0 1 0; advance 10; put 0 1 0; advance 10; get 0 1 0; put 1 0 0; "
             "compare_and_set 0 1 0"
         )
-        self.assert_passes(history, Sites("ab", 300), k=2)
+        play_at_sites(history, Sites("ab", 300), k=2)
 
     def test_round_trips_are_known_soon(self) -> None:
         """Seconds after its start, a far proxy sends no write a second time."""
         sites = Sites("aaabb", 300, named=False)
-        self.assert_passes("reconnect_and_read 2 0", sites, k=1, settings=LOCAL)
+        play_at_sites("reconnect_and_read 2 0", sites, k=1, settings=LOCAL)
 
-    def test_load_is_no_distance(self) -> None:
-        """Writes still wait for a replica that slow scripts have kept busy for long."""
-        run(Order(seed=0, runs=1).plan(921000151))
+
+class ReplyTimeTests(FailoverCase):
+    """The waits on the way of a command do not add up (R30)."""
+
+    def test_many_silent_tries(self) -> None:
+        """All tries of an increment together end within the promised 12 s."""
+        for at in range(3):
+            self.patch(self.node(at)._forwarded, "answer", lambda *_: Deferred())
+        self.lines[3].send("INCR", "n")
+        self.cluster.advance(12)
+        self.assertEqual(len(self.lines[3].received()), 1)
+
+    def test_request_that_is_passed_on_to_a_silent_primary(self) -> None:
+        """The node in between stops confirming it, so both timeouts run at once."""
+        keepalive = self.node(3)._keepalive
+        waiting = keepalive.wait(Deferred[None](), self.names[0], "id", silence_s=3)
+        ensureDeferred(waiting)
+        self.assertEqual(keepalive.without_silent(["id"]), ["id"])
+        self.cluster.advance(0.5)
+        self.assertEqual(keepalive.without_silent(["id"]), [])
+
+    def test_command_is_forwarded_late(self) -> None:
+        """The primary waits for missing writes only for the rest of the second."""
+        clock, deadlines = self.cluster.clock, list[float]()
+
+        def execute(request: KeyRequest) -> Deferred[object]:
+            deadlines.append(request.deadline - self.cluster.settings.answer_reserve_s)
+            return Deferred()
+
+        self.patch(self.node(3).forwarder, "ready", lambda: deferLater(clock, 0.8))
+        self.patch(self.node(self.first).writes, "execute", execute)
+        began = clock.seconds()
+        self.lines[3].send("SET", "k", "v")
+        self.assertTrue(self.cluster.advance(1, until=lambda: bool(deadlines)))
+        self.assertLess(deadlines[0] - began, 1)
+
+
+class RefusalTests(SitesCase):
+    """A command leaves a far primary early enough to run elsewhere (R40)."""
+
+    def assert_in_time(self, command: str, *, silent: Container[int] = ()) -> None:
+        """
+        Check that a far proxy replies within a second and eight round trips.
+
+        :param silent: the tries that the primary ignores; it refuses all others.
+        """
+        self.spread("aab", 300, k=2, named=False)
+        first = self.names.index(self.node(2).primary_order.queue()[0])
+        tries = count()
+
+        async def answer(*_: object) -> Refused:
+            if next(tries) in silent:
+                await Deferred()
+            return Refused(421, "not serving")
+
+        self.patch(self.node(first)._forwarded, "answer", answer)
+        began = self.cluster.clock.seconds()
+        reply = self.lines[2].ask(*command.split(), limit_s=12)
+        self.assertNotIsInstance(reply, RefusedCommand)
+        self.assertLess(self.cluster.clock.seconds() - began, 1 + 8 * 0.3)
+
+    def test_a_far_primary_that_keeps_refusing(self) -> None:
+        """A plain write stops waiting for it."""
+        self.assert_in_time("SET k v")
 
     def test_second_try_at_a_distant_primary(self) -> None:
-        """A read gets no try whose silence would outlast its time limit (R40)."""
-        run(Order(seed=0, runs=1, sites=True).plan(620865502))
+        """A read gets no try whose silence would outlast its time limit."""
+        self.assert_in_time("GET k", silent=(0, 3))
+
+
+class LoadTests(ClusterCase):
+    """Load is no distance (R40)."""
+
+    def test_a_busy_peer(self) -> None:
+        """The lag that a peer reports is no part of the round trip."""
+        self.start(2, k=2)
+        self.cluster.advance(6)
+        self.simulation.injector.partition(0b10)
+        sites, peer = self.node(0).members.sites, self.names[1]
+        for _ in range(24):
+            self.cluster.advance(0.5)
+            sites.measured(peer, self.cluster.clock.seconds() - 0.3, peer_lag_s=0.3)
+        self.assertFalse(sites.is_far(peer))

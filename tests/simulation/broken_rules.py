@@ -262,8 +262,7 @@ RULES = (
         "R12",
         "compaction goes on when a removed node knows of its removal",
         ((_IS_LEAVING, "if {*members.leaving(reported_at)} & {*members.unaware()}:"),),
-        test="tests.protocol.test_stability.LastWritesTests"
-        ".test_removed_node_forgets_its_removal",
+        test="tests.protocol.test_crdts.RemovedNodeTests.test_it_forgets_its_removal",
     ),
     Mutation(
         "R12",

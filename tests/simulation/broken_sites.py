@@ -131,7 +131,7 @@ SITES = (
         "a busy peer counts as far",
         " + peer_lag_s",
         "",
-        test="test_time_limits.RoundTripTests.test_load_is_no_distance",
+        test="test_time_limits.LoadTests.test_a_busy_peer",
     ),
     _broken(
         "R40",

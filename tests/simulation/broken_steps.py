@@ -193,7 +193,7 @@ STEPS = (
                 "        if replica_set.committer.full:\n            return\n",
             ),
         ),
-        test="tests.protocol.test_primary.RestartTests.test_stop_with_a_full_disk",
+        test="tests.protocol.test_primary.StopTests.test_stop_with_a_full_disk",
     ),
     Mutation(
         "R38",
@@ -206,14 +206,15 @@ STEPS = (
         "R40",
         "a try at a distant primary is repeated too late",
         (("ANSWER_TRIPS + 1 if request.options.tried else 2", "2"),),
-        test="tests.protocol.test_time_limits.RoundTripTests"
+        test="tests.protocol.test_time_limits.RefusalTests"
         ".test_second_try_at_a_distant_primary",
     ),
     Mutation(
         "R25",
         "the answer to a pull is ignored while an earlier vector is not covered",
         (("del self._ahead[1:-2]", "if self._ahead:\n            return"),),
-        test="tests.protocol.test_reads.FarReadTests.test_one_pull_makes_a_read_fresh",
+        test="tests.protocol.test_reads.StalenessTests"
+        ".test_an_earlier_vector_is_not_covered",
     ),
     Mutation(
         "R30",

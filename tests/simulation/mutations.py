@@ -29,6 +29,7 @@ from tests.simulation.broken_preloads import PRELOADS
 from tests.simulation.broken_pushes import PACING
 from tests.simulation.broken_queues import QUEUES
 from tests.simulation.broken_reads import READS
+from tests.simulation.broken_repairs import REPAIRS
 from tests.simulation.broken_requests import REQUESTS
 from tests.simulation.broken_rules import RULES
 from tests.simulation.broken_site_links import SITE_LINKS
@@ -51,6 +52,7 @@ MUTATIONS = (
     *PACING,
     *QUEUES,
     *EVICTIONS,
+    *REPAIRS,
 )
 PACKAGE = Path(__file__).parents[2] / "twisted_kvs"
 MODES = "merging", "groups", "sites", "queues", "evictions"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 
 from twisted.internet.defer import Deferred
+from twisted.internet.error import AlreadyCancelled
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
@@ -304,6 +305,18 @@ class CommitterTests(SynchronousTestCase):
         self.put("b", ended=ended)
         self.assertIsNone(self.storage.waiting)
         self.successResultOf(self.committer.drained())
+
+    def test_a_write_after_the_stop(self) -> None:
+        """A forwarded write may fill the crowd for which the last commit waited."""
+        self.gather()
+        self.put("b", ended=[])
+        self.committer.stop()
+        try:
+            for _ in range(CROWD):
+                self.put("c", ended=[])
+        except AlreadyCancelled as error:
+            self.fail(repr(error))
+        self.assertEqual(self.clock.getDelayedCalls(), [])
 
     def test_nothing_happens_after_the_stop(self) -> None:
         """A node that was stopped commits nothing and tries nothing."""

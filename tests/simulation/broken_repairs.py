@@ -1,0 +1,219 @@
+"""
+Mutations that undo the repair of a fault which the simulator has found.
+
+Each names the test that guards the repair, and so proves that this test can still fail.
+"""
+
+from __future__ import annotations
+
+from tests.simulation.mutation import Mutation
+
+
+def _undone(rule: str, says: str, old: str, new: str, *, test: str) -> Mutation:
+    return Mutation(rule, says, ((old, new),), test=f"tests.{test}")
+
+
+REPAIRS = (
+    _undone(
+        "R6",
+        "a write after the stop cancels the timer of a commit again",
+        "must not cancel this timer again.\n        self._starting = None",
+        "must not cancel this timer again.",
+        test="storage.test_committer.CommitterTests.test_a_write_after_the_stop",
+    ),
+    _undone(
+        "R7",
+        "the abandoned deltas of one peer keep others from pulling",
+        "receivers.count(session.peer) > 1",
+        "session.peer == peer",
+        test="protocol.test_deltas.AbandonedDeltaTests"
+        ".test_abandoned_deltas_of_one_peer",
+    ),
+    _undone(
+        "R11",
+        "an empty CRDT keeps its past beside a tombstone",
+        "awaited and all(v.value is not None or v.is_seal for v in siblings)",
+        "awaited",
+        test="protocol.test_crdt_compaction.PassTests"
+        ".test_an_empty_value_beside_a_tombstone",
+    ),
+    _undone(
+        "R12",
+        "a suspension counts as the cost of a pass",
+        "min(now - self._counted_at, SLICE_S_MAX)",
+        "now - self._counted_at",
+        test="protocol.test_crdt_compaction.PassTests.test_a_pause_during_a_pass",
+    ),
+    _undone(
+        "R14",
+        "a read does not ask a node that was just removed",
+        "return name in self._members.leaving() and self._members.heard_lately(name)",
+        "return False",
+        test="protocol.test_reads.SessionTests.test_own_write_at_a_removed_node",
+    ),
+    _undone(
+        "R15",
+        "a proxy says that it serves until its next round",
+        "catch up with this node.\n            self.level = Standing.LAGGING",
+        "catch up with this node.\n            pass",
+        test="protocol.test_catching_up.CatchUpTests"
+        ".test_a_former_replica_stops_serving_at_once",
+    ),
+    _undone(
+        "R15",
+        "new replicas catch up with each other when a peer has raised K",
+        "moved |= bool(mine) and count.k > members.k",
+        "pass",
+        test="protocol.test_catching_up.CatchUpTests.test_k_is_raised_in_a_partition",
+    ),
+    _undone(
+        "R15",
+        "a former stand-in does not wait for the replicas when it raises K",
+        "self._members.me not in view.order[:old_k]",
+        "not stored.holds_all",
+        test="protocol.test_catching_up.CatchUpTests"
+        ".test_k_is_raised_at_a_former_stand_in",
+    ),
+    _undone(
+        "R15",
+        "a node that has missed its removal does not catch up",
+        "added |= by_peer and _missed_removal(",
+        "added |= False and _missed_removal(",
+        test="protocol.test_catching_up.CatchUpTests"
+        ".test_return_after_an_unnoticed_removal",
+    ),
+    _undone(
+        "R16",
+        "a restart ends the wait of a new replica for the former one",
+        "        self.was_replica = None\n",
+        "        self.was_replica = None\n"
+        "        replica_set.replica.membership.set_after_move(False)\n",
+        test="protocol.test_catching_up.CatchUpTests.test_restart_after_a_move",
+    ),
+    _undone(
+        "R20",
+        "a forwarded payload with an unknown marker is refused",
+        "convert, retired.unpack)",
+        "convert, convert)",
+        test="protocol.test_payloads.UnknownMarkerTests.test_a_forwarded_read",
+    ),
+    _undone(
+        "R22",
+        "the id of a request is not passed on with its second execution",
+        "if indexed and counter > next(",
+        "if indexed and known.first == request.first and counter > next(",
+        test="core.replica.test_executed.ExecutedTwiceTests"
+        ".test_the_second_one_is_passed_on",
+    ),
+    _undone(
+        "R23",
+        "an overtaken header takes the place of a replica away",
+        "if header.place or header.wall_us > state.wall_us:",
+        "if True:",
+        test="protocol.test_primary.QueueTests.test_an_overtaken_header",
+    ),
+    _undone(
+        "R23",
+        "a restarted node overlooks a primary that stands in for a dead replica",
+        "if len(replicas) < len(order) and ",
+        "if False and ",
+        test="protocol.test_primary.QueueTests"
+        ".test_restart_while_a_stand_in_is_the_primary",
+    ),
+    _undone(
+        "R24",
+        "a page does not wait for the writes that its keys come after",
+        "for _ in range(RELISTS_MAX):",
+        "for _ in range(0):",
+        test="protocol.test_reads.SessionTests.test_page_while_pushes_cross",
+    ),
+    _undone(
+        "R25",
+        "the answer to a pull does not name the writes that a proxy has dropped",
+        "{} if header.whole else dict(durable.dropped)",
+        "{}",
+        test="protocol.test_reads.StalenessTests.test_a_proxy_that_has_dropped_writes",
+    ),
+    _undone(
+        "R28",
+        "the copies of all returning writes share their actors",
+        "whole = leq(past, replica.applied.vv)",
+        "whole = True",
+        test="protocol.test_lost_writes.ReturnTests"
+        ".test_a_copy_replaces_no_write_that_another_key_names",
+    ),
+    _undone(
+        "R30",
+        "a node confirms a request that it has passed on to a silent primary",
+        "return [one for one in ids if one not in silent]",
+        "return ids",
+        test="protocol.test_time_limits.ReplyTimeTests"
+        ".test_request_that_is_passed_on_to_a_silent_primary",
+    ),
+    _undone(
+        "R30",
+        "the primary does not learn how little time a late command has left",
+        "request = request.with_options(fetch_s=left_s)",
+        "pass",
+        test="protocol.test_time_limits.ReplyTimeTests.test_command_is_forwarded_late",
+    ),
+    _undone(
+        "R30",
+        "each silent try of an increment begins its time limit again",
+        "route.discount_busy_time(self.runtime.now(), idle_s=settings.dead_after_s)",
+        "route.ends_at = self.runtime.now() + settings.failover_s",
+        test="protocol.test_time_limits.ReplyTimeTests.test_many_silent_tries",
+    ),
+    _undone(
+        "R33",
+        "an increment is sent to a replica whose answers do not arrive",
+        "if not request.once or self.may_send(name, request):",
+        "if True:",
+        test="protocol.test_retries.SilentReplicaTests"
+        ".test_increment_over_a_one_way_link",
+    ),
+    _undone(
+        "R33",
+        "a write that may have run is refused as if it had not",
+        "if request.options.tried and not request.operation.reads:",
+        "if False:",
+        test="protocol.test_retries.SilentReplicaTests"
+        ".test_write_that_waits_for_the_data_in_vain",
+    ),
+    _undone(
+        "R34",
+        "removals are dropped before the last writes of a removed node arrive",
+        " or self._lacks_last_writes()",
+        "",
+        test="protocol.test_crdts.RemovedNodeTests"
+        ".test_its_changes_arrive_long_after_its_confirmation",
+    ),
+    Mutation(
+        "R38",
+        "a node that stops cancels a timer that has fired",
+        (
+            ("or let the node stop.\n        self._ticking = None", ""),
+            (
+                "if self._awaited and self._ticking is None:",
+                "self._ticking = None\n        if self._awaited:",
+            ),
+        ),
+        test="tests.protocol.test_primary.StopTests"
+        ".test_stop_while_a_request_times_out",
+    ),
+    _undone(
+        "R39",
+        "a session fetches far writes from a far node although its site has them",
+        "origins |= {name for name in peers if self._replica_set.of(name).holds_all}",
+        "pass",
+        test="protocol.test_sites.NearFetchTests.test_only_a_demoted_replica_has_it",
+    ),
+    _undone(
+        "R40",
+        "a command spends all its round trips on a primary that refuses it",
+        "ANSWER_TRIPS + 1 if request.options.tried else 2",
+        "ANSWER_TRIPS + 1 if request.options.tried else -HANDOVER_TRIPS",
+        test="protocol.test_time_limits.RefusalTests"
+        ".test_a_far_primary_that_keeps_refusing",
+    ),
+)
