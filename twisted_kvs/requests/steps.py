@@ -23,7 +23,13 @@ from twisted_kvs.commands.steps import LEAVE_SITE, StepPlan
 from twisted_kvs.commands.steps import plan as plan_step
 from twisted_kvs.commands.table import CONFIRM
 from twisted_kvs.core.errors import KVSError, NotServing, Removed
-from twisted_kvs.core.messages.requests import Needs, Operation, RequestOptions, Write
+from twisted_kvs.core.messages.requests import (
+    WRITES_MAX,
+    Needs,
+    Operation,
+    RequestOptions,
+    Write,
+)
 from twisted_kvs.core.messages.results import Changed, Rejected, Replied, Result
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.replication.primary import PrimaryOrder
@@ -34,6 +40,9 @@ from .request import KeyRequest
 from .routing.forwarding import Forwarder
 from .routing.policy import RETRY_S
 from .write.writes import WriteRequests
+
+SHARED_BYTES_MAX = 256 * 1024
+"""Limit for the arguments of steps that share a request."""
 
 
 class Routing(Struct, frozen=True, gc=False):
@@ -52,6 +61,35 @@ class Routing(Struct, frozen=True, gc=False):
     site: str = ""
     """The site (data centre) whose own primary runs the Redis commands; empty: the
     primary of the whole cluster runs them (R39)."""
+
+
+class StepBatch(Struct):
+    """Steps that fit into one request."""
+
+    plans: list[StepPlan] = []
+    keys: int = 0
+    size: int = 0
+    needs: Needs = Needs.READS
+    """What the most demanding step needs, which decides how the batch is routed."""
+
+    def add(self, other: StepBatch) -> bool:
+        """Append another batch if it fits or this one is empty; return whether so."""
+        keys, size = self.keys + other.keys, self.size + other.size
+        if self.plans and (keys > WRITES_MAX or size > SHARED_BYTES_MAX):
+            return False
+        self.plans += other.plans
+        self.keys, self.size = keys, size
+        if other.needs is not self.needs:
+            self.needs = max(self.needs, other.needs)
+        return True
+
+    @classmethod
+    def of(cls, plan: StepPlan) -> StepBatch:
+        """Return a batch that holds only the given step."""
+        size = 0
+        for _, words, _ in plan.step.commands:
+            size += sum(map(len, words))
+        return cls([plan], len(plan.keys), size, plan.needs)
 
 
 class StepRequests:

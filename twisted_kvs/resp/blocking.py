@@ -33,10 +33,9 @@ from twisted_kvs.core.errors import (
 )
 from twisted_kvs.core.messages.requests import Needs, Wait
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.requests.steps import Routing
+from twisted_kvs.requests.steps import Routing, StepBatch
 
 from .client import RedisClient
-from .session import StepBatch
 
 RETRY_S = 0.1
 """The pause after a try that has failed for a passing reason."""

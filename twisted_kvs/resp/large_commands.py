@@ -23,9 +23,9 @@ from twisted_kvs.commands.replies import Encoded, Reply
 from twisted_kvs.commands.steps import IN_PARTS, StepPlan, plan
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.requests import WRITES_MAX
+from twisted_kvs.requests.steps import StepBatch
 
 from .client import RedisClient
-from .session import StepBatch
 from .wire import encode
 
 STEP_KEYS = 10

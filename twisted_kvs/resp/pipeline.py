@@ -7,10 +7,10 @@ from twisted_kvs.commands.steps import StepPlan, plan
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.requests import Needs
 from twisted_kvs.metrics import Kind
+from twisted_kvs.requests.steps import StepBatch
 
 from .client import RedisClient
 from .large_commands import is_long
-from .session import StepBatch
 
 
 class PipelineBatch:

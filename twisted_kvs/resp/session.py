@@ -22,7 +22,6 @@ from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.causality import EMPTY, VersionVector, including, join, leq
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.messages.requests import (
-    WRITES_MAX,
     Needs,
     Operation,
     RequestOptions,
@@ -35,44 +34,13 @@ from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.versions import Version, visible
 from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.requests.request import ClientLeft, KeyRequest
-from twisted_kvs.requests.steps import Routing
+from twisted_kvs.requests.steps import Routing, StepBatch
 from twisted_kvs.requests.write.coalescer import LONG_WAIT_S
 
-SHARED_BYTES_MAX = 256 * 1024
-"""Limit for the arguments of steps that share a request."""
 LONG_REPLY_BYTES = 128 * 1024
 """Longer replies are decoded in a turn that has time for them."""
 # Attributes of an enum are slow before Python 3.12.
 _PUT, _BATCH, _READS = Operation.PUT, Operation.BATCH, Needs.READS
-
-
-class StepBatch(Struct):
-    """Steps that fit into one request."""
-
-    plans: list[StepPlan] = []
-    keys: int = 0
-    size: int = 0
-    needs: Needs = Needs.READS
-    """What the most demanding step needs, which decides how the batch is routed."""
-
-    def add(self, other: StepBatch) -> bool:
-        """Append another batch if it fits or this one is empty; return whether so."""
-        keys, size = self.keys + other.keys, self.size + other.size
-        if self.plans and (keys > WRITES_MAX or size > SHARED_BYTES_MAX):
-            return False
-        self.plans += other.plans
-        self.keys, self.size = keys, size
-        if other.needs is not self.needs:
-            self.needs = max(self.needs, other.needs)
-        return True
-
-    @classmethod
-    def of(cls, plan: StepPlan) -> StepBatch:
-        """Return a batch that holds only the given step."""
-        size = 0
-        for _, words, _ in plan.step.commands:
-            size += sum(map(len, words))
-        return cls([plan], len(plan.keys), size, plan.needs)
 
 
 class _ClientSteps(Struct):
