@@ -79,6 +79,16 @@ class BlockingTests(QueueCase):
         self.lines[self.first].ask("RPUSH", "q", "a")
         self.assertEqual(worker.answer(limit_s=1.5), [b"q", b"a"])
 
+    def test_the_last_try_fetches_an_outcome(self) -> None:
+        """A job that a worker gets at its timeout is confirmed like any other."""
+        self.patch(self.node(3).blocked, "wake_all", lambda: None)
+        worker, node = self.block(3, "BLPOP q 0.5"), self.node(3)
+        twin = blocked.BlockedClients(replace(node.runtime, boot_id=1))
+        self.patch(node.blocked, "answer", twin.answer)
+        self.lines[self.first].ask("RPUSH", "q", "a")
+        self.assertEqual(worker.answer(limit_s=0.5), [b"q", b"a"])
+        self.assert_left([])
+
     def test_the_clock_goes_back(self) -> None:
         """That does not delay a new connection, for which the primary pulls."""
         self.lines[3].ask("RPUSH", "q", "a")

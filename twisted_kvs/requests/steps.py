@@ -1,28 +1,32 @@
 """
 Turns Redis commands into read or write requests, and routes them (R30).
 
-A *step* is one command that uses keys, or the commands of one transaction.
+A *step* is one command that uses keys, or the commands of one transaction.  Its
+*outcome* is described at ``run_steps``.  The steps of all clients, Redis or HTTP, go
+through ``StepRequests.run``, so that no pop is handed out without being held (R43).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any
+from dataclasses import dataclass
+from itertools import takewhile
+from typing import Any, Protocol
 
 from msgspec import Struct
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
-from twisted_kvs.commands.command import Command, RedisCall
-from twisted_kvs.commands.replies import Popped, Reply, pack_reply, unpack_reply
+from twisted_kvs.commands.command import Command, RedisCall, Trait
+from twisted_kvs.commands.replies import Popped, Reply, unpack_reply
 from twisted_kvs.commands.steps import LEAVE_SITE, StepPlan
 from twisted_kvs.commands.steps import plan as plan_step
-from twisted_kvs.commands.table import CONFIRM
-from twisted_kvs.core.errors import KVSError, NotServing, Removed
+from twisted_kvs.commands.table import CONFIRM, traits_of
+from twisted_kvs.core.errors import KVSError, NotServing, Removed, Unanswered
 from twisted_kvs.core.messages.requests import (
     WRITES_MAX,
     Needs,
@@ -34,9 +38,9 @@ from twisted_kvs.core.messages.results import Changed, Rejected, Replied, Result
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.replication.primary import PrimaryOrder
 
-from .queues.confirmations import Confirmations
+from .queues.confirmations import Confirmations, Settle
 from .reads import ReadRequests
-from .request import KeyRequest
+from .request import ClientLeft, KeyRequest
 from .routing.forwarding import Forwarder
 from .routing.policy import RETRY_S
 from .write.writes import WriteRequests
@@ -91,6 +95,59 @@ class StepBatch(Struct):
             size += sum(map(len, words))
         return cls([plan], len(plan.keys), size, plan.needs)
 
+    def is_lone_pop(self) -> bool:
+        """Return whether this is one command that only pops, and so may run twice."""
+        commands = self.plans[0].step.commands
+        is_lone = len(self.plans) == len(commands) == 1
+        return is_lone and Trait.RECEIPTED in traits_of(commands[0][0])
+
+
+class StepClient(Protocol):
+    """The client of some steps: a Redis connection, or an HTTP request."""
+
+    @property
+    def waits(self) -> bool:
+        """Whether the client has time for a second request, as Redis clients do."""
+
+    @property
+    def past(self) -> Payload:
+        """A payload that covers the outcomes that ``send`` has returned."""
+
+    def send(self, batch: StepBatch, routing: Routing) -> Deferred[list[Reply]]:
+        """Send steps in one request; return the outcomes of those that have run."""
+
+    def takes_pops(self) -> bool:
+        """Return whether a reply may still reach the client."""
+
+    def when_sent(self, outcome: Popped, settle: Settle) -> None:
+        """Call ``settle`` when the reply has left this machine, or never will."""
+
+
+@dataclass(slots=True)
+class _HttpClient:
+    """An HTTP request with one step."""
+
+    request: Callable[[Routing, Payload], Deferred[Result]]
+    past: Payload
+    result: Result | None = None
+    settle: Settle | None = None
+    waits = False
+
+    def send(self, batch: StepBatch, routing: Routing) -> Deferred[list[Reply]]:
+        return self.request(routing, self.past).addCallback(self._keep)
+
+    def _keep(self, result: Result) -> list[Reply]:
+        self.result, self.past = result, result.payload
+        return [
+            unpack_reply(result.replies[0]) if isinstance(result, Changed) else None
+        ]
+
+    def takes_pops(self) -> bool:
+        return True
+
+    def when_sent(self, outcome: Popped, settle: Settle) -> None:
+        self.settle = settle
+
 
 class StepRequests:
     """
@@ -133,7 +190,66 @@ class StepRequests:
         """
         return self._primary_order.of(self._sites.own).answers
 
-    async def run(
+    def run(
+        self, client: StepClient, batch: StepBatch, routing: Routing
+    ) -> Deferred[list[Reply]]:
+        """
+        Run a client's steps in their order, at least the first one, and return the
+        outcomes of those that have run.
+
+        A step that meets an element to pop at another replica is sent again, to the
+        cluster's primary (R43).
+        """
+        # The last try of a blocked pop is routed as a write, but may fetch a pop.
+        if Needs.DECISION in (routing.needs, batch.needs):
+            running = ensureDeferred(self._decide(client, batch, routing))
+        else:
+            running = client.send(batch, routing)
+        return running.addCallback(self._leave_site, client, batch)
+
+    def _leave_site(
+        self, outcomes: list[Reply], client: StepClient, batch: StepBatch
+    ) -> list[Reply] | Deferred[list[Reply]]:
+        if outcomes[0] != LEAVE_SITE:
+            return outcomes
+        # Equal pops of a pipeline share the trip; other steps stay at their site.
+        leaving = StepBatch()
+        for one in takewhile(batch.plans[0].__eq__, batch.plans):
+            leaving.add(StepBatch.of(one))
+        return self.run(client, leaving, Routing(Needs.DECISION, True))
+
+    async def _decide(
+        self, client: StepClient, batch: StepBatch, routing: Routing
+    ) -> list[Reply]:
+        """Run steps that may pop; a lone pop without an answer gets a new request."""
+        repeats = client.waits and batch.is_lone_pop()
+        while True:
+            held = self.confirmations.begin()
+            try:
+                outcomes = await client.send(batch, routing)
+            except Unanswered as error:
+                if not repeats:
+                    raise
+                outcomes = [error]
+            finally:
+                self.confirmations.end(held)
+            if not (repeats and isinstance(outcomes[0], Unanswered)):
+                return [self.hand_out(client, outcome) for outcome in outcomes]
+            repeats = False
+
+    def hand_out(self, client: StepClient, outcome: Reply) -> Reply:
+        """
+        Return an outcome, and confirm its pops when its reply is sent.  If the client
+        is gone, return ``ClientLeft``; the primary then undoes the pops (R43).
+        """
+        if isinstance(outcome, Popped):
+            if not client.takes_pops():
+                return ClientLeft()
+            settle = self.confirmations.hold(outcome.receipts, client.past)
+            client.when_sent(outcome, settle)
+        return outcome
+
+    async def request(
         self,
         plans: Sequence[StepPlan],
         routing: Routing,
@@ -141,8 +257,7 @@ class StepRequests:
         client_left: Callable[[], bool] | None = None,
     ) -> Replied | Changed:
         """
-        Run steps (Redis commands or transactions) in their order, at least the first
-        one; see ``run_steps``.
+        Make one request of steps, for Redis clients or for this node itself.
 
         :param plans: unless there is only one, they write at most ``WRITES_MAX`` keys.
         :param client_left: returns whether one of their clients may have given up.
@@ -193,7 +308,7 @@ class StepRequests:
         """
         plans = [self._plan_own(command, call) for call in calls]
         routing = Routing(plans[0].needs, True, recent)
-        result = await self.run(plans, routing, EMPTY_PAYLOAD)
+        result = await self.request(plans, routing, EMPTY_PAYLOAD)
         return list(map(unpack_reply, result.replies))
 
     def _plan_own(self, command: Command[Any, Any], call: list[str]) -> StepPlan:
@@ -211,7 +326,7 @@ class StepRequests:
         options = RequestOptions(steps=(self._plan_own(CONFIRM, receipts).step,))
         with suppress(Removed):
             await self._forwarder.ready()
-            # Without the barriers of ``run``, for which a stopping node has no time.
+            # Without the barriers of ``request``: a stopping node has no time for them.
             routing, until = Routing(Needs.WRITES, True), self._runtime.now() + limit_s
             await self._send((), routing, past, options, until=until, waits=True)
             return
@@ -271,7 +386,7 @@ class StepRequests:
         conditions: tuple[Write, ...],
         payload: Payload,
         options: RequestOptions,
-    ) -> tuple[Result, Callable[[bool], None] | None]:
+    ) -> tuple[Result, Settle | None]:
         """
         Run one step (Redis command or transaction) for an HTTP client, which has its
         own causal payload and maybe an idempotency key.
@@ -291,24 +406,14 @@ class StepRequests:
         routing = Routing(plan.needs, ordered, site=self._sites.own if stays else "")
         options = replace(options, steps=(plan.step,))
         keys = (*conditions, *others)
-        held = self.confirmations.begin()
-        try:
-            result = await self._send(keys, routing, payload, options, until=until)
-            if isinstance(result, Changed) and result.replies == [
-                pack_reply(LEAVE_SITE)
-            ]:
-                routing = Routing(Needs.DECISION, True)
-                result = await self._send(
-                    keys, routing, result.payload, options, until=until
-                )
-        finally:
-            self.confirmations.end(held)
-        if routing.needs is Needs.DECISION and isinstance(result, Changed):
-            for outcome in map(unpack_reply, result.replies):
-                if isinstance(outcome, Popped):
-                    settle = self.confirmations.hold(outcome.receipts, result.payload)
-                    return result, settle
-        return result, None
+
+        def request(routing: Routing, past: Payload) -> Deferred[Result]:
+            return self._send(keys, routing, past, options, until=until)
+
+        client = _HttpClient(request, payload)
+        await self.run(client, StepBatch.of(plan), routing)
+        assert client.result is not None
+        return client.result, client.settle
 
     def _send(
         self,

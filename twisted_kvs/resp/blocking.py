@@ -33,6 +33,8 @@ from twisted_kvs.core.errors import (
 )
 from twisted_kvs.core.messages.requests import Needs, Wait
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.requests.queues.confirmations import Settle
+from twisted_kvs.requests.request import ClientLeft
 from twisted_kvs.requests.steps import Routing, StepBatch
 
 from .client import RedisClient
@@ -143,14 +145,8 @@ class BlockingCommand:
         routing = Routing(
             Needs.WRITES if last else Needs.DECISION, True, not client.used
         )
-        held = node.steps.confirmations.begin()
-        try:
-            [outcome] = await client.shared.session.run(batch, routing, lambda: False)
-        finally:
-            node.steps.confirmations.end(held)
+        [outcome] = await node.steps.run(self, batch, routing)
         client.used = True
-        if isinstance(outcome, KVSError):
-            raise outcome
         if not isinstance(outcome, Shaped):
             return self._accept(outcome)
         self._is_queued = True
@@ -165,16 +161,35 @@ class BlockingCommand:
         if self._node.members.sites.own:
             await self._node.steps.bring_to_site(past)
         self._client.shared.session.learn(past)
-        return self._accept(unpack_reply(outcome))
+        return self._accept(self._node.steps.hand_out(self, unpack_reply(outcome)))
 
     def _accept(self, outcome: Reply) -> Reply:
-        """
-        Return an outcome; None if the client is gone, so that its pops are undone.
-        """
-        self._client.token()  # It may have expired meanwhile.
-        # A worker that has died looks like a client that has closed one direction.
-        may_be_dead = self._client.input_ended and isinstance(outcome, Popped)
-        if may_be_dead or not self._client.confirm(outcome):
+        """Return an outcome, or raise it; None if the client is gone."""
+        if isinstance(outcome, ClientLeft):
             self.interrupt()
             return None
+        if isinstance(outcome, KVSError):
+            raise outcome
+        if not isinstance(outcome, Popped):
+            self._client.token()  # It may have expired meanwhile.
         return outcome
+
+    # The next members are those of a ``StepClient``.
+
+    waits = True
+
+    @property
+    def past(self) -> Payload:
+        return self._client.past
+
+    def send(self, batch: StepBatch, routing: Routing) -> Deferred[list[Reply]]:
+        # Also for a client that has left: the last try takes it out of the queue.
+        return self._client.shared.session.send(batch, routing, lambda: False)
+
+    def takes_pops(self) -> bool:
+        self._client.token()  # It may have expired meanwhile.
+        # A worker that has died looks like a client that has closed one direction.
+        return not self._client.input_ended and self._client.takes_pops()
+
+    def when_sent(self, outcome: Popped, settle: Settle) -> None:
+        self._client.when_sent(outcome, settle)

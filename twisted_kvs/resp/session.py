@@ -128,7 +128,7 @@ class RedisSession:
             )
             self._covering = None
 
-    def run(
+    def send(
         self, batch: StepBatch, routing: Routing, has_left: Callable[[], bool]
     ) -> Deferred[list[Reply]]:
         """
@@ -214,7 +214,7 @@ class RedisSession:
         routing: Routing,
         client_left: Callable[[], bool] | None = None,
     ) -> list[Reply]:
-        result = await self._node.steps.run(plans, routing, self.past, client_left)
+        result = await self._node.steps.request(plans, routing, self.past, client_left)
         self.learn(result.payload)
         if isinstance(result, Changed) and result.executed:
             self.written = including(self.written, result.executed.last)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from itertools import count, islice
+from typing import TypeAlias
 
 from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
@@ -31,6 +32,8 @@ _IN_TRANSIT_S = 0.5
 """A safety margin for different clock rates.  It is added when a node compares the age
 of an unconfirmed pop, measured by the primary, with that of its own oldest unanswered
 request, to decide whether it may still confirm the pop."""
+Settle: TypeAlias = Callable[[bool], None]
+"""Ends the hold of a pop; call it once, with whether its reply was sent."""
 
 
 class Confirmations:
@@ -85,7 +88,7 @@ class Confirmations:
         """
         del self._open[number]
 
-    def hold(self, receipts: list[str], past: Payload) -> Callable[[bool], None]:
+    def hold(self, receipts: list[str], past: Payload) -> Settle:
         """
         Keep the primary from putting popped elements back as undelivered while the
         reply that has them is being sent to the client.
