@@ -101,7 +101,7 @@ class ReadRequests:
             replica_set.replica,
             forwarder=forwarder,
             in_flight=in_flight,
-            alone=self._answer_through,
+            alone=self._answer,
         )
 
     @property
@@ -261,27 +261,10 @@ class ReadRequests:
             return found
         return msgspec.structs.replace(found, fresh=False)
 
-    async def _answer(self, request: KeyRequest) -> Result:
-        return await self._router.answer(request, self._read_or_ask)
-
-    async def _answer_through(self, request: KeyRequest, targets: list[Name]) -> Result:
-        """
-        Forward a client's read to the replicas ``targets``; answer it at this node if
-        none of them answers.
-        """
-        answer = await self._forwarder.forward(request, targets) if targets else None
-        return answer or await self._read_or_ask(request)
-
-    async def _read_or_ask(self, request: KeyRequest) -> Result:
-        """Read at this node; ask the other replicas if a value is damaged here."""
-        try:
-            return await self.read(request)
-        except ValueDamaged:
-            targets = self._forwarder.targets()
-            answer = await self._forwarder.forward(request, targets)
-            if answer is None:
-                raise
-            return answer
+    async def _answer(
+        self, request: KeyRequest, replicas: list[Name] | None = None
+    ) -> Result:
+        return await self._router.answer(request, self.read, replicas)
 
     async def read(self, request: KeyRequest) -> Result:
         """

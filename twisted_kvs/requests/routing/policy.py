@@ -11,7 +11,7 @@ A request goes through up to three stages, until a try succeeds:
    replica in the failover order first, so that the clients of all nodes still see each
    other's writes.  A write goes on after at most two replicas have not answered.
 3. *This node*.  If it lacks data, has stepped down, or finds its disk full, the request
-   begins again.
+   begins again.  A read that meets a damaged value goes to the other replicas.
 
 All tries of a write have the same id, so that a replica which has heard of the write
 does not execute it again (R22).  This module sends nothing; ``router.py`` does.
@@ -109,6 +109,12 @@ class Route:
     """Whether this node knew that its disk is full before it tried the write itself.
     If it finds out only during the try, the write is routed again, to another
     replica."""
+    damage: ValueDamaged | None = None
+    """The error of a read at this node; the client gets it if no replica answers."""
+
+    def read_at(self, names: Sequence[Name]) -> None:
+        """Let the next try of a read go to these replicas."""
+        self.stage, self.replicas, self.overloaded = Stage.REPLICAS, iter([names]), None
 
     def discount_busy_time(self, now: float, *, idle_s: float) -> None:
         """
@@ -166,6 +172,8 @@ class RoutingPolicy:
         route.stage, route.was_full = Stage.HERE, self.replica_set.committer.full
         if is_refused and not route.request.waits:
             raise Overloaded(ALL_OVERLOADED)
+        if route.damage is not None:
+            raise route.damage
         return ()
 
     def failed(self, route: Route, error: KVSError) -> float:
@@ -419,6 +427,11 @@ class RoutingPolicy:
                 return RETRY_S
             if request.options.tried and not request.operation.reads:
                 raise Unanswered(MAYBE_EXECUTED) from None
+        elif isinstance(error, ValueDamaged) and request.operation.reads:
+            if route.damage is None:
+                route.damage = error
+                route.read_at(self.forwarder.targets())
+                return 0.0
         elif type(error) is Overloaded and not request.operation.reads:
             # A few large values fill the queue for the disk, until the next commit.
             if now + RETRY_S < request.waits_until and not self.in_flight.stopping:

@@ -37,17 +37,23 @@ class Router:
     forwarder: Forwarder
 
     async def answer(
-        self, request: KeyRequest, run_here: Callable[[KeyRequest], Awaitable[Result]]
+        self,
+        request: KeyRequest,
+        run_here: Callable[[KeyRequest], Awaitable[Result]],
+        chosen: Sequence[Name] | None = None,
     ) -> Result:
         """
         Return the result of a request, from the first node that can run it.
 
         :param run_here: runs the request at this node.
+        :param chosen: the replicas for a read that has begun in a batch of GETs.
         :raises Unanswered: if a replica may have executed it.
         :raises KVSError: if none has.
         """
         policy = self.policy
         route = policy.new_route(request)
+        if chosen is not None:
+            route.read_at(chosen)
         while True:
             try:
                 if route.stage is Stage.START:
