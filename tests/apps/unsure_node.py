@@ -7,14 +7,14 @@ import os
 from twisted.python.monkey import MonkeyPatcher
 
 from twisted_kvs.cli.demo.node import main
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.access import Access
 from twisted_kvs.core.errors import MAYBE_EXECUTED, Unanswered
 
 
-def _check_first_run(_: Keyspace) -> None:
+def _check_first_run(_: Access) -> None:
     if os.path.exists(os.environ["UNSURE_WHILE"]):
         raise Unanswered(MAYBE_EXECUTED)
 
 
 if __name__ == "__main__":
-    MonkeyPatcher((Keyspace, "check_first_run", _check_first_run)).runWithPatches(main)
+    MonkeyPatcher((Access, "check_first_run", _check_first_run)).runWithPatches(main)

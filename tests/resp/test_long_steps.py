@@ -132,7 +132,9 @@ class NoticeTests(RedisCase):
     def test_slow_before_it_is_long(self) -> None:
         """One notice suffices for a script that takes long to reach its keys."""
         primary = self.cluster.processes[0]
-        self.patch(Keyspace, "publish", lambda *_: self.cluster.work(primary, 0.6))
+        self.patch(
+            running.Scripts, "publish", lambda *_: self.cluster.work(primary, 0.6)
+        )
         script = "redis.call('publish', 'slow', 1) " + TOUCH
         self.lines[0].send("EVAL", script, 0)
         self.cluster.advance(5)

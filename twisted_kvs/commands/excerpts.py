@@ -157,7 +157,7 @@ def write_excerpts(
         if value and is_sequence(value):
             # Each has its own meter; the batch has a limit for all elements.
             keyspace = Keyspace(store_view, {}, None)
-            keyspace.check_first_run()
+            keyspace.access.check_first_run()
             _write(keyspace, key, value, expires)
             edits |= keyspace.finish(VALUE_BYTES_MAX)
     if store_view.room:
@@ -218,5 +218,5 @@ def elements(keyspace: Keyspace, args: Args) -> Reply:
     cursor = f"{following.position.hex()}-{end.hex()}".encode() if following else b"0"
     if kind is STREAM:
         return [cursor, [[name, [*fields]] for name, fields in excerpt.entries()]]
-    keyspace.peeked.add(key)
+    keyspace.pops.peeked.add(key)
     return [cursor, [*excerpt.contents]]

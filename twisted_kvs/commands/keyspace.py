@@ -1,8 +1,8 @@
 """
-The ``Keyspace`` on which Redis commands run: a store view with buffered writes.
+The keys as a step sees them: the stored versions, and its own buffered writes.
 
-Each step (a command, a MULTI transaction or a script) has its own ``Keyspace``, so it
-writes all or nothing.
+Each step has its own ``Keyspace``, so it writes all or nothing.  A *draft* is the
+working copy of a CRDT that the step changes.
 """
 
 from __future__ import annotations
@@ -23,17 +23,14 @@ from twisted_kvs.core.crdt.decoded import Decoded
 from twisted_kvs.core.crdt.draft import Draft
 from twisted_kvs.core.crdt.ranking import Ranking
 from twisted_kvs.core.crdt.state import State
-from twisted_kvs.core.databases import in_words, is_marked
+from twisted_kvs.core.databases import is_marked
 from twisted_kvs.core.errors import (
-    MAYBE_EXECUTED,
     BadRequest,
     NotServing,
-    Unanswered,
     ValueDamaged,
 )
 from twisted_kvs.core.messages.requests import STEP_WRITES_MAX, Wait
 from twisted_kvs.core.replica.pending import KeyFilter
-from twisted_kvs.core.rows import receipt_key
 from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import (
     Antichain,
@@ -44,11 +41,13 @@ from twisted_kvs.core.versions import (
     winner,
 )
 
-from .channel_names import check_speaker
-from .command import Command, Trait
+from .access import Access
+from .args import Args
+from .command import Command
 from .floats import doubles
+from .key_uses import KeyUses
 from .meter import ITEM_US, Meter
-from .receipts import MustLeaveSite, Receipt, add_receipt
+from .receipts import Pops
 from .replies import RedisError, Reply
 from .scripts.running import Scripts
 from .sequences.copies import copy_in, copy_out
@@ -70,10 +69,13 @@ calls for the same queued job."""
 
 class Keyspace:
     """
-    The keys as one Redis command, transaction or script reads and writes them.
+    Reads and changes the values of keys for one step.
 
     Writes are buffered until ``finish``.  Reads see these writes, and those of earlier
-    commands of the same request.  Each access is checked against the client's token.
+    steps of the same request.
+
+    Commands reach the other parts of their step through the attributes ``access``,
+    ``meter``, ``pops``, ``scripts`` and ``uses``.
     """
 
     def __init__(
@@ -86,36 +88,26 @@ class Keyspace:
         wait: Wait | None = None,
     ) -> None:
         """
-        Begin one Redis command, transaction or script, with no writes of its own yet.
-
-        :param earlier: the buffered writes of earlier commands of the same request.
-        :param token: says which keys the client may use; None: all.
+        :param earlier: the buffered writes of earlier steps of the same request.
         :param divisible: whether the client's node can run the step in parts.
         :param wait: set if a blocking command may wait.
         """
-        self.wait = wait
-        self._reads, self.converted = store_view.reads, store_view.converted
-        self._store_view, self._earlier, self._token = store_view, earlier, token
+        self._store_view, self._earlier = store_view, earlier
         self.wall_us, self.rng = store_view.wall_us, store_view.rng
-        self._edits: dict[str, Edit] = {}
-        self._drafts: dict[str, Draft] = {}
-        """By key, the working copies of the CRDT values that Redis commands are
-        changing.  A read uses such a copy rather than the key's buffered write."""
+        self.converted, self.wait = store_view.converted, wait
+        self.access = Access(store_view, token)
         # A blocked command runs in the request of another client, which cannot wait.
         may_block = None if wait else store_view.may_block
-        self.meter = Meter(may_block, divisible, writes=store_view.editor is not None)
+        self.meter = Meter(may_block, divisible, store_view.editor is not None)
+        self.pops = Pops(store_view, wait)
         self.scripts = Scripts(store_view.lua, self.meter)
+        reads = store_view.reads
+        self.uses = None if reads is None else KeyUses(reads, self.wall_us)
         self._antichains: dict[str, Antichain] = {}
-        """A cache of the stored siblings (concurrent versions) of each key that this
-        Redis command, transaction or script has read or written."""
+        self._edits: dict[str, Edit] = {}
+        self._drafts: dict[str, Draft] = {}
+        """A read uses the draft of a key rather than its buffered write."""
         self._rows: RowBuffer | None = None
-        self.receipts: dict[str, Receipt] = {}
-        """The elements that the commands have popped, as receipts by their storage
-        keys.  A receipt lets the primary put the elements back if the reply is lost
-        (R43)."""
-        self.peeked: set[str] = set()
-        """The keys of the lists that this transaction or script has read.  Removing
-        elements from them later counts as a pop, which only the primary may run."""
 
     def finish(self, value_bytes_max: int) -> dict[str, Edit]:
         """
@@ -141,33 +133,6 @@ class Keyspace:
         if self._rows is not None:
             self._edits.update(self._rows.finish())
         return self._edits
-
-    def begin(self, command: Command[Keyspace, Reply]) -> None:
-        """
-        Prepare for the next Redis command; raise ``CapReached`` if it may add data and
-        the node has reached the cap on its data size.
-        """
-        view = self._store_view
-        if view.refusal and command.writes and Trait.AT_CAP not in command.traits:
-            raise view.refusal.with_traceback(None)
-        if view.reads:
-            self._reads = None if Trait.INSPECTS in command.traits else view.reads
-
-    def idle_s(self, key: str) -> int:
-        """Return the seconds since a key was used; 0 if reads are not tracked."""
-        reads, version = self._store_view.reads, self._version(key)
-        if reads is None or version is None or self._edit(key):
-            return 0
-        return max(0, self.wall_us - max(version.ts, reads.last_us(key))) // 1_000_000
-
-    def check_first_run(self) -> None:
-        """
-        Raise ``Unanswered`` if another replica may have run this request already.
-
-        Call this before a change that is not idempotent, such as an increment (R33).
-        """
-        if self._store_view.is_repeat:
-            raise Unanswered(MAYBE_EXECUTED)
 
     # Any kind of value.
 
@@ -195,7 +160,7 @@ class Keyspace:
         """Return a key's encoded value of any type, to ``put`` it at another key."""
         kind, draft = self.kind(key), self._drafts.get(key)
         if kind is not None and kind.is_sequence:
-            self.peeked.add(key)
+            self.pops.peeked.add(key)
             content = Content(kind, copy_out(self.sequence(key, kind)))
             return Held(pack_content(content), self.expiry(key) or 0)
         if draft is None:
@@ -235,11 +200,7 @@ class Keyspace:
         if self._edit(key) is None and not (draft and draft.changed):
             version = self._version(key)
             assert version is not None, "there is no value to renew"
-            if not self._store_view.may_renew(version):
-                raise NotServing(
-                    "this node reaches no replica that serves, so the value may have "
-                    "been deleted; ask another node"
-                )
+            self.access.check_renewal(version)
         if draft or held is None or merges(held.value):
             self._open(key).expire(expires)
         else:
@@ -250,8 +211,7 @@ class Keyspace:
         """Delete a key; return whether it had a value."""
         self._write(key)
         self._load(key)
-        if key in self.peeked:
-            self.check_may_pop()
+        self.pops.check_removal(key)
         if (draft := self._drafts.get(key)) and draft.state.items:
             draft.replace(None, 0)
             return True
@@ -283,13 +243,13 @@ class Keyspace:
             )
         return now != mark
 
-    # For scripts.
+    def unwritten(self, key: str) -> Version | None:
+        """Return the visible version of a key, unless this request has written it."""
+        return None if self._edit(key) else self._version(key)
 
     def keys(self, prefix: str, choose: KeyFilter) -> list[str]:
         """Return, sorted, the existing keys that match a Lua script's KEYS or SCAN."""
-        if self._token is not None:
-            self._token.check_right("read")
-            self._token.check_key(prefix)
+        self.access.check_listing(prefix)
         edited = {*self._earlier, *self._edits, *self._drafts}
         marked = is_marked(prefix)
         begin = [k for k in edited if k.startswith(prefix) and is_marked(k) == marked]
@@ -299,13 +259,7 @@ class Keyspace:
                 found.append(key)
         return sorted(found)
 
-    def publish(self, channel: bytes, text: bytes) -> None:
-        """Buffer a script's pub/sub message; the client's node publishes it later."""
-        check_speaker(self._token, channel)
-        self.meter.charge_bytes(len(channel) + len(text))
-        self.scripts.messages += channel, text
-
-    # Lists, streams and pops.
+    # Lists and streams.
 
     @property
     def rows(self) -> RowBuffer:
@@ -328,44 +282,6 @@ class Keyspace:
         is_scripted = self.scripts.since_s is not None
         self.meter.charge_overhead(_SCRIPTED_LIST_US if is_scripted else _LIST_US)
         return SequenceDraft(key, self.draft(key, kind), self.rows)
-
-    def offers(self, key: str, kind: ValueKind) -> bool:
-        """
-        Return whether a key has a value of the type that BLPOP or the like waits for.
-        As in Redis, another type is an error only before the command has blocked.
-        """
-        found = self.kind(key)
-        if found not in (None, kind) and not (self.wait and self.wait.again):
-            raise RedisError(WRONG_TYPE)
-        return found is kind
-
-    def must_queue(self, key: str) -> bool:
-        """
-        Return whether a blocking pop must wait although the key has elements, because
-        other blocked clients are ahead of it (R44).
-        """
-        room = self._store_view.room
-        return bool(self.wait and room and room.defers(key, self.wait))
-
-    def check_may_pop(self) -> None:
-        """
-        Raise ``MustLeaveSite`` unless this node is the cluster's primary, the only node
-        that may pop list elements for a client (R43).
-        """
-        if self._store_view.room is None:
-            raise MustLeaveSite
-
-    def keep_receipt(self, key: str, receipt: Receipt) -> None:
-        """
-        Record the elements that a pop takes from a list or sorted set, so that they can
-        be put back if the reply is lost (R43).
-        """
-        editor, origin = self._store_view.editor, self._store_view.origin
-        assert editor is not None
-        receipt.expires = self._drafts[key].state.history.lifetime.expires
-        receipt.origin = self.wait.ticket.node if self.wait else origin
-        receipt.repeatable = self._store_view.repeatable and not self.wait
-        add_receipt(self.receipts, receipt_key(key, editor.new_tag()), receipt)
 
     # One kind of value; these methods raise WRONGTYPE if the key has another.
 
@@ -471,30 +387,19 @@ class Keyspace:
         return draft
 
     def _read(self, key: str) -> None:
-        self._check(key, "read")
+        self.access.check_key(key, "read")
         self._load(key, reads=True)
-        if self._reads and self._antichains[key]:
-            self._reads.note(key, self.wall_us)
+        if self.uses is not None and self._antichains[key]:
+            self.uses.note_read(key)
 
     def _write(self, key: str) -> None:
-        self._check(key, "write")
+        self.access.check_key(key, "write")
         if len(self._edits) + len(self._drafts) >= STEP_WRITES_MAX:
             written = self._edits.keys() | self._drafts.keys()
             if len(written) == STEP_WRITES_MAX and key not in written:
                 raise BadRequest(
                     f"this writes too many keys at once; the limit is {STEP_WRITES_MAX}"
                 )
-
-    def _check(self, key: str, right: str) -> None:
-        if self._token is not None:
-            self._token.check_right(right)
-            self._token.check_key(key)
-        if self._store_view.holds is not None and not self._store_view.holds(key):
-            # Only scripts and SORT get here.  Clients know the first words from Redis.
-            raise BadRequest(
-                "Script attempted to access a non local key in a cluster node: "
-                f"{in_words(key)}; nothing was written"
-            )
 
     def _load(self, key: str, *, reads: bool = False) -> None:
         if key not in self._antichains:
@@ -542,3 +447,16 @@ class Keyspace:
         if held is not None and held.value == DAMAGED:
             raise ValueDamaged("a value is damaged on the disk of this node")
         return held
+
+
+def run_command(
+    command: Command[Keyspace, Reply], keyspace: Keyspace, args: Args
+) -> Reply:
+    """Run a command of a step or script; an error that Redis has too is its reply."""
+    keyspace.access.check_command(command)
+    if keyspace.uses is not None:
+        keyspace.uses.begin(command)
+    try:
+        return command.run(keyspace, args)
+    except RedisError as error:
+        return error

@@ -66,7 +66,7 @@ def lrange(keyspace: Keyspace, args: Args) -> Reply:
     contents = [one.content for one in islice(sequence.walk(wanted.start), len(wanted))]
     args.meter.charge_bytes(sum(map(len, contents)))
     if contents:
-        keyspace.peeked.add(key)
+        keyspace.pops.peeked.add(key)
     return [*contents]
 
 
@@ -77,7 +77,7 @@ def lindex(keyspace: Keyspace, args: Args) -> Reply:
     if element is None:
         return None
     args.meter.charge_bytes(len(element.content))
-    keyspace.peeked.add(sequence.key)
+    keyspace.pops.peeked.add(sequence.key)
     return element.content
 
 
@@ -113,8 +113,8 @@ def lrem(keyspace: Keyspace, args: Args) -> Reply:
     sequence = keyspace.changing(key, LIST)
     equal = (one for one in sequence.walk(reverse=count < 0) if one.content == wanted)
     found = list(islice(equal, min(abs(count), LENGTH_MAX) or None))
-    if found and key in keyspace.peeked:
-        keyspace.check_may_pop()
+    if found:
+        keyspace.pops.check_removal(key)
     sequence.remove(found)
     return len(found)
 
@@ -123,12 +123,11 @@ def ltrim(keyspace: Keyspace, args: Args) -> Reply:
     """LTRIM: keep only the elements between two indexes."""
     key, first, last = args.key(), args.integer(), args.integer()
     if not (first == 0 <= last or first <= last == -1):
-        keyspace.check_first_run()  # A second run would remove more.
+        keyspace.access.check_first_run()  # A second run would remove more.
     sequence = keyspace.changing(key, LIST)
     kept = span(first, last, size := len(sequence))
     if len(kept) < size:
-        if key in keyspace.peeked:
-            keyspace.check_may_pop()
+        keyspace.pops.check_removal(key)
         sequence.trim(kept.start, kept.stop)
     return OK
 

@@ -45,6 +45,10 @@ _TOO_MANY_ITEMS = (
     f"{COMMAND_US_MAX / ITEM_US:.0f}, and {STEP_US_MAX / ITEM_US:.0f} for a "
     "transaction or script; ask for less at once"
 )
+_TOO_MANY_BYTES = (
+    f"the limit for what one command or transaction reads is {BYTES_MAX} bytes; ask "
+    "for less at once"
+)
 
 
 class RunLater(Exception):
@@ -100,7 +104,8 @@ class Meter(Struct, gc=False):
 
         :param reads: whether a command reads the value, and does not only replace it.
         """
-        self.us += BYTE_US * size
+        self.us += KEY_US + BYTE_US * size
+        self.overhead_us += KEY_US
         self.loaded_bytes += size
         if self.divisible and self.loaded_bytes > (
             REPLACED_BYTES_MAX if self.writes else BYTES_MAX
@@ -108,14 +113,17 @@ class Meter(Struct, gc=False):
             raise RunInParts
         if reads:
             self.read_bytes += size
-            check_bytes(self.read_bytes)
-        self.charge_overhead(KEY_US)
+            if self.read_bytes > BYTES_MAX:
+                raise TooLarge(_TOO_MANY_BYTES)
+        if self.us > LONG_US:
+            self._announce()
 
     def charge_bytes(self, size: int) -> None:
         """Charge bytes that are copied or returned, which ``BYTES_MAX`` limits."""
         self.us += BYTE_US * size
         self.copied_bytes += size
-        check_bytes(self.copied_bytes)
+        if self.copied_bytes > BYTES_MAX:
+            raise TooLarge(_TOO_MANY_BYTES)
 
     def end_command(self) -> None:
         """Give the next command, also one of a script, a limit of its own."""
@@ -143,7 +151,4 @@ class Meter(Struct, gc=False):
 def check_bytes(size: int) -> None:
     """Raise ``TooLarge`` if a command or transaction reads or returns too much."""
     if size > BYTES_MAX:
-        raise TooLarge(
-            f"the limit for what one command or transaction reads is {BYTES_MAX} "
-            "bytes; ask for less at once"
-        )
+        raise TooLarge(_TOO_MANY_BYTES)

@@ -45,10 +45,15 @@ def object_(keyspace: Keyspace, args: Args) -> Reply:
                     "ERR An LFU maxmemory policy is not selected, access frequency not "
                     "tracked"
                 )
-            return 1 if what == b"REFCOUNT" else keyspace.idle_s(key)
+            return 1 if what == b"REFCOUNT" else _idle_s(keyspace, key)
         case b"HELP", []:
             return [Status(line) for line in _OBJECT_HELP]
     raise _unknown(args)
+
+
+def _idle_s(keyspace: Keyspace, key: str) -> int:
+    version = keyspace.unwritten(key)
+    return keyspace.uses.idle_s(version) if keyspace.uses and version else 0
 
 
 def _encoding(keyspace: Keyspace, key: str) -> bytes | None:

@@ -18,7 +18,7 @@ from twisted_kvs.core.rows import head_of
 
 from .args import SYNTAX, Args, wrong_count
 from .floats import double
-from .keyspace import Keyspace
+from .keyspace import WRONG_TYPE, Keyspace
 from .lists import LIST
 from .ranges import pop_members
 from .receipts import Receipt, unpack_receipt
@@ -41,6 +41,18 @@ def timeout_at(words: Sequence[bytes], at: int) -> float:
     if seconds * 1000 >= 2**63:
         raise RedisError("ERR timeout is out of range")
     return seconds or math.inf
+
+
+def offers(keyspace: Keyspace, key: str, kind: ValueKind) -> bool:
+    """
+    Return whether a key has a value of the type that a blocking command waits for.
+
+    As in Redis, another type is an error only before the command has blocked.
+    """
+    found, wait = keyspace.kind(key), keyspace.wait
+    if found not in (None, kind) and not (wait and wait.again):
+        raise RedisError(WRONG_TYPE)
+    return found is kind
 
 
 def pop(keyspace: Keyspace, args: Args, *, left: bool) -> Reply:
@@ -88,20 +100,19 @@ def move(keyspace: Keyspace, args: Args) -> Reply:
     if len(rest) % 2:
         timeout_at(rest, -1)
     left, element = ends[0] == b"LEFT", None
-    if keyspace.offers(source, LIST) and not keyspace.must_queue(source):
+    if offers(keyspace, source, LIST) and not keyspace.pops.must_queue(source):
         element = next(keyspace.changing(source, LIST).walk(reverse=not left), None)
     if element is None:
         return _wait(keyspace, [source], None)
-    keyspace.check_may_pop()
+    keyspace.pops.check_may_pop()
     args.meter.charge_bytes(len(element.content))
     # The push comes first, so that a list of one element keeps its TTL when it rotates.
     place = keyspace.changing(target, LIST).push(
         [element.content], left=ends[1] == b"LEFT"
     )
     if keyspace.wait is not None:
-        keyspace.keep_receipt(
-            source, Receipt([element.content], left, moved=(target, place))
-        )
+        receipt = Receipt([element.content], left, moved=(target, place))
+        keyspace.pops.keep_receipt(source, keyspace.draft(source, LIST), receipt)
     keyspace.changing(source, LIST).remove([element])
     return element.content
 
@@ -126,19 +137,20 @@ def _take_first(
     """
     kind, left = end
     for key in keys:
-        if not keyspace.offers(key, kind):
+        if not offers(keyspace, key, kind):
             continue
-        if keyspace.must_queue(key):
+        if keyspace.pops.must_queue(key):
             break
         taken: list[Reply]
         if kind is LIST:
             taken = [*_take(keyspace, key, count, left=left)]
         else:
-            keyspace.check_may_pop()
+            keyspace.pops.check_may_pop()
             taken = pop_members(keyspace, args, key, count, 1 if left else -1).items
             members = [one for one in taken if isinstance(one, bytes)]
             scores = [spell_score(one) for one in taken if isinstance(one, float)]
-            keyspace.keep_receipt(key, Receipt(members, scores=scores))
+            receipt = Receipt(members, scores=scores)
+            keyspace.pops.keep_receipt(key, keyspace.draft(key, ZSET), receipt)
         if taken:
             return database_and_name(key)[1], taken
     return None
@@ -149,11 +161,19 @@ def _take(keyspace: Keyspace, key: str, count: int, *, left: bool) -> list[bytes
     elements = list(islice(sequence.walk(reverse=not left), count))
     contents = [one.content for one in elements]
     if elements:
-        keyspace.check_may_pop()
+        keyspace.pops.check_may_pop()
         keyspace.meter.charge_bytes(sum(map(len, contents)))
-        keyspace.keep_receipt(key, Receipt([*contents], left))
+        keyspace.pops.keep_receipt(key, sequence.draft, Receipt([*contents], left))
         sequence.remove(elements)
     return contents
+
+
+def serve(keyspace: Keyspace, args: Args) -> Reply:
+    """
+    KVS.SERVE: do nothing.  Its request makes the primary serve the blocked clients
+    whose keys were written, as any request does.
+    """
+    return None
 
 
 def confirm(keyspace: Keyspace, args: Args) -> Reply:

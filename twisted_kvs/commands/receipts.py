@@ -13,9 +13,12 @@ from itertools import compress
 import msgspec
 
 from twisted_kvs.core.crdt.contents import ValueKind
-from twisted_kvs.core.rows import head_of
+from twisted_kvs.core.crdt.draft import Draft
+from twisted_kvs.core.messages.requests import Wait
+from twisted_kvs.core.rows import head_of, receipt_key
 
 from .replies import Reply, Shaped
+from .store_view import StoreView
 
 
 class Receipt(msgspec.Struct, array_like=True, gc=False):
@@ -63,34 +66,61 @@ class MustLeaveSite(Exception):
     """
 
 
-def add_receipt(receipts: dict[str, Receipt], key: str, receipt: Receipt) -> None:
-    """
-    Add a receipt (the record of popped elements) to those of a transaction.
-    Consecutive pops from the same end of one key share a receipt.
-    """
-    name, last = next(reversed(receipts.items()), ("", receipt))
-    if (head_of(name), last.left, last.kind) == (
-        head_of(key),
-        receipt.left,
-        receipt.kind,
-    ):
-        last.contents += receipt.contents
-        last.scores += receipt.scores
-    else:
-        receipts[key] = receipt
+class Pops(msgspec.Struct, gc=False):
+    """The pops of one step: whether they may run here and now, and their receipts."""
 
+    _store_view: StoreView
+    wait: Wait | None
+    receipts: dict[str, Receipt] = {}
+    """By their internal keys."""
+    peeked: set[str] = set()
+    """The lists whose elements the step has read.  To remove elements from them
+    afterwards counts as a pop."""
 
-def handed_out(receipts: dict[str, Receipt], replies: Reply) -> dict[str, Receipt]:
-    """
-    Return the receipts (records of popped elements) reduced to the elements that appear
-    in the replies: a script may pop elements that it does not return.
-    """
-    texts = set(_texts_in(replies))
-    for receipt in receipts.values():
-        kept = [one in texts for one in receipt.contents]
-        receipt.contents = list(compress(receipt.contents, kept))
-        receipt.scores = list(compress(receipt.scores, kept))
-    return {key: receipt for key, receipt in receipts.items() if receipt.contents}
+    def check_may_pop(self) -> None:
+        """Raise ``MustLeaveSite`` unless this node is the cluster's primary."""
+        if self._store_view.room is None:
+            raise MustLeaveSite
+
+    def check_removal(self, key: str) -> None:
+        """Check the removal of a key or its elements, which may count as a pop."""
+        if key in self.peeked:
+            self.check_may_pop()
+
+    def must_queue(self, key: str) -> bool:
+        """
+        Return whether a blocking pop must wait although the key has elements, because
+        other blocked clients are ahead of it (R44).
+        """
+        room = self._store_view.room
+        return bool(self.wait and room and room.defers(key, self.wait))
+
+    def keep_receipt(self, key: str, draft: Draft, receipt: Receipt) -> None:
+        """Record a pop; consecutive ones from one end of a key share a receipt."""
+        view, wait = self._store_view, self.wait
+        assert view.editor is not None
+        receipt.expires = draft.state.history.lifetime.expires
+        receipt.origin = wait.ticket.node if wait else view.origin
+        receipt.repeatable = view.repeatable and not wait
+        new_name = receipt_key(key, view.editor.new_tag())
+        name, last = next(reversed(self.receipts.items()), ("", receipt))
+        if (head_of(name), last.left, last.kind) == (key, receipt.left, receipt.kind):
+            last.contents += receipt.contents
+            last.scores += receipt.scores
+        else:
+            self.receipts[new_name] = receipt
+
+    def handed_out(self, replies: Reply) -> dict[str, Receipt]:
+        """
+        Return the receipts, reduced to the elements that appear in the replies: a
+        script may pop elements that it does not return.
+        """
+        texts = set(_texts_in(replies))
+        for receipt in self.receipts.values():
+            kept = [one in texts for one in receipt.contents]
+            receipt.contents = list(compress(receipt.contents, kept))
+            receipt.scores = list(compress(receipt.scores, kept))
+        return {key: one for key, one in self.receipts.items() if one.contents}
 
 
 def _texts_in(reply: Reply) -> Iterator[bytes]:

@@ -85,7 +85,7 @@ def sort(keyspace: Keyspace, args: Args, *, may_store: bool = True) -> Reply:
     found = [look_up(pattern, one) for one in chosen for pattern in patterns]
     if options.target is None:
         if found and keyspace.kind(key) is LIST:
-            keyspace.peeked.add(key)
+            keyspace.pops.peeked.add(key)
         return [*found]
     keyspace.delete(options.target)
     if contents := [checked(args, one or b"") for one in found]:

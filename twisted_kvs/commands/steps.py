@@ -21,9 +21,9 @@ from twisted_kvs.core.settings import LARGE_BYTES
 
 from .args import Args
 from .command import RedisCall, Trait
-from .keyspace import Keyspace
+from .keyspace import Keyspace, run_command
 from .meter import BYTE_US, CALL_US, REQUEST_US, RunInParts, RunLater
-from .receipts import MustLeaveSite, handed_out
+from .receipts import MustLeaveSite
 from .replies import RedisError, Reply, Shape, Shaped, Status, pack_reply
 from .sequences.row_buffer import WRITE_US, pack_internal
 from .store_view import Edit, StoreView
@@ -239,7 +239,7 @@ def _finish(
     if step.whole and replies and isinstance(replies[-1], KVSError):
         return replies, {}
     edits = keyspace.finish(step.value_bytes_max)
-    receipts = keyspace.receipts and handed_out(keyspace.receipts, replies)
+    receipts = keyspace.pops.receipts and keyspace.pops.handed_out(replies)
     if not receipts:
         return replies, edits
     keyspace.rows.charge(WRITE_US * len(receipts))
@@ -258,14 +258,9 @@ def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
         command = KEY_COMMANDS.get(name.upper()) or NODE_COMMANDS.get(name.upper())
         if command is None:
             raise BadRequest(f"the replica does not know the command {name!r}")
-        try:
-            limit = step.value_bytes_max
-            args = Args(command.name, words, limit, meter, database=database)
-            keyspace.begin(command)
-            replies.append(command.run(keyspace, args))
-        except RedisError as error:
-            replies.append(error)
-            if step.whole:
-                break
+        args = Args(command.name, words, step.value_bytes_max, meter, database=database)
+        replies.append(reply := run_command(command, keyspace, args))
+        if step.whole and isinstance(reply, RedisError):
+            break
         meter.end_command()
     return replies + keyspace.scripts.messages

@@ -22,7 +22,7 @@ from twisted_kvs.core.keys import stored_key
 from .args import SYNTAX, Args, integer, wrong_count
 from .keyspace import Keyspace
 from .lists import checked, grown
-from .pops import NO_ARRAY
+from .pops import NO_ARRAY, offers
 from .replies import RedisError, Reply, Shape, Shaped
 from .sequences.sequence import SequenceDraft, SequenceView
 from .sequences.tracks import Element
@@ -284,7 +284,7 @@ def xread(keyspace: Keyspace, args: Args) -> Reply:
     found: list[Reply] = []
     for at, key in enumerate(keys):
         stream = (
-            keyspace.sequence(key, STREAM) if keyspace.offers(key, STREAM) else None
+            keyspace.sequence(key, STREAM) if offers(keyspace, key, STREAM) else None
         )
         if words[ids + at] == b"$":
             words[ids + at] = id_text(0 if stream is None else last_id(stream))

@@ -93,7 +93,7 @@ def _counts(
     """
 
     def once(keyspace: Keyspace, args: Args) -> Reply:
-        keyspace.check_first_run()
+        keyspace.access.check_first_run()
         return run(keyspace, args, **given)
 
     return _merges(name, arity, once, keys)
@@ -301,17 +301,9 @@ KEY_COMMANDS |= by_name(
     | NO_SCRIPT,
     Command("evalsha_ro", -3, evaluate_unknown, Kind.GET, UNNAMED) | NO_SCRIPT,
 )
-CONFIRM: _Entry = (
-    Command("kvs.confirm", -2, pops.confirm, PUT, UNNAMED, WRITES) | AT_CAP
-)
-RESTORE: _Entry = (
-    Command("kvs.restore", 2, pops.restore, PUT, UNNAMED, DECISION) | AT_CAP
-)
-SERVE: _Entry = (
-    Command("kvs.serve", 1, lambda *_: None, PUT, UNNAMED, DECISION) | AT_CAP
-)
-"""An internal command that does nothing.  Its request makes the primary serve the
-blocked clients whose keys were written, as any request does."""
+CONFIRM = Command("kvs.confirm", -2, pops.confirm, PUT, UNNAMED, WRITES) | AT_CAP
+RESTORE = Command("kvs.restore", 2, pops.restore, PUT, UNNAMED, DECISION) | AT_CAP
+SERVE = Command("kvs.serve", 1, pops.serve, PUT, UNNAMED, DECISION) | AT_CAP
 NODE_COMMANDS = by_name(CONFIRM, RESTORE, SERVE)
 """The commands that nodes send to the primary, and clients cannot (R43, R44)."""
 

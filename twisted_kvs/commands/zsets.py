@@ -28,7 +28,7 @@ def zadd(keyspace: Keyspace, args: Args) -> Reply:
     _check(flags, words)
     if b"INCR" in flags:
         amount = score(words[0])
-        keyspace.check_first_run()
+        keyspace.access.check_first_run()
         return _increment(keyspace.draft(key, ZSET), words[1], amount, flags)
     given = zip(words[1::2], scores(words[::2]), strict=True)
     draft = keyspace.draft(key, ZSET)

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 
 from twisted_kvs.commands.args import Args
 from twisted_kvs.commands.command import Command, Trait
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.keyspace import Keyspace, run_command
 from twisted_kvs.commands.refusals import REASONS, unknown
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.errors import BadRequest
@@ -39,14 +39,14 @@ def evaluate(
         scripts.begin_call(flushes=entry is not None and Trait.FLUSHES in entry.traits)
         try:
             command = _checked(entry, words, may_write=may_write)
-            inner = args.of(command.name, words[1:])
-            keyspace.begin(command)
-            reply = command.run(keyspace, inner)
-            args.database = inner.database  # SELECT has changed it.
         except RedisError as error:
             reply = error
             if name in REASONS:
                 refusals.add(str(error))
+        else:
+            inner = args.of(command.name, words[1:])
+            reply = run_command(command, keyspace, inner)
+            args.database = inner.database  # SELECT has changed it.
         scripts.end_call()
         return to_lua(reply, protocol)
 

@@ -7,6 +7,7 @@ The commands without keys that Lua scripts can call, such as TIME and KEYS.
 from __future__ import annotations
 
 from twisted_kvs.commands.args import SYNTAX, Args, database_of, integer, wrong_count
+from twisted_kvs.commands.channel_names import check_speaker
 from twisted_kvs.commands.command import Command, Trait, by_name
 from twisted_kvs.commands.globs import fixed_bytes, matcher, needle
 from twisted_kvs.commands.keys import type_
@@ -88,7 +89,8 @@ def _publish(keyspace: Keyspace, args: Args) -> Reply:
     """
     channel, text = args.rest()
     args.of(args.name, [text]).value()  # It has the limit of a value.
-    keyspace.publish(channel, text)
+    check_speaker(keyspace.access.token, channel)
+    keyspace.scripts.publish(channel, text)
     return 0
 
 

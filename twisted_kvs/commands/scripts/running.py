@@ -23,7 +23,7 @@ ATOMIC_MATCHES_MAX = 5_000
 _EXAMINED_US, _MATCHED_US = 2, 25
 
 
-class Scripts(Struct):
+class Scripts(Struct, gc=False):
     """
     The scripts of one step.
 
@@ -86,6 +86,10 @@ class Scripts(Struct):
                 "nothing was written"
             )
         self.meter.charge_overhead(_EXAMINED_US * examined + _MATCHED_US * matched)
+
+    def publish(self, channel: bytes, text: bytes) -> None:
+        self.meter.charge_bytes(len(channel) + len(text))
+        self.messages += channel, text
 
     def _grant(self) -> None:
         before, self.granted_s = self.granted_s, min(self.meter.us / 1e6, EXTRA_S_MAX)
