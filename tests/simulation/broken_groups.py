@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from tests.simulation.mutation import Mutation
 
-_ROWS = "if tally.shows(row.stage) and keeps(row.version.key)]"
+_KEPT = "if tally.shows(r.stage) and keeps(r.version.key)]"
 _GRAVES = "for dot, key in graves.items() if keeps(key)}"
-_COPY = "Durable(state, count.tally(tally), rows, graves)"
+_COPY = "Durable(state, count.tally(tally), records, graves)"
 _MOVES = "tests.simulation.test_groups.MoveTests"
 _HAS_CAUGHT_UP = "return not (has_all and peer in self._members.replicas())"
 
@@ -51,12 +51,12 @@ GROUPS = (
         "live_hash=self._hash,",
         "live_hash=whole.live_hash,",
     ),
-    _broken("G8", "a split keeps foreign keys", _ROWS, "if tally.shows(row.stage)]"),
+    _broken("G8", "a split keeps foreign keys", _KEPT, "if tally.shows(r.stage)]"),
     _broken(
         "G8",
         "a split leaves out the versions of stages",
-        _ROWS,
-        "if not row.stage and keeps(row.version.key)]",
+        _KEPT,
+        "if not r.stage and keeps(r.version.key)]",
     ),
     _broken(
         "G8",
@@ -68,7 +68,7 @@ GROUPS = (
     _broken(
         "G8", "a split keeps foreign graves", _GRAVES, "for dot, key in graves.items()}"
     ),
-    _without("VV", "vv=dict(sorted(row.version.dot for row in rows))"),
+    _without("VV", "vv=dict(sorted(r.version.dot for r in records))"),
     _without("the clock", "clock={}"),
     _without("the floor", "floor={}"),
     _without("the cuts", "cuts={}"),

@@ -17,7 +17,7 @@ import sqlite3
 from collections.abc import Sequence
 from itertools import zip_longest
 
-from .rows import Row
+from .columns import AllColumns
 
 FRESH_MAX = 3000
 """The write buffer (``fresh`` and ``replaced``) is flushed to the main table when it
@@ -115,7 +115,7 @@ def prepare_arrivals(connection: sqlite3.Connection) -> None:
 
 def store_small(
     connection: sqlite3.Connection,
-    rows: Sequence[Row],
+    rows: Sequence[AllColumns],
     removed: Sequence[int],
     record: bytes,
 ) -> int:

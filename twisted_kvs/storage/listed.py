@@ -19,7 +19,7 @@ import msgspec
 from twisted_kvs.core.causality import VersionVector
 from twisted_kvs.core.gc.fence import Fence, LiveDots
 
-from .rows import ActorNumbers
+from .columns import ActorNumbers
 
 DROPPED_AT_ONCE = 16
 """How many parts of a list one transaction deletes.  Each has some kilobytes."""

@@ -35,7 +35,7 @@ from .api import (
     Storage,
     first_outlines,
 )
-from .memory_rows import ActorRows, Durable, Row, Rows, without_value
+from .memory_records import ActorRecords, Durable, Records, VersionRecord, without_value
 from .memory_snapshot import MemorySnapshot
 from .tally import Tally
 
@@ -62,22 +62,22 @@ class MemoryStorage(Storage):
         self._state: ReplicaState | None = None
         self._tally = Tally()
         self._size_bytes = 0
-        self._keys: SortedDict[str, list[Row]] = SortedDict()
-        self._rows = Rows()
-        self._unsettled = Rows()
+        self._keys: SortedDict[str, list[VersionRecord]] = SortedDict()
+        self._records = Records()
+        self._unsettled = Records()
         self._expiring: SortedDict[Expiry, str] = SortedDict()
         self._graves: SortedDict[Dot, str] = SortedDict()
         self._valid_since: dict[int, int] = {}
         self._first_stage = 0
-        self._stages: dict[int, dict[Dot, Row]] = {}
+        self._stages: dict[int, dict[Dot, VersionRecord]] = {}
         self._snapshots: dict[MemorySnapshot, None] = {}
         self._waiting: tuple[Commit, Deferred[CommitResult]] | None = None
         self._failures: list[BaseException] = []
         if content is not None:
-            for row in content.rows:
-                self._add(row.version, row.stage)
+            for record in content.rows:
+                self._add(record.version, record.stage)
             self._state = content.state
-            usage = usage_of([row.version for row in content.rows])
+            usage = usage_of([record.version for record in content.rows])
             self._tally = replace(content.tally, usage=usage)
             self._valid_since = dict.fromkeys(self._tally.valid, self._tally.serial)
             self._graves.update(content.graves)
@@ -102,8 +102,8 @@ class MemoryStorage(Storage):
 
     @property
     def content(self) -> Durable:
-        rows = [row for of_key in self._keys.values() for row in of_key]
-        return Durable(self._state, self._tally, rows, self._graves)
+        records = [record for of_key in self._keys.values() for record in of_key]
+        return Durable(self._state, self._tally, records, self._graves)
 
     @property
     def waiting(self) -> Commit | None:
@@ -171,29 +171,29 @@ class MemoryStorage(Storage):
 
     def by_counter(self, actor: Actor, above: int, upto: int) -> list[Outline]:
         return first_outlines(
-            row.outline(Cursor(first | counter))
-            for first, _, rows in self._rows.ordered({actor: upto})
-            for counter, row in rows.between(above, upto)
+            record.outline(Cursor(first | counter))
+            for first, _, records in self._records.ordered({actor: upto})
+            for counter, record in records.between(above, upto)
         )
 
     def by_expiry(self, after: Expiry) -> list[Outline]:
         return first_outlines(
-            row.outline(due.dot)
+            record.outline(due.dot)
             for due in self._expiring.irange(after, inclusive=(False, True))
-            for row in self._keys[self._expiring[due]]
-            if self._due(row.version) == due
+            for record in self._keys[self._expiring[due]]
+            if self._due(record.version) == due
         )
 
     def count(self) -> int:
         return self._tally.visible
 
     def versions(self, key: str) -> Antichain:
-        rows = self._keys.get(key)
-        if rows is None:
+        records = self._keys.get(key)
+        if records is None:
             return ()
-        if len(rows) == 1 and not rows[0].stage and not self._tally.active_fences:
-            return (rows[0].version,)
-        return maximal(row.version for row in rows if self._shows(row))
+        if len(records) == 1 and not records[0].stage and not self._tally.active_fences:
+            return (records[0].version,)
+        return maximal(record.version for record in records if self._shows(record))
 
     def versions_of(self, keys: Sequence[str]) -> Mapping[str, Antichain]:
         return {key: self.versions(key) for key in keys}
@@ -226,15 +226,17 @@ class MemoryStorage(Storage):
     def _changed(
         self, done: VersionVector, upto: VersionVector
     ) -> Iterator[tuple[Dot, str, bool]]:
-        of_actors = {actor: rows for _, actor, rows in self._rows.ordered(upto)}
+        of_actors = {
+            actor: records for _, actor, records in self._records.ordered(upto)
+        }
         for actor, counter in sorted(upto.items()):
             above = done.get(actor, 0)
             if above >= counter:
                 continue
             dots = self._graves.irange((actor, above + 1), (actor, counter))
             graves = ((dot, self._graves[dot], True) for dot in dots)
-            rows = of_actors.get(actor, ActorRows(0)).between(above, counter)
-            versions = ((row.version, self._shows(row)) for _, row in rows)
+            records = of_actors.get(actor, ActorRecords(0)).between(above, counter)
+            versions = ((record.version, self._shows(record)) for _, record in records)
             yield from heapq.merge(graves, ((v.dot, v.key, s) for v, s in versions))
 
     def count_graves(self) -> int:
@@ -242,8 +244,8 @@ class MemoryStorage(Storage):
 
     def staged(self, stage: int, key: str) -> Antichain:
         wanted = self._first_stage + stage
-        rows = self._keys.get(key, ())
-        return maximal(row.version for row in rows if row.stage == wanted)
+        records = self._keys.get(key, ())
+        return maximal(record.version for record in records if record.stage == wanted)
 
     def unsettled(
         self,
@@ -256,14 +258,14 @@ class MemoryStorage(Storage):
         assert versions_max > 0
         keys: dict[str, None] = {}
         looked, last, room = 0, after, bytes_max
-        for cursor, row in self._unsettled.after(upto, after):
-            if not self._tally.shows(row.stage):
+        for cursor, record in self._unsettled.after(upto, after):
+            if not self._tally.shows(record.stage):
                 continue
-            room -= _size(row.version)
+            room -= _size(record.version)
             if looked and (room < 0 or looked == versions_max):
                 return list(keys), last
-            if self._shows(row):
-                keys[row.version.key] = None
+            if self._shows(record):
+                keys[record.version.key] = None
             looked, last = looked + 1, cursor
         return list(keys), None
 
@@ -273,8 +275,10 @@ class MemoryStorage(Storage):
         return self._unsettled.pasts(upto, after, versions_max, self._loses_by_range)
 
     def _loses_by_range(self, version: Version) -> bool:
-        rows = self._keys[version.key]
-        return loses_by_range(version) and not any(row.version.evicted for row in rows)
+        records = self._keys[version.key]
+        return loses_by_range(version) and not any(
+            record.version.evicted for record in records
+        )
 
     def expiring(
         self, before: Expiry, *, versions_max: int, bytes_max: int = 0
@@ -286,7 +290,7 @@ class MemoryStorage(Storage):
     def snapshot(self) -> MemorySnapshot:
         assert self._state is not None, "no snapshot before the first commit"
         snapshot = MemorySnapshot(
-            self.rows, self._state, self._tally.copy(), self.give_back
+            self.records, self._state, self._tally.copy(), self.give_back
         )
         self._snapshots[snapshot] = None
         return snapshot
@@ -323,17 +327,17 @@ class MemoryStorage(Storage):
         if tally.active_fences:
             assert not any(tally.claims(version.dot) for version in commit.insert)
         for version in commit.removed if not self._stages else ():
-            row = self._rows.get(version.dot)
-            assert row is not None and row.hash == version_hash(version)
+            record = self._records.get(version.dot)
+            assert record is not None and record.hash == version_hash(version)
         new = dict.fromkeys([version.dot for version in commit.insert])
         for dot in (*commit.remove, *new):
-            row = self._rows.get(dot)
-            if row is not None:
-                assert row.stage or dot not in new, "the version is there already"
+            record = self._records.get(dot)
+            if record is not None:
+                assert record.stage or dot not in new, "the version is there already"
                 # Folding a staged version also removes the versions that it overwrites.
-                # This row will not be folded any more, so do that in this commit.
-                if row.stage:
-                    hidden[row.version.key] = None
+                # This record will not be folded any more, so do that in this commit.
+                if record.stage:
+                    hidden[record.version.key] = None
                 self._remove(dot)
         for version in commit.insert:
             self._add(version, 0)
@@ -353,11 +357,11 @@ class MemoryStorage(Storage):
 
     def _stage(self, stage: int, versions: tuple[Version, ...]) -> None:
         for version in versions:
-            row = self._rows.get(version.dot)
-            if row is not None:
-                if row.stage == stage or self._tally.shows(row.stage):
+            record = self._records.get(version.dot)
+            if record is not None:
+                if record.stage == stage or self._tally.shows(record.stage):
                     continue
-                self._tally.mark_incomplete(row.stage)
+                self._tally.mark_incomplete(record.stage)
                 self._remove(version.dot)
             self._add(version, stage)
 
@@ -380,11 +384,11 @@ class MemoryStorage(Storage):
             self._remove_doomed(stage, count)
         else:
             moved = list(self._stages[stage].values())[:count]
-            for row in moved:
-                self._leave_stage(row)
-                row.stage, row.since = 0, self._valid_since[stage]
+            for record in moved:
+                self._leave_stage(record)
+                record.stage, record.since = 0, self._valid_since[stage]
             self._tally.count_folded(stage, len(moved))
-            for key in {row.version.key: None for row in moved}:
+            for key in {record.version.key: None for record in moved}:
                 self._drop_dominated(key)
 
     def _remove_doomed(self, stage: int, count: int) -> None:
@@ -392,130 +396,134 @@ class MemoryStorage(Storage):
         doomed: list[Dot] = []
         looked, upto = 0, Cursor(active.searched)
         end = True
-        for cursor, row in self._rows.after(active.fence.claim, upto):
+        for cursor, record in self._records.after(active.fence.claim, upto):
             if looked == count * EXAMINED_PER_REMOVED or len(doomed) == count:
                 end = False
                 break
             looked, upto = looked + 1, cursor
-            if self._tally.shows(row.stage) and active.fence.dooms(row.version.dot):
-                doomed.append(row.version.dot)
+            if self._tally.shows(record.stage) and active.fence.dooms(
+                record.version.dot
+            ):
+                doomed.append(record.version.dot)
         for dot in doomed:
             self._remove(dot)
         self._tally.count_searched(stage, None if end else upto)
 
     def _drop_dominated(self, key: str) -> None:
-        visible = [row for row in self._keys.get(key, ()) if self._shows(row)]
+        visible = [record for record in self._keys.get(key, ()) if self._shows(record)]
         kept = {version.dot for version in maximal(r.version for r in visible)}
-        for row in visible:
-            if row.version.dot not in kept:
-                self._remove(row.version.dot)
+        for record in visible:
+            if record.version.dot not in kept:
+                self._remove(record.version.dot)
 
     def _forget_pasts(self, dots: Iterable[Dot]) -> None:
-        found = [row for dot in dots if (row := self._rows.get(dot)) is not None]
+        found = [
+            record for dot in dots if (record := self._records.get(dot)) is not None
+        ]
         if self._tally.valid:
-            # A valid stage may still hold versions that the found rows overwrite.
-            # Without the rows' pasts nothing would show that, and reads would return
+            # A valid stage may still hold versions that the found records overwrite.
+            # Without the records' pasts nothing would show that, and reads would return
             # them.
-            for key in {row.version.key: None for row in found}:
+            for key in {record.version.key: None for record in found}:
                 self._drop_dominated(key)
-        for row in found:
-            version = row.version
-            if not version.past or self._rows.get(version.dot) is not row:
+        for record in found:
+            version = record.version
+            if not version.past or self._records.get(version.dot) is not record:
                 continue
             for snapshot in self._snapshots:
-                snapshot.keep(row)
+                snapshot.keep(record)
             bare = msgspec.structs.replace(version, past={})
-            other = Row(bare, row.hash, row.stage, row.since)
-            self._rows.put(other)
+            other = VersionRecord(bare, record.hash, record.stage, record.since)
+            self._records.put(other)
             if version.value is not None:
                 self._unsettled.drop(version.dot)
             else:
                 self._unsettled.put(other)
             of_key = self._keys[version.key]
-            of_key[of_key.index(row)] = other
-            if row.stage:
-                self._stages[row.stage][version.dot] = other
+            of_key[of_key.index(record)] = other
+            if record.stage:
+                self._stages[record.stage][version.dot] = other
 
     def _forget_all(self) -> None:
         # New objects, because open snapshots still use the old ones.
         self._keys, self._stages = SortedDict(), {}
-        self._rows, self._unsettled = Rows(), Rows()
+        self._records, self._unsettled = Records(), Records()
         self._expiring.clear()
         self._graves.clear()
         self._valid_since.clear()
         self._size_bytes = 0
         self._tally.forget_all()
 
-    # Rows.
+    # Records.
 
-    def _shows(self, row: Row) -> bool:
+    def _shows(self, record: VersionRecord) -> bool:
         tally = self._tally
-        return tally.shows(row.stage) and not (
-            tally.active_fences and tally.dooms(row.version.dot)
+        return tally.shows(record.stage) and not (
+            tally.active_fences and tally.dooms(record.version.dot)
         )
 
     def _add(self, version: Version, stage: int) -> None:
-        row = Row(
+        record = VersionRecord(
             version, version_hash(version), stage, 0 if stage else self._tally.serial
         )
-        self._keys.setdefault(version.key, []).append(row)
-        self._rows.put(row)
+        self._keys.setdefault(version.key, []).append(record)
+        self._records.put(record)
         if version.past or version.value is None:
-            self._unsettled.put(row)
+            self._unsettled.put(record)
         if version.expires:
             self._expiring[self._due(version)] = version.key
         if stage:
-            self._stages.setdefault(stage, {})[version.dot] = row
+            self._stages.setdefault(stage, {})[version.dot] = record
         self._tally.count_added(
-            stage, rows=1, joined_hash=row.hash, usage=usage_of([version])
+            stage, versions=1, joined_hash=record.hash, usage=usage_of([version])
         )
         self._size_bytes += _size(version)
 
     def _remove(self, dot: Dot) -> None:
-        row = self._rows.get(dot)
-        if row is None:
+        record = self._records.get(dot)
+        if record is None:
             return
         for snapshot in self._snapshots:
-            snapshot.keep(row)
-        version = row.version
+            snapshot.keep(record)
+        version = record.version
         if version.expires:
             del self._expiring[self._due(version)]
-        self._rows.drop(dot)
+        self._records.drop(dot)
         self._unsettled.discard(dot)
-        rows = self._keys[version.key]
-        rows.remove(row)
-        if not rows:
+        records = self._keys[version.key]
+        records.remove(record)
+        if not records:
             del self._keys[version.key]
-        self._leave_stage(row)
-        self._tally.count_removed(row.stage, row.hash, usage_of([version]))
+        self._leave_stage(record)
+        self._tally.count_removed(record.stage, record.hash, usage_of([version]))
         self._size_bytes -= _size(version)
 
     def _due(self, version: Version) -> Expiry:
-        return Expiry(version.expires, self._rows.cursor(version.dot))
+        return Expiry(version.expires, self._records.cursor(version.dot))
 
     def _forget_unused(self) -> None:
         for stage in self._valid_since.keys() - self._tally.valid.keys():
             del self._valid_since[stage]
         # The cursors of open snapshots depend on the numbers of all actors.
         if not self._snapshots:
-            self._rows.forget_empty_actors()
+            self._records.forget_empty_actors()
             self._unsettled.forget_empty_actors()
 
-    def _leave_stage(self, row: Row) -> None:
-        if row.stage:
-            of_stage = self._stages[row.stage]
-            del of_stage[row.version.dot]
+    def _leave_stage(self, record: VersionRecord) -> None:
+        if record.stage:
+            of_stage = self._stages[record.stage]
+            del of_stage[record.version.dot]
             if not of_stage:
-                del self._stages[row.stage]
+                del self._stages[record.stage]
 
     # For snapshots.
 
     @property
-    def rows(self) -> Rows:
+    def records(self) -> Records:
         """
         The index, for snapshots; after ``Commit.forget_all`` they keep the old one.
         """
-        return self._rows
+        return self._records
 
     def give_back(self, snapshot: MemorySnapshot) -> None:
         self._snapshots.pop(snapshot, None)

@@ -20,7 +20,7 @@ from .api import (
     SnapshotLost,
     part_bytes,
 )
-from .memory_rows import ActorRows, Row, Rows
+from .memory_records import ActorRecords, Records, VersionRecord
 from .tally import Tally
 
 
@@ -33,7 +33,7 @@ class MemorySnapshot(Snapshot):
 
     def __init__(
         self,
-        rows: Rows,
+        records: Records,
         state: ReplicaState,
         tally: Tally,
         on_close: Callable[[MemorySnapshot], None],
@@ -42,8 +42,8 @@ class MemorySnapshot(Snapshot):
         self._on_close = on_close
         self._state = state
         self._tally = tally
-        self._rows: Rows | None = rows
-        self._gone: defaultdict[Actor, dict[int, Row]] = defaultdict(dict)
+        self._records: Records | None = records
+        self._gone: defaultdict[Actor, dict[int, VersionRecord]] = defaultdict(dict)
 
     @property
     def state(self) -> ReplicaState:
@@ -90,34 +90,38 @@ class MemorySnapshot(Snapshot):
                 found.setdefault(version.actor, []).append(version.counter)
         return found, None
 
-    def keep(self, row: Row) -> None:
+    def keep(self, record: VersionRecord) -> None:
         """
         Keep a version that the store removes or replaces, if this snapshot shows it.
         """
-        if self._sees(row):
-            # Keep the first row: a version may lose its past, and be removed later.
-            self._gone[row.version.actor].setdefault(row.version.counter, row)
+        if self._sees(record):
+            # Keep the first record: a version may lose its past, and be removed later.
+            self._gone[record.version.actor].setdefault(record.version.counter, record)
 
     def close(self) -> None:
-        self._rows = None
+        self._records = None
         self._gone.clear()
         self._on_close(self)
 
-    def _sees(self, row: Row) -> bool:
+    def _sees(self, record: VersionRecord) -> bool:
         tally = self._tally
-        if row.stage not in tally.valid if row.stage else row.since > tally.serial:
+        if (
+            record.stage not in tally.valid
+            if record.stage
+            else record.since > tally.serial
+        ):
             return False
-        return not (tally.active_fences and tally.dooms(row.version.dot))
+        return not (tally.active_fences and tally.dooms(record.version.dot))
 
     def _after(
         self, base: VersionVector, after: Cursor
     ) -> Iterator[tuple[Cursor, Version | None]]:
         # Yields None for a version that this snapshot does not show.
-        rows = self._rows
-        if rows is None:
+        records = self._records
+        if records is None:
             raise SnapshotLost("the snapshot was closed; pull again")
         vv = self._state.vv
-        for first, actor, of_actor in rows.ordered(vv):
+        for first, actor, of_actor in records.ordered(vv):
             above = max(base.get(actor, 0), after - first)
             for counter, version in self._of_actor(actor, of_actor, above):
                 if counter > vv[actor]:
@@ -125,11 +129,13 @@ class MemorySnapshot(Snapshot):
                 yield Cursor(first | counter), version
 
     def _of_actor(
-        self, actor: Actor, rows: ActorRows, above: int
+        self, actor: Actor, records: ActorRecords, above: int
     ) -> Iterator[tuple[int, Version | None]]:
         gone = self._gone.get(actor, {})
-        # A dot may have a row in both: then the removed one is that of the snapshot.
-        there = (x for x in rows.between(above, STORED_COUNTER_MAX) if x[0] not in gone)
+        # A dot may have a record in both: then the removed one is that of the snapshot.
+        there = (
+            x for x in records.between(above, STORED_COUNTER_MAX) if x[0] not in gone
+        )
         went = sorted((x for x in gone.items() if x[0] > above), key=itemgetter(0))
-        for counter, row in heapq.merge(there, went, key=itemgetter(0)):
-            yield counter, row.version if self._sees(row) else None
+        for counter, record in heapq.merge(there, went, key=itemgetter(0)):
+            yield counter, record.version if self._sees(record) else None

@@ -27,12 +27,12 @@ from twisted_kvs.core.gc.fence import Fence
 from twisted_kvs.core.replica.state import ReplicaState
 from twisted_kvs.core.versions import key_hash
 
+from .columns import HASH_MASK
 from .faults import explain
 from .fresh import select_stored
 from .memory import MemoryStorage
-from .memory_rows import Durable
+from .memory_records import Durable
 from .pieces import copy_pieces
-from .rows import HASH_MASK
 from .schema import (
     START_BUSY_MS,
     Record,
@@ -62,28 +62,28 @@ _LISTS = f"SELECT * FROM whole.listed WHERE stage {_AMONG}"  # noqa: S608  # con
 
 
 class _Count:
-    """Accumulates the checksum and row counts of a subset of a store's versions."""
+    """Accumulates the checksum and counts of a subset of a store's versions."""
 
     def __init__(self) -> None:
-        self._rows: Counter[int] = Counter()
+        self._versions: Counter[int] = Counter()
         self._hash = 0
 
     def add(self, stage: int, version_hash: int) -> None:
-        self._rows[stage] += 1
+        self._versions[stage] += 1
         self._hash ^= version_hash & HASH_MASK
 
     def tally(self, whole: Tally) -> Tally:
-        """Return checksum and counts for a store with only these rows of ``whole``."""
+        """Return checksum and counts for a store with these versions of ``whole``."""
         fenced = whole.active_fences
         return Tally(
             serial=whole.serial,
             live_hash=self._hash,
-            visible=self._rows.total(),
-            # A stage ends with its last row, unless its fence is active.
+            visible=self._versions.total(),
+            # A stage ends with its last version, unless its fence is active.
             valid={
-                stage: self._rows[stage]
+                stage: self._versions[stage]
                 for stage in whole.valid
-                if self._rows[stage] or stage in fenced
+                if self._versions[stage] or stage in fenced
             },
             # The cleanup after a full join starts again: its position is valid only in
             # the original store.
@@ -102,13 +102,13 @@ def narrow_memory(
     :param keeps: whether the copy gets a stored key.
     :param manual: as for ``MemoryStorage``.
     """
-    state, tally, rows, graves = whole.content
-    rows = [row for row in rows if tally.shows(row.stage) and keeps(row.version.key)]
+    state, tally, records, graves = whole.content
+    records = [r for r in records if tally.shows(r.stage) and keeps(r.version.key)]
     count = _Count()
-    for row in rows:
-        count.add(row.stage, row.hash)
+    for one in records:
+        count.add(one.stage, one.hash)
     graves = {dot: key for dot, key in graves.items() if keeps(key)}
-    content = Durable(state, count.tally(tally), rows, graves)
+    content = Durable(state, count.tally(tally), records, graves)
     return MemoryStorage(manual=manual, content=content)
 
 

@@ -30,10 +30,10 @@ from .api import (
     SnapshotLost,
     part_bytes,
 )
+from .columns import Columns
 from .fresh import select_stored
 from .pieces import LENGTH
 from .reading import DatabaseReader, reads
-from .rows import Columns
 from .schema import Record
 from .tally import Tally
 

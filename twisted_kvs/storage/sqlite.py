@@ -39,6 +39,7 @@ from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaS
 from twisted_kvs.core.versions import Antichain, Version, maximal
 
 from .api import Cursor, Expiry, Outline, Storage
+from .columns import ActorNumbers, Columns
 from .directory import StoreDirectory
 from .faults import explain, is_damage
 from .file_space import WAL_BYTES_MAX, Due, checkpoint_log
@@ -55,7 +56,6 @@ from .queries import (
     FoundRow,
 )
 from .reading import reads
-from .rows import ActorNumbers, Columns
 from .scans import BY_DOT, BY_EXPIRY, scan, with_usage
 from .schema import (
     BUSY_MS,

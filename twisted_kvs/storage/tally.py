@@ -23,7 +23,7 @@ from twisted_kvs.core.replica.state import CommitResult
 class Filling:
     """The counts of a stage that is being filled, kept apart until it is valid."""
 
-    rows: int = 0
+    versions: int = 0
     usage: Usage = NO_USAGE
     hash: int = 0
     """XOR of the versions' hashes; it joins the checksum when the stage is valid."""
@@ -68,9 +68,9 @@ class Tally:
         return CommitResult(self.live_hash, unfolded)
 
     @property
-    def rows(self) -> int:
+    def versions(self) -> int:
         """The number of all stored versions, also the invisible ones."""
-        return self.visible + sum(filling.rows for filling in self.filling.values())
+        return self.visible + sum(filling.versions for filling in self.filling.values())
 
     @property
     def staged_bytes(self) -> int:
@@ -106,21 +106,20 @@ class Tally:
         return any(covers(s.fence.claim, dot) for s in self.active_fences.values())
 
     def count_added(
-        self, stage: int, *, rows: int, joined_hash: int, usage: Usage
+        self, stage: int, *, versions: int, joined_hash: int, usage: Usage
     ) -> None:
         """
         Count added versions: ordinary ones (stage 0), or those of a stage that fills.
 
-        :param rows: how many.
         :param joined_hash: the XOR of their hashes, 64 bits.
         """
         if not stage:
-            self.visible += rows
+            self.visible += versions
             self.usage += usage
             self.live_hash ^= joined_hash
         else:
             assert stage not in self.valid, "a valid stage takes no more parts"
-            self._fill(stage, rows, joined_hash, usage)
+            self._fill(stage, versions, joined_hash, usage)
 
     def count_removed(self, stage: int, version_hash: int, usage: Usage) -> None:
         """Take a version out of checksum and counts, unless its stage was dropped."""
@@ -140,9 +139,9 @@ class Tally:
         if stage in self.filling:
             self.filling[stage] = replace(self.filling[stage], incomplete=True)
 
-    def count_folded(self, stage: int, rows: int) -> None:
+    def count_folded(self, stage: int, versions: int) -> None:
         """Count versions of a valid stage that became ordinary ones or were removed."""
-        self.valid[stage] -= rows
+        self.valid[stage] -= versions
         assert self.valid[stage] >= 0
         self._end(stage)
 
@@ -172,11 +171,11 @@ class Tally:
         now = self.filling.pop(stage, Filling())
         if now.incomplete:
             raise RuntimeError(f"stage {stage} lost versions to a later one")
-        self.visible += now.rows
+        self.visible += now.versions
         self.usage += now.usage
         self.live_hash ^= now.hash
-        if now.rows or fence is not None:
-            self.valid[stage] = now.rows
+        if now.versions or fence is not None:
+            self.valid[stage] = now.versions
         if fence is not None:
             self.active_fences[stage] = ActiveFence(fence)
 
@@ -189,11 +188,11 @@ class Tally:
         if not self.valid[stage] and stage not in self.active_fences:
             del self.valid[stage]
 
-    def _fill(self, stage: int, rows: int, joined_hash: int, usage: Usage) -> None:
+    def _fill(self, stage: int, versions: int, joined_hash: int, usage: Usage) -> None:
         now = self.filling.get(stage, Filling())
         self.filling[stage] = replace(
             now,
-            rows=now.rows + rows,
+            versions=now.versions + versions,
             hash=now.hash ^ joined_hash,
             usage=now.usage + usage,
         )

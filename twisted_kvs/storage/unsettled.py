@@ -14,9 +14,9 @@ from twisted_kvs.core.replica.state import Pasts
 from twisted_kvs.core.values import CRDT
 
 from .api import STORED_COUNTER_MAX, Cursor
+from .columns import ActorNumbers
 from .fresh import select_stored
 from .pieces import IS_PLAIN_REFERENCE, LENGTH
-from .rows import ActorNumbers
 from .schema import IS_UNSETTLED
 
 _INDEXED = "version INDEXED BY version_unsettled"

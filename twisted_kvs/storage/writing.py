@@ -33,6 +33,7 @@ from twisted_kvs.core.versions import Version, has_eviction, version_hash
 
 from . import queries as sql
 from .api import STORED_COUNTER_MAX
+from .columns import COUNTER_BITS, HASH_MASK, ActorNumbers, AllColumns, join_hashes
 from .faults import report_full_disk
 from .file_space import Due, FileSpace
 from .fresh import (
@@ -47,7 +48,6 @@ from .fresh import (
 )
 from .listed import drop_listed, listed_stages, read_fence, store_listed
 from .pieces import PieceWriter, row_label
-from .rows import COUNTER_BITS, HASH_MASK, ActorNumbers, Row, join_hashes
 from .scans import stored_stages
 from .schema import PAGE_BYTES, Record, encode_membership, follow_protocol, make_record
 from .tally import Tally
@@ -112,7 +112,7 @@ class CommitWriter:
         """The offset for this process's stage numbers: the greatest one that earlier
         processes left on disk, so that none is used twice."""
         # At the start it is not known how many rows were removed: assume all.
-        removed = max(1, self._tally.rows) if record is not None else 0
+        removed = max(1, self._tally.versions) if record is not None else 0
         self.space = FileSpace(connection, removed=removed)
         self.pieces = PieceWriter(connection, self.space.count_piece)
         parameters_max = connection.getlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER)
@@ -149,7 +149,7 @@ class CommitWriter:
             return due
         if self._garbage:
             return Due.SWEEP
-        if is_move_due(self._fresh, self._tally.rows):
+        if is_move_due(self._fresh, self._tally.versions):
             return Due.MOVE
         return Due.PIECES if self.pieces.has_excess else due
 
@@ -178,7 +178,7 @@ class CommitWriter:
             case Due.REST:
                 self.pieces.keep_no_spare()
                 self._in_transaction(self._move_fresh)
-                self.space.rest(self._tally.rows)
+                self.space.rest(self._tally.versions)
 
     def sweep(self) -> None:
         """
@@ -289,7 +289,7 @@ class CommitWriter:
         joined_hash = join_hashes([version_hash(version) for version in known])
         less = -usage_of(known)
         self._tally.count_added(
-            0, rows=-len(known), joined_hash=joined_hash, usage=less
+            0, versions=-len(known), joined_hash=joined_hash, usage=less
         )
         return dots
 
@@ -518,7 +518,7 @@ class CommitWriter:
 
     # Rows.
 
-    def _pack(self, versions: Sequence[Version], stage: int) -> list[Row]:
+    def _pack(self, versions: Sequence[Version], stage: int) -> list[AllColumns]:
         if has_eviction(versions):
             self._unsettled.note_evictions()
         packed = [self._actors.pack(version, stage) for version in versions]
@@ -544,11 +544,11 @@ class CommitWriter:
             self._tally.count_removed(stage, hash_ & HASH_MASK, usage)
         return rows
 
-    def _count_added(self, rows: list[Row], stage: int) -> None:
+    def _count_added(self, rows: list[AllColumns], stage: int) -> None:
         joined_hash = join_hashes([row[6] for row in rows])
         usage = measure([(row[1], len(row[2]), row[7]) for row in rows])
         self._tally.count_added(
-            stage, rows=len(rows), joined_hash=joined_hash, usage=usage
+            stage, versions=len(rows), joined_hash=joined_hash, usage=usage
         )
 
     def _delete(self, dots: list[int]) -> list[_Sized]:
@@ -562,7 +562,7 @@ class CommitWriter:
             self.space.count(2 * self._scattered(len(dots)), removed=len(dots))
             self._connection.execute(sql.DELETE_DOTS, (msgspec.json.encode(dots),))
 
-    def _insert(self, rows: list[Row], stage: int) -> None:
+    def _insert(self, rows: list[AllColumns], stage: int) -> None:
         if not rows:
             return
         self._count_added(rows, stage)
@@ -570,16 +570,16 @@ class CommitWriter:
         sql.insert_rows(self._connection, sql.INSERT, stored, self._rows_at_once)
         self.space.count(_pages(rows) + self._scattered(len(rows)))
 
-    def _attach(self, row: Row) -> tuple[object, ...]:
+    def _attach(self, row: AllColumns) -> tuple[object, ...]:
         """Store a row's large value in pieces; return the row that refers to them."""
         label = row_label(row[0], row[7], row[6])
         return *row[:2], self.pieces.attach(row[2], label), *row[3:]
 
     def _scattered(self, rows: int) -> int:
         # Estimates how many leaf pages of the key index hold this many random keys.
-        leaves = 1 + self._tally.rows // _KEYS_OF_LEAF
+        leaves = 1 + self._tally.versions // _KEYS_OF_LEAF
         return math.ceil(leaves * -math.expm1(-rows / leaves))
 
 
-def _pages(rows: list[Row]) -> int:
+def _pages(rows: list[AllColumns]) -> int:
     return sum([len(row[1]) + len(row[2]) + _ROW_BYTES for row in rows]) // PAGE_BYTES

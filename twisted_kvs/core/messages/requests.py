@@ -165,7 +165,7 @@ class ExpiryPlace(msgspec.Struct, frozen=True, array_like=True, gc=False):
     upto_us: Natural = 0
     below_us: Natural = 0
     """The expiry time at which the current backward scan continues; 0: it has ended."""
-    below_row: Annotated[int, msgspec.Meta(ge=-1, le=2**63 - 1)] = 0
+    below_dot: Annotated[int, msgspec.Meta(ge=-1, le=2**63 - 1)] = 0
 
     @property
     def is_complete(self) -> bool:

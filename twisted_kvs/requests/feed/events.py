@@ -245,7 +245,7 @@ class KeyEvents:
         return upto_us
 
     def _due(self, place: ExpiryPlace) -> list[tuple[Expiry, str]]:
-        below, found = Expiry(place.below_us, Cursor(place.below_row)), []
+        below, found = Expiry(place.below_us, Cursor(place.below_dot)), []
         # Mostly nothing is due, and the index may be full of earlier times.
         for most in (1, EXAMINED_MAX):
             found = self._replica_set.storage.expiring(below, versions_max=most)

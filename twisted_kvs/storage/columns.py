@@ -30,7 +30,7 @@ assert STORED_COUNTER_MAX == 2**COUNTER_BITS - 1
 
 HASH_MASK = 2**64 - 1
 
-Row: TypeAlias = tuple[int, str, bytes, int, bytes | None, int, int, int, int]
+AllColumns: TypeAlias = tuple[int, str, bytes, int, bytes | None, int, int, int, int]
 """The columns of the table ``version``, in its order."""
 Columns: TypeAlias = tuple[int, bytes | int, int, bytes | None, int, int | None]
 """The columns that make a version, without its key: dot, value, ts, past, expires and
@@ -147,7 +147,7 @@ class ActorNumbers:
             return None
         return number << COUNTER_BITS | dot[1]
 
-    def pack(self, version: Version, stage: int) -> Row:
+    def pack(self, version: Version, stage: int) -> AllColumns:
         """
         Convert a version to a row of the table ``version``.
 

@@ -29,7 +29,7 @@ _DEAD_MIN = 16
 
 
 @dataclass(slots=True, eq=False)
-class Row:
+class VersionRecord:
     """A stored version, with its hash and its stage, if any."""
 
     version: Version
@@ -50,21 +50,21 @@ class Durable(NamedTuple):
 
     state: ReplicaState | None
     tally: Tally
-    rows: Sequence[Row]
+    rows: Sequence[VersionRecord]
     graves: Mapping[Dot, str]
 
 
 @dataclass(slots=True)
-class ActorRows:
+class ActorRecords:
     """The stored versions of one actor, by their counter."""
 
     number: int
     """Position of the actor in the order in which the store first saw them."""
-    rows: dict[int, Row] = field(default_factory=dict)
+    records: dict[int, VersionRecord] = field(default_factory=dict)
     counters: list[int] = field(default_factory=list)
     """Ascending; the counters of removed versions stay until there are many of them."""
 
-    def add(self, counter: int, row: Row) -> None:
+    def add(self, counter: int, record: VersionRecord) -> None:
         counters = self.counters
         if not counters or counters[-1] < counter:
             counters.append(counter)
@@ -72,27 +72,27 @@ class ActorRows:
             place = bisect_right(counters, counter)
             if counters[place - 1 : place] != [counter]:
                 insort(counters, counter)
-        self.rows[counter] = row
+        self.records[counter] = record
 
     def drop(self, counter: int) -> None:
-        del self.rows[counter]
-        if len(self.counters) > 2 * len(self.rows) + _DEAD_MIN:
-            self.counters = sorted(self.rows)
+        del self.records[counter]
+        if len(self.counters) > 2 * len(self.records) + _DEAD_MIN:
+            self.counters = sorted(self.records)
             # A dict does not shrink when keys are deleted; a copy has the right size.
-            self.rows = dict(self.rows)
+            self.records = dict(self.records)
 
-    def between(self, above: int, upto: int) -> Iterator[tuple[int, Row]]:
+    def between(self, above: int, upto: int) -> Iterator[tuple[int, VersionRecord]]:
         """Yield the versions with ``above < counter <= upto``, ascending."""
         for place in range(bisect_right(self.counters, above), len(self.counters)):
             counter = self.counters[place]
             if counter > upto:
                 return
-            row = self.rows.get(counter)
-            if row is not None:
-                yield counter, row
+            record = self.records.get(counter)
+            if record is not None:
+                yield counter, record
 
 
-class Rows:
+class Records:
     """
     The versions of the in-memory store by dot, in a stable scan order.
 
@@ -101,27 +101,27 @@ class Rows:
     """
 
     def __init__(self) -> None:
-        self._actors: dict[Actor, ActorRows] = {}
+        self._actors: dict[Actor, ActorRecords] = {}
         self._met = 0
         self._emptied = False
 
-    def get(self, dot: Dot) -> Row | None:
+    def get(self, dot: Dot) -> VersionRecord | None:
         of_actor = self._actors.get(dot[0])
-        return None if of_actor is None else of_actor.rows.get(dot[1])
+        return None if of_actor is None else of_actor.records.get(dot[1])
 
-    def put(self, row: Row) -> None:
-        actor, counter = row.version.dot
+    def put(self, record: VersionRecord) -> None:
+        actor, counter = record.version.dot
         of_actor = self._actors.get(actor)
         if of_actor is None:
             self._met += 1
-            of_actor = self._actors[actor] = ActorRows(self._met)
-        of_actor.add(counter, row)
+            of_actor = self._actors[actor] = ActorRecords(self._met)
+        of_actor.add(counter, record)
 
     def drop(self, dot: Dot) -> None:
         """Remove a version, which must be stored."""
         of_actor = self._actors[dot[0]]
         of_actor.drop(dot[1])
-        self._emptied = self._emptied or not of_actor.rows
+        self._emptied = self._emptied or not of_actor.records
 
     def discard(self, dot: Dot) -> None:
         if self.get(dot) is not None:
@@ -130,7 +130,9 @@ class Rows:
     def forget_empty_actors(self) -> None:
         """Forget actors without versions; call it only while no cursor is in use."""
         if self._emptied:
-            self._actors = {a: rows for a, rows in self._actors.items() if rows.rows}
+            self._actors = {
+                a: records for a, records in self._actors.items() if records.records
+            }
             self._emptied = False
 
     def cursor(self, dot: Dot) -> Cursor:
@@ -139,7 +141,9 @@ class Rows:
         """
         return Cursor(self._actors[dot[0]].number << _COUNTER_BITS | dot[1])
 
-    def ordered(self, vector: VersionVector) -> list[tuple[Cursor, Actor, ActorRows]]:
+    def ordered(
+        self, vector: VersionVector
+    ) -> list[tuple[Cursor, Actor, ActorRecords]]:
         """
         Return the actors of a vector that have stored versions, in scan order.
 
@@ -154,11 +158,13 @@ class Rows:
                 found.append((place, actor, of_actor))
         return sorted(found, key=lambda x: x[0])
 
-    def after(self, upto: VersionVector, after: Cursor) -> Iterator[tuple[Cursor, Row]]:
+    def after(
+        self, upto: VersionVector, after: Cursor
+    ) -> Iterator[tuple[Cursor, VersionRecord]]:
         """Yield each version behind ``after`` that ``upto`` covers, with its cursor."""
         for first, actor, of_actor in self.ordered(upto):
-            for counter, row in of_actor.between(after - first, upto[actor]):
-                yield Cursor(first | counter), row
+            for counter, record in of_actor.between(after - first, upto[actor]):
+                yield Cursor(first | counter), record
 
     def pasts(
         self,
@@ -170,8 +176,10 @@ class Rows:
         """Implement ``Storage.pasts``."""
         for first, actor, of_actor in self.ordered(upto):
             above = max(after - first, 0)
-            rows = (r for _, r in of_actor.between(above, upto[actor]) if not r.stage)
-            if examined := [row.version for row in islice(rows, versions_max)]:
+            records = (
+                r for _, r in of_actor.between(above, upto[actor]) if not r.stage
+            )
+            if examined := [record.version for record in islice(records, versions_max)]:
                 cursor = Cursor(first | examined[-1].counter)
                 found = list(filter(loses, examined))
                 if not found:
@@ -181,9 +189,9 @@ class Rows:
 
     def within(self, pasts: Pasts, loses: Callable[[Version], bool]) -> list[Dot]:
         """Return the dots of the versions whose pasts a range would drop."""
-        of_actor = self._actors.get(pasts.actor, ActorRows(0))
-        rows = [row for _, row in of_actor.between(pasts.above, pasts.last)]
-        return [r.version.dot for r in rows if loses(r.version) and not r.stage]
+        of_actor = self._actors.get(pasts.actor, ActorRecords(0))
+        records = [record for _, record in of_actor.between(pasts.above, pasts.last)]
+        return [r.version.dot for r in records if loses(r.version) and not r.stage]
 
 
 def without_value(version: Version) -> Version:
