@@ -40,10 +40,7 @@ from .write.writes import WriteRequests
 
 
 class MembersApi(Protocol):
-    """
-    The read-only interface to the cluster's membership (``Members``) for a node's HTTP
-    and Redis front ends.
-    """
+    """What a port may read of the cluster's membership; see ``Members``."""
 
     sites: Sites
 
@@ -85,8 +82,7 @@ class MembersApi(Protocol):
 
 class PrimaryApi(Protocol):
     """
-    What a port (HTTP or Redis) may read of the primary and the failover order; see
-    ``PrimaryOrder``.
+    What a port may read of the primary and the failover order; see ``PrimaryOrder``.
     """
 
     @property
@@ -95,8 +91,7 @@ class PrimaryApi(Protocol):
 
     def of(self, site: str) -> PrimaryApi:
         """
-        Return the failover order of the named site's primary, or that of the whole
-        cluster if ``site`` is empty.
+        Return the failover order of a site; that of the cluster if ``site`` is empty.
         """
 
     def queue(self) -> list[Name]:
@@ -104,7 +99,7 @@ class PrimaryApi(Protocol):
 
 
 class NodeApi(Protocol):
-    """The whole interface that a port (HTTP or Redis) may use of its node."""
+    """The whole interface that a port may use of its node."""
 
     me: Name
     runtime: Runtime

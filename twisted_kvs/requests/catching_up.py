@@ -45,10 +45,7 @@ def check_caught_up(
 
 
 def _has_just_stalled(runtime: Runtime) -> bool:
-    """
-    Whether this node's event loop has just stalled, so that peers may seem dead only
-    because their messages are still unread.
-    """
+    """Whether peers may seem dead only because this node has not read its sockets."""
     return runtime.now() - runtime.stalls.last() < runtime.settings.probe_s
 
 

@@ -1,12 +1,11 @@
 """
-Causal consistency: before a node answers, it fetches the writes that the client has
-seen and the node lacks (R14).
+Causal consistency: before a node answers, it fetches the *missing* writes: those that
+the client's payload names and the node lacks (R14).
 
-The client's causal payload names these writes.  This node pulls them from the nodes
-that made them, and after ``causal_read_spread_s`` from all other live replicas in
-parallel.  Requests share pulls.  If the payload abbreviates retired actors by a marker
-that this node does not know, the node first gossips with those peers, because pulls
-bring no retired actors (R20).
+This node pulls them from the nodes that made them, and after ``causal_read_spread_s``
+from all other live replicas in parallel.  Requests share pulls.  If the payload
+abbreviates retired actors by a marker that this node does not know, the node first
+gossips with those peers, because pulls bring no retired actors (R20).
 
 If no node has a write, this node remembers that for ``lost_dots_s``, so that a lost
 write delays one read and not all (hole H12).
@@ -43,8 +42,7 @@ push has arrived, which usually takes less time than a pull."""
 
 class CausalFetch:
     """
-    Pulls the writes that a client's causal payload names and this node lacks: for
-    reads, and for PUTs, which must choose between 201 and 200.
+    Pulls missing writes for reads, and for PUTs, which choose between 201 and 200.
     """
 
     def __init__(
@@ -62,17 +60,15 @@ class CausalFetch:
         self.pulls = pulls
         self._exchanges = exchanges
         self._lost: dict[Actor, tuple[int, float]] = {}
-        """A negative cache of the writes that clients' causal payloads name and no node
-        could send, so that later requests do not wait for them.  For each writer
-        (actor): the counter of the missing write, and when the entry expires."""
+        """A negative cache of missing writes.  For each actor: the first counter that
+        no node could send, and until when to believe that."""
         self.fetches = 0
-        """How many requests had to wait for writes that their causal payload names."""
+        """How many requests had to wait for missing writes."""
 
     async def for_read(self, key: str, vector: VersionVector, deadline: float) -> None:
         """
-        Before a read of ``key``, fetch the writes that it must see according to the
-        client's causal payload (``vector``); wait until they are on disk, or time is
-        up.
+        Wait until this node has, on disk, the writes of ``vector`` that a read of
+        ``key`` must see, or time is up.
         """
         settings = self.runtime.settings
         left = deadline - settings.answer_reserve_s - self.runtime.now()
@@ -86,9 +82,8 @@ class CausalFetch:
 
     async def for_write(self, key: str, vector: VersionVector, deadline: float) -> None:
         """
-        Before a PUT, wait briefly for the writes that the client's causal payload
-        (``vector``) names and this node lacks, to learn whether the PUT creates ``key``
-        or replaces its value (R3).
+        Wait briefly for the writes of ``vector`` that this node lacks, to learn whether
+        a PUT creates ``key`` or replaces its value (R3).
         """
         settings, replica = self.runtime.settings, self.replica_set.replica
         left = deadline - settings.answer_reserve_s - self.runtime.now()
@@ -112,11 +107,7 @@ class CausalFetch:
         return self.replica_set.replica.durable.retired.unpack(vector)
 
     def ask(self, peer: Name, missing: VersionVector) -> Deferred[bool]:
-        """
-        Ask a peer for the writes that a causal payload names and this node lacks.
-
-        :returns: fires with True if asking this peer again is useless for now.
-        """
+        """Ask a peer for the missing writes; fires as ``Pulls.pull`` does."""
         if has_marker(missing):
             return ensureDeferred(self._learn_markers(peer))
         return self.pulls.pull(peer, connect_s=self.runtime.settings.connect_s)
@@ -131,9 +122,8 @@ class CausalFetch:
 
     def obtainable(self, missing: VersionVector) -> VersionVector:
         """
-        Of the writes that a client's causal payload names and this node lacks, return
-        those worth waiting for: all but the ones that no node could send a moment ago,
-        which count as lost.
+        Return the missing writes that are worth waiting for: without those that no node
+        could send a moment ago.
 
         Later dots of the same actor are left out, too: the version vector can cover
         them only after the lost one.  A dot that has arrived since is no longer lost.
@@ -148,8 +138,8 @@ class CausalFetch:
 
     def remember_lost(self, missing: VersionVector) -> None:
         """
-        Remember that no node could send these writes, which a client's causal payload
-        names, so that requests do not wait for them during ``lost_dots_s``.
+        Remember that no node could send these writes, so that requests do not wait for
+        them during ``lost_dots_s``.
         """
         if len(self._lost) + len(missing) > LOST_ACTORS_MAX:
             self._lost.clear()
@@ -185,20 +175,15 @@ class _Fetch:
         self._done: Deferred[None] = Deferred()
         self._asked: set[Name] = set()
         self._distant: list[Name] = []
-        """The distant nodes that made writes which the client has seen and this node
-        lacks.  Near replicas are asked for these writes first: the client has probably
-        read them at one of those (R39)."""
+        """The distant nodes that made missing writes.  Near replicas are asked before
+        them: one of those has probably shown the writes to the client (R39)."""
         self._waiting = 0
-        """How many operations are under way to fetch the writes that the client has
-        seen and this node lacks: pulls from peers, and pauses before a pull is
-        retried."""
+        """How many pulls and pauses before a retry are under way."""
         self._busy: set[Name] = set()
-        """The peers that may yet send the writes which the client has seen and this
-        node lacks: the pull failed only because they or this node were busy with a
-        large delta."""
+        """Peers that may still have the missing writes: the pull failed because they or
+        this node were busy with a large delta."""
         self._asked_all = False
-        """Whether the search for the writes that the client has seen and this node
-        lacks was widened from the nodes that made them to all live replicas."""
+        """Whether all live replicas have been asked for the missing writes."""
         self._timers = [
             self._runtime.clock.callLater(limit_s, self._time_is_up),
             self._runtime.clock.callLater(
@@ -208,9 +193,7 @@ class _Fetch:
 
     async def run(self) -> None:
         """
-        Pull from peers the writes that the client has seen and this node lacks, and
-        wait for them; returns at once if none is missing but those recently found to be
-        lost.
+        Pull the missing writes and wait for them; returns at once if none can be had.
         """
         missing = self._owner.obtainable(self._missing())
         if not missing:
@@ -251,9 +234,8 @@ class _Fetch:
 
     def _is_leaving(self, name: Name) -> bool:
         """
-        Whether a node was just removed from the cluster and still answers.  It is then
-        still asked for writes that a client has seen: it may have the only copy of the
-        last ones that it has acknowledged.
+        Whether a node was just removed and still answers: it may have the only copy of
+        the last writes that it has acknowledged.
         """
         return name in self._members.leaving() and self._members.heard_lately(name)
 
@@ -315,9 +297,8 @@ class _Fetch:
 
     def _give_up(self) -> None:
         """
-        Let the client's request go on without the writes that its causal payload names,
-        since no peer has sent them.  Remember them as lost, unless a peer was only
-        busy.
+        End the wait, since no peer has sent the writes.  They count as lost, unless a
+        peer was only busy.
         """
         if not (self._busy or self._done.called):
             self._owner.remember_lost(self._missing())
@@ -325,9 +306,8 @@ class _Fetch:
 
     def _time_is_up(self) -> None:
         """
-        At the timeout, end a request's wait for the writes that its causal payload
-        names.  With ``timeout_means_lost`` they are remembered as lost, unless a large
-        delta is arriving, which may bring them.
+        End the wait for missing writes at its timeout.  They do not count as lost while
+        a large delta is arriving, which may bring them.
         """
         if self._timeout_means_lost and not self._owner.pulls.receiving:
             self._give_up()

@@ -37,9 +37,7 @@ from .write.writes import WriteRequests
 
 @dataclass(eq=False, repr=False)
 class ForwardedRequests:
-    """
-    Answers or refuses the client requests that other nodes have forwarded to this one.
-    """
+    """Answers or refuses the client requests that other nodes have forwarded."""
 
     runtime: Runtime
     members: Members
@@ -54,8 +52,7 @@ class ForwardedRequests:
 
     def __post_init__(self) -> None:
         self._unanswered: Counter[str] = Counter()
-        """The requests that other nodes have forwarded here and that are still running,
-        counted by request id, to answer keep-alive probes.  A count, since a retry may
+        """How many forwarded requests with each id have no answer yet; a retry may
         arrive while its first copy waits."""
 
     def answer_gets(self, message: ForwardGets) -> Forwarded:
@@ -180,10 +177,7 @@ class ForwardedRequests:
 
 
 def _value_bytes(result: Result) -> int:
-    """
-    Return the bytes of the values in the result of a forwarded GET or key listing, to
-    check the size limits of the answer; 0 for other results.
-    """
+    """Return the size of the values that a GET or a listing has found; else 0."""
     if isinstance(result, Read) and result.version:
         return len(result.version.value or b"")
     if isinstance(result, Listed):
@@ -193,8 +187,8 @@ def _value_bytes(result: Result) -> int:
 
 def _light(read: Read, unless: tuple[str, ...]) -> Read:
     """
-    Shrink the result of a forwarded read: leave out the version's causal history, which
-    the payload covers, and a value whose ETag the client has.
+    Shrink the result of a forwarded read: leave out the version's past, which the
+    payload covers, and a value whose ETag the client has.
     """
     version = read.version
     if version is not None and unless and meets(read.etag, unless):

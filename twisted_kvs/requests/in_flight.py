@@ -17,10 +17,7 @@ _T = TypeVar("_T")
 
 
 class InFlight:
-    """
-    Counts a node's running client operations for a graceful shutdown, and refuses new
-    ones once the node is stopping.
-    """
+    """Counts running client operations, and refuses new ones once the node stops."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
@@ -29,17 +26,12 @@ class InFlight:
         self.count = 0
 
     def check(self) -> None:
-        """
-        Raise ``Overloaded`` if the node is stopping, and so accepts no new operation.
-        """
+        """Raise ``Overloaded`` if the node is stopping."""
         if self.stopping:
             raise Overloaded("this node is stopping")
 
     def run(self, operation: Coroutine[Any, Any, _T]) -> Deferred[_T]:
-        """
-        Run a coroutine that works on a client's request, and count it as in flight so
-        that a graceful shutdown waits for it.
-        """
+        """Run a client operation, or a part of one; a stop waits for it."""
         in_flight = ensureDeferred(operation)
         if not in_flight.called:
             self.count += 1

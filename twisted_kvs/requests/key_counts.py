@@ -31,16 +31,12 @@ WAIT_S = 0.25
 """How long after the start of a key count callers wait for it; then they get the
 previous count."""
 FEW_KEYS = 100
-"""If the store has at most this many keys, each request for key statistics (as for
-``INFO``) counts them anew instead of using the cached count."""
+"""Up to this many keys, each request counts anew instead of using the last count."""
 
 
 @dataclass(slots=True)
 class KeyCount:
-    """
-    The key statistics of one Redis database: how many keys it has, and how many of them
-    have a TTL.
-    """
+    """How many keys a database has, and how many of them have a TTL."""
 
     keys: int = 0
     expiring: int = 0
@@ -49,9 +45,7 @@ class KeyCount:
 
 
 class KeyCounter:
-    """
-    Counts the keys of each Redis database in the background, and caches the result.
-    """
+    """Counts the keys in the background, and caches the result."""
 
     _log = Logger()
 

@@ -60,10 +60,7 @@ values may be large."""
 
 
 class Lookups:
-    """
-    Lists keys and versions, and runs read-only Redis commands, on this node's durable
-    state.
-    """
+    """Lists keys and versions, and runs read-only steps, on the durable state."""
 
     def __init__(
         self,
@@ -83,8 +80,7 @@ class Lookups:
 
     async def wait_for_turn(self, request: KeyRequest) -> None:
         """
-        Delay a key listing or read-only Redis commands to a later turn of the event
-        loop if clients' commands have used up the time that they may take in this one.
+        Wait until a turn of the reactor has time for a listing or for read-only steps.
 
         :raises Overloaded: if the request could not be answered in time any more.
         """
@@ -162,11 +158,7 @@ class Lookups:
         return Replied(replies=replies, payload=seen, fresh=fresh)
 
     def with_elements(self, read: Read) -> Read:
-        """
-        Complete the result of an HTTP GET that has found a list or stream.  The key's
-        stored value only refers to the elements, so replace it by the first page of
-        them (R42).
-        """
+        """Put the first elements of a list or stream in place of its head (R42)."""
         replica, head = self._replica_set.replica, read.version
         if head is None or not is_sequence(head.value):
             return read
@@ -256,10 +248,8 @@ class Lookups:
 
     def list_versions(self, request: KeyRequest) -> Examined:
         """
-        Return all concurrent versions (siblings) of a key.  If the request names a
-        write by its id (dot), also say what became of it: part of the visible value
-        (shown), a losing sibling (hidden), overwritten (replaced), or not received here
-        (unknown).
+        Return the siblings of a key.  If the request names a write by its dot, also say
+        whether that is shown, hidden, replaced or unknown.
 
         :raises TooLarge: if the versions are too large together.
         """

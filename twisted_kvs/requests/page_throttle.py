@@ -15,34 +15,27 @@ from twisted_kvs.cluster.runtime import Runtime
 from .in_flight import InFlight
 
 SHARE = 0.08
-"""The share of a busy event loop's time that pages of key listings and of the change
-feed may take."""
+"""The share of a busy event loop's time that pages may take."""
 LOOK_S = 0.001
 BUSY = 0.25
-"""The threshold for throttling pages of keys: the node is busy if the event loop uses
-more than this part of a core for ``LOOK_S``, or if other operations are running."""
+"""The node is busy if the event loop uses more than this part of a core for ``LOOK_S``,
+or if other operations are running."""
 WAIT_MAX_S = 0.15
-"""The longest that the throttle delays a page of keys.  Less than ``read_hedge_s``, or
-another replica would be asked for the page, too."""
+"""The longest delay of a page.  Less than ``read_hedge_s``, or another replica would be
+asked for the page, too."""
 
 
 class PageThrottle:
     """Throttles pages of key listings and of the change feed while the node is busy."""
 
     def __init__(self, runtime: Runtime, in_flight: InFlight) -> None:
-        """
-        Set up the throttle for key listings so that the first page is not delayed.
-        """
         self._runtime = runtime
         self._in_flight = in_flight
         self._waiting = 0
         self._free_at = self._page_s = 0.0
 
     async def turn(self) -> None:
-        """
-        Wait until the next page of keys may be read: the event loop is idle, or the
-        throttle's delay is over.
-        """
+        """Wait until the event loop is idle, or the next page's delay is over."""
         runtime, now = self._runtime, self._runtime.now()
         until = max(self._free_at, now)
         self._free_at = until + self._page_s / SHARE
@@ -55,11 +48,7 @@ class PageThrottle:
             self._waiting -= 1
 
     async def _is_busy(self) -> bool:
-        """
-        Return whether the node is busy, so that pages of key listings should be
-        delayed: it has used much CPU time during a sample of ``LOOK_S``, or other
-        client operations are running.
-        """
+        """Measure for ``LOOK_S`` whether other work needs the event loop."""
         runtime = self._runtime
         began, cpu_s = runtime.now(), runtime.cpu_s()
         await deferLater(runtime.clock, LOOK_S)

@@ -107,10 +107,7 @@ class PeerAnswers:
             return self._refuse(Failure(), sender)
 
     def _refuse_double(self, boot_id: int) -> Refused:
-        """
-        Refuse a peer message whose sender has this node's own name: it comes from this
-        node itself, or from a second process with that name, which is logged.
-        """
+        """Refuse a message of this node, or of another process with its name."""
         if boot_id != self.runtime.boot_id:
             another = KVSError(
                 "another process uses the name of this node; stop one of the two, "

@@ -25,10 +25,7 @@ writes that ``WAIT`` waits for."""
 
 
 class Peers:
-    """
-    Gives a node's HTTP and Redis front ends what they need to know of other members,
-    such as their Redis addresses and whether they have the writes for ``WAIT``.
-    """
+    """Answers the questions of ports about the other members of the cluster."""
 
     def __init__(
         self,
@@ -48,10 +45,7 @@ class Peers:
         self._probes, self._pushes = probes, pushes
 
     async def probe(self, peer: Name, limit_s: float) -> bool:
-        """
-        Return whether a peer answers a liveness probe within ``limit_s``; False at once
-        if the network delay to the peer alone exceeds that.
-        """
+        """Return whether a peer answers a probe in time; False at once if too far."""
         is_near = self._members.sites.delay_s(peer) < limit_s
         return is_near and await self._probes.answers(peer, limit_s)
 
@@ -60,10 +54,7 @@ class Peers:
         return self._replica_set.of(peer).redis
 
     def boot_id(self, name: Name) -> int:
-        """
-        Return a member's boot id, the random number that identifies its running
-        process, as this node has last heard it.
-        """
+        """Return the random id of a member's process, as last heard of."""
         runtime = self._runtime
         return (runtime if name == runtime.me else self._members.peer(name)).boot_id
 

@@ -40,15 +40,14 @@ from twisted_kvs.replication.messenger import Messenger
 from .steps import StepRequests
 
 QUEUE_BYTES_MAX = 16 * 2**20
-"""The limit for the pub/sub messages that wait to be sent to one member.  A message in
-several queues is in memory only once."""
+"""Limit for the messages that wait to be sent to one member.  A message in several
+queues is in memory only once."""
 BATCH_BYTES_MAX = 256 * 1024
-"""The size limit of a batch of pub/sub messages; a larger message is sent alone."""
+"""Limit for a batch of messages; a larger message is sent alone."""
 MESSAGE_BYTES = 512
 """About how much memory a queued pub/sub message takes beside its channel and text."""
 SENDERS_MAX = 4096
-"""For how many sending processes a node remembers the number of the last pub/sub batch,
-to drop duplicates."""
+"""For how many senders a node remembers the last batch, to drop duplicates."""
 
 
 class Subscribers(Protocol):
@@ -58,24 +57,15 @@ class Subscribers(Protocol):
         """Return the number of channels and patterns that have subscribers."""
 
     async def hear(self, channel: bytes, text: bytes, past: Payload) -> int:
-        """
-        Deliver a pub/sub message to this node's subscribers; return how many
-        subscriptions got it.
-        """
+        """Deliver a message; return how many subscriptions got it."""
 
     async def count(self, question: CountSubscribers) -> SubscriberCounts:
-        """
-        Count this node's subscribers of the channels or patterns that ``question``
-        names.
-        """
+        """Count the subscribers of the channels or patterns that ``question`` names."""
 
 
 @dataclass(slots=True, eq=False)
 class _Message:
-    """
-    A pub/sub message, kept until its publisher is answered and it was sent to all
-    members.
-    """
+    """A message, kept until its publisher is answered and it was sent to all."""
 
     channel: bytes
     text: bytes
@@ -122,10 +112,7 @@ class _Backlog:
 
 
 class PubSub:
-    """
-    Sends the pub/sub messages of this node's clients to all members, and receives those
-    of other nodes.
-    """
+    """Sends this node's messages to all members, and receives those of others."""
 
     _log = Logger()
 
@@ -146,22 +133,18 @@ class PubSub:
         """The number of the last pub/sub batch received from each process, by its boot
         id."""
         self._hearing: set[int] = set()
-        """The senders (by boot id, which identifies a process) of the batches of
-        pub/sub messages that this node is delivering right now.  Another batch from one
-        of them is dropped, since it could overtake the first."""
+        """The boot ids of the senders whose batch is being delivered.  Another batch of
+        theirs is dropped, since it could overtake that one."""
 
     def attach(self, local_subscribers: Subscribers) -> None:
         """
-        Deliver pub/sub messages to these subscribers from now on.  A node without a
-        Redis port has none, and drops the messages.
+        Deliver messages to these subscribers from now on.  A node without a Redis port
+        has none, and drops the messages.
         """
         self._local_subscribers = local_subscribers
 
     def check(self) -> None:
-        """
-        Raise an error if this node cannot publish: it was removed from the view, or has
-        not joined yet.
-        """
+        """Raise an error if this node was removed, or has not joined yet."""
         self._members.check_member()
 
     def publish(self, channel: bytes, text: bytes, past: Payload) -> Awaitable[int]:
@@ -284,10 +267,7 @@ class PubSub:
     async def answer(
         self, sender: Name, boot_id: int, publish: Publish
     ) -> PublishAnswer:
-        """
-        Deliver a peer's batch of pub/sub messages, unless that would repeat or reorder
-        messages.
-        """
+        """Deliver a peer's batch, unless that would repeat or reorder messages."""
         self._check_member(sender)
         is_late = publish.number <= (self._last.get(boot_id) or 0)
         # The sender may have stopped waiting for the batch before.

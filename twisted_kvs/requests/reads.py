@@ -58,15 +58,12 @@ from .staleness import StalenessBound
 
 _Shown = TypeVar("_Shown", Read, Listed, Examined, Replied)
 RELISTS_MAX = 3
-"""How many times a page of a key listing is read again to avoid marking it as stale,
-when its keys depend on writes that are still being replicated to this node."""
+"""How often a page of keys is read again if it is stale only because pushes of new
+writes are still on their way."""
 
 
 class ReadRequests:
-    """
-    Answers read requests (GET, listings, read-only Redis commands), from this node's
-    store or through a replica.
-    """
+    """Answers reads, from this node's store or through a replica."""
 
     def __init__(
         self,
@@ -106,17 +103,12 @@ class ReadRequests:
 
     @property
     def answers_alone(self) -> bool:
-        """
-        Whether this node answers reads from its own store instead of forwarding them:
-        it is a caught-up replica, is not stopping, and load spreading is off.
-        """
+        """Whether this node reads for clients without asking any other node."""
         spreads = self._runtime.settings.spread
         return self._standing.serves and not (spreads or self._in_flight.stopping)
 
     async def wait_for(self, payload: Payload) -> None:
-        """
-        Wait until this node has all writes that a causal payload covers, or time is up.
-        """
+        """Wait until this node has all writes that a payload covers, or time is up."""
         deadline = self._runtime.now() + self._runtime.settings.request_s
         await self._fetch.for_read("", payload.vector, deadline)
 
@@ -137,8 +129,7 @@ class ReadRequests:
     def at_once(self, key: str, payload: Payload) -> Read | None:
         """
         Read a key from this node's store without waiting; None if writes of the causal
-        payload are missing, or the value is damaged, or it is a list or stream, whose
-        elements are stored separately.
+        payload are missing, or the value is damaged or may have rows.
         """
         replica = self._replica_set.replica
         if payload.vector:
@@ -179,10 +170,7 @@ class ReadRequests:
         deadline: float,
         waits: bool = False,
     ) -> Deferred[Result]:
-        """
-        Run read-only Redis commands (``options.steps``) on these keys, here or at a
-        replica (R30).
-        """
+        """Run the read-only ``options.steps`` on these keys (R30)."""
         request = self._begin(Operation.QUERY, keys, payload, options, deadline)
         return self._in_flight.run(self._query(self._waiting(request, waits)))
 
@@ -254,9 +242,7 @@ class ReadRequests:
         return self._flagged(self._lookups.with_elements(read))
 
     def _flagged(self, found: _Shown) -> _Shown:
-        """
-        Return a read result, marked as stale if this node is not a caught-up replica.
-        """
+        """Return a result, marked as stale unless this node serves."""
         if self._standing.serves:
             return found
         return msgspec.structs.replace(found, fresh=False)
@@ -280,10 +266,7 @@ class ReadRequests:
         return self._staleness_bound.date(found, since)
 
     async def _read_here(self, request: KeyRequest) -> Result:
-        """
-        Answer a read at this node, after waiting for the writes that its causal payload
-        names (R14).
-        """
+        """Answer a read here, after waiting for the writes of its payload (R14)."""
         replica, key, payload = self._replica_set.replica, request.key, request.payload
         if request.operation is Operation.KEYS:
             await self._throttle.turn()

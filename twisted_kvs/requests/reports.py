@@ -41,8 +41,7 @@ class StoreFigures:
     usage: Usage
     evicted_keys: int
     at_cap: bool
-    """Whether writes are refused because the stored data has reached its size limit
-    (``KVS_DATA_BYTES_MAX``)."""
+    """Whether writes are refused because of the cap on the data."""
     disk: tuple[int, int] | None
     """The free and the total bytes of the store's disk; None if it has none."""
     damaged_values: int

@@ -1,4 +1,4 @@
-"""A client's request while a node works on it."""
+"""A client's request while a node works on it.  Times are monotonic seconds."""
 
 from __future__ import annotations
 
@@ -24,10 +24,8 @@ _SEVERAL_KEYS = frozenset({Operation.BATCH, Operation.KEYS, Operation.WATCH})
 _BATCH = Operation.BATCH  # Attributes of an enum are slow before Python 3.12.
 TOO_BUSY = "overloaded: this node is too busy to begin the request in time"
 _OWN_RESERVE_S, _FORWARDED_RESERVE_S = 0.3, 0.1
-"""The least time that must remain before a request's time limit for a busy node still
-to begin it, to allow for a running Lua script or for the disk.  The first is for
-requests of the node's own clients, the second for forwarded ones, which have little
-time in all."""
+"""How long before its limit a request must start, to leave time for a running script or
+for the disk.  A forwarded request has little time in all."""
 
 
 class ClientLeft(Overloaded):
@@ -56,16 +54,14 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
     options: RequestOptions = NO_OPTIONS
     payload: Payload
     deadline: float
-    """When the answer to the client's request is due, in monotonic seconds; includes
-    the time that this node needs to send it."""
+    """When the answer is due; includes the time that this node needs to send it."""
     waits_until: float = 0.0
-    """The extended time limit of a request whose client waits for a busy primary and
-    for the disk, as Redis clients do, in monotonic seconds; 0 for other requests.  If
-    set, ``deadline`` limits only optional work, such as fetching missing writes."""
+    """Until when a Redis client waits for a busy primary and for the disk; 0 for other
+    clients.  ``deadline`` then limits only optional work, such as fetching missing
+    writes."""
     unanswered_at: float | None = None
-    """The monotonic time at which this request was sent to a replica that did not
-    answer, and so may have executed it; else None.  Set only if the request must not
-    take effect twice, such as an ``INCR``."""
+    """When a replica got this request and did not answer.  Set only if the request must
+    not take effect twice, as an ``INCR``."""
     upto: VersionVector = EMPTY
     """A version vector that covers the forwarding node's versions of the request's
     keys, so that the write replaces them (R13)."""
@@ -73,19 +69,15 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
     """For a forwarded request: returns whether the forwarding node has closed the
     connection.  That node has given up by then, so a late write must be refused."""
     client_left: Callable[[], bool] | None = None
-    """For a write that a client has sent directly to this node: returns whether the
-    client may have stopped waiting.  The write is then refused, since it could
-    overwrite a newer one that the client has made at another node."""
+    """For a write of this node's own client: returns whether the client may have given
+    up."""
     read_first: Callable[[], None] | None = None
-    """A callback that answers the GETs which are pipelined with this request's SETs.
-    It is called just before the SETs are executed, so that no other write comes
-    between.  If it raises an error, nothing is written."""
+    """Answers the GETs of a pipeline just before its SETs are executed, so that no
+    other write comes between.  If it raises an error, nothing is written."""
     is_large: bool = False
-    """Whether the write request has large values that must still be preloaded: copied
-    to disk and to the near replicas before the write is executed."""
+    """Whether the request has large values that are not preloaded yet."""
     converted: Converted = ()
-    """The large arguments of the request's Redis commands, each with its stored
-    encoding, which was written to disk ahead of the commit (preloaded)."""
+    """The large arguments of its steps that are preloaded, each with its encoding."""
 
     @property
     def key(self) -> str:
@@ -101,19 +93,13 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def starts_by(self) -> float:
-        """
-        The latest time at which work on the request may begin, in monotonic seconds; a
-        node that is too busy until then refuses it as overloaded.
-        """
+        """When a busy node refuses the request if it has not begun yet."""
         is_own = self.asker_left is None
         return self.limit - (_OWN_RESERVE_S if is_own else _FORWARDED_RESERVE_S)
 
     @property
     def transfer_s(self) -> float:
-        """
-        The seconds that are added to the request's time limits for transferring its
-        large values; 0 for most requests.
-        """
+        """What large values add to the request's time limits; 0 for most requests."""
         size = 0
         for write in self.writes:
             size += len(write.value or b"")
@@ -124,9 +110,8 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     def with_time_for_size(self, settings: Settings) -> KeyRequest:
         """
-        Return the write request with extended time limits if its values are large, else
-        unchanged.  A large request waits for a busy replica and for the disk even if
-        its client uses HTTP, as all requests of Redis clients do (R13).
+        Return a write request with more time if it is large.  Any client then waits for
+        a busy replica and for the disk, as Redis clients do (R13).
         """
         if not (more_s := self.transfer_s):
             return self
@@ -138,26 +123,20 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     def after_busy_primary(self, waited_s: float) -> KeyRequest:
         """
-        Return the request with its deadline extended by the time that it was queued at
-        a node which then turned out not to be the primary, so that it still has time to
-        wait for a failover.  Never beyond ``limit``, so only requests that wait as
-        Redis clients do gain time (R30).
+        Return a Redis request with a later deadline: its time at a busy primary does
+        not count as a wait for a failover (R30).  Other requests keep their deadline.
         """
         deadline = min(self.deadline + waited_s, self.limit)
         return msgspec.structs.replace(self, deadline=deadline)
 
     def with_options(self, **options: object) -> KeyRequest:
-        """
-        Return a copy of the client's request with these ``RequestOptions`` fields set.
-        """
+        """Return a copy of the request with these options changed."""
         changed = msgspec.structs.replace(self.options, **options)
         return msgspec.structs.replace(self, options=changed)
 
     @property
     def conditional(self) -> bool:
-        """
-        Whether the request is a conditional write, such as ``If-Match`` or ``SET NX``.
-        """
+        """Whether the request has a condition, such as ``If-Match`` or ``SET NX``."""
         for write in self.writes:  # A generator takes longer.
             if write.expects is not None:
                 return True
@@ -170,33 +149,26 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def waits(self) -> bool:
-        """
-        Whether the request's client prefers a late answer to an error, as Redis clients
-        do.
-        """
+        """Whether the client prefers a late answer to an error, as Redis clients do."""
         return self.waits_until > 0
 
     @property
     def limit(self) -> float:
-        """
-        When the request's client gets an error at the latest, in monotonic seconds.
-        """
+        """When the client gets an error at the latest."""
         return max(self.deadline, self.waits_until)
 
     def check_client(self) -> None:
         """
-        Refuse a delayed write, by raising an error, if its client may have stopped
-        waiting: it could overwrite a newer write that the client has made at another
-        node.
+        Raise an error if the client may have given up: the write could replace a newer
+        one that it has made at another node.
         """
         if self.client_left is not None and self.client_left():
             raise Unanswered(MAYBE_EXECUTED) if self.options.tried else ClientLeft()
 
     def worded(self, refusal: KVSError) -> KVSError:
         """
-        Return the error to report for a refused write: ``refusal`` itself, or
-        ``Unanswered`` (outcome unknown) if a replica that was tried earlier did not
-        answer, and so may have executed the write.
+        Return the error for the client: ``refusal``, or ``Unanswered`` if an earlier
+        try got no answer and may have written.
         """
         if self.unanswered_at is None:
             return refusal
@@ -204,18 +176,12 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def once(self) -> bool:
-        """
-        Whether the request must be executed at most once: running it at a second
-        replica, too, could do harm.
-        """
+        """Whether a second execution, at another replica, could do harm."""
         return self.options.once or self.conditional
 
     @property
     def has_lists(self) -> bool:
-        """
-        Whether the request is a batch write in which a value is a list or stream, as in
-        the restore of a backup (R42).
-        """
+        """Whether this is a batch that writes a list or stream (R42)."""
         if self.operation is not _BATCH:
             return False
         hidden = [one.value for one in chain(*(self.options.hidden or {}).values())]
@@ -224,9 +190,8 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def judges(self) -> bool:
         """
-        Whether the effect of the write request depends on stored values, so that it
-        must wait for the writes of its causal payload as a read does: it runs Redis
-        commands, writes a list or stream, deletes a key, or has a condition.
+        Whether the request's effect depends on stored values, so that it waits for its
+        payload as a read does: it has steps, a list, a delete or a condition.
         """
         if self.options.steps or self.has_lists:
             return True

@@ -73,12 +73,11 @@ class StalenessBound:
 
     async def prepare(self, request: KeyRequest) -> tuple[KeyRequest, Moment | None]:
         """
-        Before a request runs here, pull writes that it must see although its causal
-        payload does not name them: from replicas that did not answer its earlier tries
-        and may have executed it, and as far as its staleness bound requires.
+        Pull the writes that a request must see beyond its causal payload: those of
+        replicas that an earlier try went to, and those within its staleness bound.
 
-        :returns: the request, and the moment up to which its client wants all
-            acknowledged writes included (None if the client has set no bound).
+        :returns: the request, and the result of ``catch_up``; None in its place if the
+            client has set no bound.
         """
         # Replicas tried before may have executed the request, or granted a write that
         # its condition excludes.
@@ -124,11 +123,7 @@ class StalenessBound:
         await DeferredList(pulls, consumeErrors=True).addTimeout(limit_s, runtime.clock)
 
     def _left_out(self, request: KeyRequest) -> set[Name]:
-        """
-        Return the members that are not pulled from before a request runs: those at
-        other sites (data centres), if the request is from a Redis client or for the
-        primary of one site.
-        """
+        """Return the members at other sites, if a request must not wait for them."""
         if not (request.waits or request.options.site):
             return set()
         return set(filter(self._members.sites.is_remote, self._members.peers))
@@ -146,9 +141,8 @@ class StalenessBound:
 
     def date(self, found: Result, since: Moment) -> Result:
         """
-        Return the result of a read with its staleness: for how many seconds this node
-        may lack acknowledged writes.  Mark it as stale if it may lack writes from
-        before ``since``, the client's bound.  Call it in the reactor turn of the read.
+        Add the staleness to a result that was read in this reactor turn, and mark the
+        result as stale if it may lack writes from before ``since``.
         """
         until = [self._replica_set.has_all_until(name) for name in self._members.peers]
         late_s = max(map(self._runtime.passed_s, until), default=0.0)

@@ -50,21 +50,16 @@ SHARED_BYTES_MAX = 256 * 1024
 
 
 class Routing(Struct, frozen=True, gc=False):
-    """
-    Where and how Redis commands are run; commands with equal routing can share a
-    request.
-    """
+    """Where and how steps run; those with equal routing can share a request."""
 
     needs: Needs
     ordered: bool
-    """Whether the Redis commands of a request are sent to the primary, which puts them
-    into one order, even if they are not conditional writes."""
+    """Whether the steps go to the primary even if they have no condition."""
     recent: bool = False
-    """Whether the replica pulls all writes that the other members have acknowledged
-    before it runs the Redis commands, so that these see no stale data."""
+    """Whether the replica first pulls all writes that other members have
+    acknowledged."""
     site: str = ""
-    """The site (data centre) whose own primary runs the Redis commands; empty: the
-    primary of the whole cluster runs them (R39)."""
+    """The site whose primary runs the steps; empty: that of the cluster (R39)."""
 
 
 class StepBatch(Struct):
@@ -150,9 +145,7 @@ class _HttpClient:
 
 
 class StepRequests:
-    """
-    Runs steps (Redis commands or transactions), at this node or at another replica.
-    """
+    """Runs steps, at this node or at another replica."""
 
     def __init__(
         self,
@@ -173,10 +166,7 @@ class StepRequests:
         self.confirmations = Confirmations(runtime, self._confirm)
 
     def travel(self, routing: Routing) -> bool:
-        """
-        Return whether Redis commands with this routing will probably be sent to another
-        node.
-        """
+        """Return whether steps with this routing will probably go to another node."""
         if routing.ordered or routing.needs is Needs.DECISION:
             order = self._primary_order.of(routing.site)
             return not (order.is_primary and self._reads.answers_alone)
@@ -184,9 +174,8 @@ class StepRequests:
 
     def may_mix(self) -> bool:
         """
-        Return whether a Redis pipeline may send different kinds of commands, such as
-        reads and conditional writes, in one request.  It may while the primary answers;
-        without one, a conditional write could get the whole request refused.
+        Return whether conditional steps may share a request with others: a primary
+        answers, so the request will probably not be refused.
         """
         return self._primary_order.of(self._sites.own).answers
 
@@ -302,9 +291,8 @@ class StepRequests:
         recent: bool = False,
     ) -> list[Reply]:
         """
-        Run an internal command of the job queues (one of ``NODE_COMMANDS``) at the
-        cluster's primary, once for each list of arguments in ``calls``; return the
-        replies of the calls that have run.
+        Run calls of one of the ``NODE_COMMANDS`` at the cluster's primary, each as a
+        step; return the outcomes of those that have run.
         """
         plans = [self._plan_own(command, call) for call in calls]
         routing = Routing(plans[0].needs, True, recent)
@@ -317,11 +305,7 @@ class StepRequests:
         return plan_step([RedisCall(command, words, limit, 0)], {}, None)
 
     async def _confirm(self, receipts: list[str], past: Payload) -> None:
-        """
-        Confirm pops whose replies have reached their clients: delete their receipts
-        (the stored copies of the popped elements), so that the primary does not put the
-        elements back.  Works even if this node was removed from the cluster (R43).
-        """
+        """Remove the receipts of answered pops, even at a removed node (R43)."""
         limit_s = self._runtime.settings.request_s
         options = RequestOptions(steps=(self._plan_own(CONFIRM, receipts).step,))
         with suppress(Removed):
@@ -346,9 +330,8 @@ class StepRequests:
 
     async def bring_to_site(self, past: Payload) -> None:
         """
-        Wait until this node's site has the writes of a Redis command or transaction
-        that the cluster's primary has run, even if a slow disk delays them; give up if
-        that primary cannot supply them (R39).
+        Wait until this site has the writes of a step that the cluster's primary has
+        run, also behind a slow disk; give up if that primary cannot supply them (R39).
         """
         runtime, at_primary = self._runtime, RequestOptions(ordered=True)
         until = runtime.now() + runtime.settings.failover_s
@@ -359,11 +342,9 @@ class StepRequests:
 
     async def barrier(self, past: Payload) -> Payload | None:
         """
-        Wait until the primary of this node's site (data centre) has the writes that the
-        causal payload ``past`` names, so that later commands there see them (R39).
+        Wait until the primary of this site has the writes of a payload (R39).
 
-        :returns: a causal payload with all writes that the primary has; None if some
-            are missing.
+        :returns: a payload with all that the primary has; None if writes are missing.
         """
         options = RequestOptions(
             ordered=not self._sites.is_solitary, site=self._sites.own
@@ -388,13 +369,10 @@ class StepRequests:
         options: RequestOptions,
     ) -> tuple[Result, Settle | None]:
         """
-        Run one step (Redis command or transaction) for an HTTP client, which has its
-        own causal payload and maybe an idempotency key.
+        Run a step for an HTTP client, which has its own payload and maybe an id.
 
-        :param conditions: checks that write nothing; ``at`` of a rejection names one of
-            them.
-        :returns: the result; if it has pops, also a function to call with whether the
-            answer has left (R43).
+        :param conditions: checks that write nothing; ``at`` of a rejection names one.
+        :returns: the result; if it has pops, also their ``Settle`` (R43).
         """
         until = self._runtime.now() + self._runtime.settings.request_s
         await self._forwarder.ready()

@@ -12,10 +12,7 @@ from twisted_kvs.core.replica.replica import Replica
 
 
 class ClientTokens:
-    """
-    Encodes and verifies the causal payloads and feed checkpoints that a node gives to
-    clients.
-    """
+    """Encodes and verifies the payloads and checkpoints that clients get."""
 
     def __init__(self, replica: Replica, payloads: PayloadCodec) -> None:
         self._replica = replica

@@ -37,8 +37,7 @@ _COMMAND = re.compile(
 """Matches a whole GET, or a SET or SETEX up to its value, with a short printable key,
 which needs no further check."""
 _OF_GET, _OF_SET = 2, 6
-"""The values of ``lastindex`` by which a match of the regex ``_COMMAND`` is recognized
-as a GET or as a SET; any other value means SETEX."""
+"""The ``lastindex`` of a match of ``_COMMAND`` for GET and SET; any other is SETEX."""
 _OPTION = re.compile(rb"\$2\r\n(?:(EX|ex)|PX|px)\r\n" + _LIFE).match
 _BEGINNINGS = tuple(
     b"*%d\r\n$%d\r\n%b" % (count, len(name), spelled)
@@ -50,9 +49,8 @@ _MARKS = ["", *[marked_key(number, b"") for number in range(1, DATABASES)]]
 _OK = b"+OK\r\n"
 _FOUND, _MISSING, _WRITTEN = (Kind.GET, 200), (Kind.GET, 404), (Kind.PUT, 200)
 COMMANDS_MAX, BYTES_MAX = 1000, 64 * 1024
-"""Limits for one batch of pipelined GETs and SETs that run directly on the local store:
-its commands, after which other connections run, and its reply bytes, after which the
-client must read them."""
+"""Limits for a batch: its commands, after which other connections have their turn, and
+the bytes of its replies, after which the client must read them."""
 LATE_BYTES_MAX = 2**20
 """Limit for the replies of a batch with a GET after a SET.  Such a batch cannot end
 halfway, so above the limit it takes the slow path."""

@@ -136,8 +136,8 @@ def _plan_steps(client: RedisClient, call: RedisCall, words: int) -> list[StepPl
 
 async def run_some(client: RedisClient, plans: Sequence[StepPlan]) -> list[Reply]:
     """
-    Run as many parts of a large multi-key command as fit into one request, and return
-    their replies; none if the first part is too large and must be divided.
+    Run the parts that fit into one request, and return the replies of those that ran;
+    none if the first part is too large and must be divided.
     """
     batch, replies = StepBatch(), list[Reply]()
     for one in plans:

@@ -1,6 +1,5 @@
 """
-Runs a Lua script in parts if it lists and deletes too many keys to be one atomic step
-(R30).
+Runs a script that lists and deletes too many keys for one step, in parts (R30).
 
 The script runs at its client's node, in a Lua process of its own, and other clients
 have their turn between its commands.
@@ -31,25 +30,17 @@ from .flushes import Flush, Marks
 from .large_commands import run_some
 
 FOUND_MAX = 500_000
-"""Limit for the keys that KEYS and SCAN may find in a Lua script that runs in parts,
-not atomically; this many take about 100 MB."""
+"""Limit for the keys that a script in parts finds; they take about 100 MB."""
 PAGES_MAX = 5_000
-"""Limit for the pages of keys that a Lua script may list when it runs in parts, not
-atomically; it ends endless SCAN loops."""
+"""Limit for the pages of keys that a script in parts reads; it ends endless loops."""
 
 
 class _NotDivisible(Exception):
-    """
-    Raised if a Lua script cannot be run in several non-atomic parts, because it does
-    more than list keys and delete them; it is then run atomically.
-    """
+    """A script does more than list keys and delete them, so it must be atomic."""
 
 
 async def run_script(client: RedisClient, call: RedisCall) -> Reply:
-    """
-    Run EVAL atomically, or in parts if the primary finds that the script lists too many
-    keys.
-    """
+    """Run EVAL as one step, unless the primary finds that it lists too many keys."""
     replies = await run_some(client, [plan([call], {}, client.token(), divisible=True)])
     return replies[0] if replies else await run_large_script(client, call)
 
@@ -68,10 +59,7 @@ async def run_large_script(client: RedisClient, call: RedisCall) -> Reply:
 
 
 class _LargeScript:
-    """
-    One run of a Lua script that lists and deletes too many keys to be atomic, with the
-    keys that it has listed and deleted so far.
-    """
+    """One run of a script in parts, with the keys that it has listed and deleted."""
 
     def __init__(self, client: RedisClient, call: RedisCall) -> None:
         self._client, self._args = client, call.args()
@@ -94,8 +82,8 @@ class _LargeScript:
 
     def _expect(self, cursor: bytes) -> None:
         """
-        Raise ``_NotDivisible`` if a script that runs in parts abandons a SCAN: run
-        atomically, it would have got all keys in the first page.
+        Raise ``_NotDivisible`` if the script abandons a SCAN: in one step it would get
+        all keys at once.
         """
         if cursor != self._cursor:
             raise _NotDivisible

@@ -27,8 +27,7 @@ from twisted_kvs.requests.feed.watching import Watch
 RETRY_S = 0.1
 _FROM_NOW = WatchOptions(since=NOW, values=False, events=ExpiryPlace())
 _ALL, _FLAGS = "g$lshzxetd", "g$lshzxetdnKEm"
-"""The flag letters of ``notify-keyspace-events``: those that the alias ``A`` stands
-for, and all valid ones."""
+"""The letters of ``notify-keyspace-events`` that ``A`` stands for, and all of them."""
 _CLASSES: dict[EventName, frozenset[str]] = {
     "new": frozenset("n"),
     "set": frozenset("$lshzt"),

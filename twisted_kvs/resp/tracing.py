@@ -21,8 +21,7 @@ from .reader import CommandReader, split_commands
 
 SLOW_ENTRIES_MAX, MONITORS_MAX = 1024, 16
 _OF_SLOWLOG, _OF_MONITOR = (32, 128), (128, 1024)
-"""Limits for a command as SLOWLOG shows it, and as MONITOR does: the number of its
-words, and the bytes of each word."""
+"""How many words of a command are shown, and how many bytes of each."""
 _UNPARSED_BYTES_MAX = 4096
 """The slow log parses shorter input of the fast path only when it is asked."""
 _WITH_SECRETS = frozenset(b"AUTH HELLO CONFIG ACL MIGRATE".split())

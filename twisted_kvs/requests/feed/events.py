@@ -33,11 +33,9 @@ from twisted_kvs.storage.api import START, Cursor, Expiry
 EXPIRY_S = 0.1
 """How often a reader of keyspace events asks which values have expired."""
 GRACE_US = 250_000
-"""An ``expired`` event is delayed by this much: a new TTL from another node may be on
-its way."""
+"""The delay of an ``expired`` event: a new TTL of another node may be on its way."""
 UNREAD_S = 15.0
-"""A replica stops recording changes for keyspace events if no reader has asked for this
-long."""
+"""A replica stops recording changes if no reader has asked for this long."""
 CHANGES_BYTES_MAX, CHANGE_BYTES = 8 * 2**20, 250
 """The memory limit for the changes recorded for keyspace events, and about what one
 change takes beside its key."""
@@ -50,21 +48,16 @@ class KeyChange(NamedTuple):
     key: str
     names: tuple[EventName, ...] = ()
     lapsed: int = 0
-    """The time at which the key's previous value expired, if it had expired before this
-    write; else 0.  Decides whether an ``expired`` event precedes the write's events."""
+    """When the value before the write had expired; 0 if it had not."""
     expires: int = 0
     """When the value that the write has set or renewed expires; 0: never."""
     late: KeyChange | None = None
-    """Set only if the key's old value expired while this write was on its way to this
-    replica: the keyspace events to send instead to a reader that has already been sent
-    ``expired`` for the key."""
+    """The events for a reader that has already been sent ``expired``, if the old value
+    expired while the write was on its way."""
 
 
 def describe(dot: Dot, before: Antichain, after: Antichain, wall_us: int) -> KeyChange:
-    """
-    Return the keyspace events of a write, by comparing the siblings of its key before
-    and after.
-    """
+    """Return the events of a write, from its key's siblings before and after."""
     old, new = winner(before), winner(after)
     assert new is not None, "a write leaves a version"
     if old and old.expires == new.expires and _is_same_write(old, new):
@@ -89,10 +82,7 @@ def describe(dot: Dot, before: Antichain, after: Antichain, wall_us: int) -> Key
 
 
 def _is_same_write(one: Version, other: Version) -> bool:
-    """
-    Return whether two versions of a key hold the same write and differ at most in their
-    TTL, as after ``EXPIRE``; such a change causes no ``set`` keyspace event (R31, R32).
-    """
+    """Return whether two versions are the same write, apart from the TTL (R31, R32)."""
     if other.ts - one.ts not in (0, 1):  # See ``shown_among``.
         return False
     if one.value == other.value or one.value is None or other.value is None:
@@ -104,24 +94,18 @@ def _is_same_write(one: Version, other: Version) -> bool:
 
 
 class KeyEvents:
-    """
-    Records the changes of recent commits at one replica, and turns pages of the change
-    feed into keyspace events.
-    """
+    """Records the changes of recent commits, and turns pages into events."""
 
     def __init__(self, runtime: Runtime, replica_set: ReplicaSet) -> None:
         self._runtime, self._replica_set = runtime, replica_set
         self._commits: deque[tuple[VersionVector, list[KeyChange]]] = deque()
-        """The log from which keyspace events are made.  For each recent commit: the
-        version vector after it, and what its writes did to their keys."""
+        """For each recent commit: the version vector after it, and its changes of
+        keys."""
         self._size_bytes = 0
         self._wanted_until = -1.0
 
     def committed(self, commit: Commit) -> None:
-        """
-        Record a commit's changes for keyspace events, if there are readers; call this
-        when the commit has become durable.
-        """
+        """Record the changes of a durable commit, if there are readers."""
         if self._runtime.now() > self._wanted_until:
             self._commits.clear()
             self._size_bytes = 0
@@ -160,8 +144,8 @@ class KeyEvents:
         self, page: FeedPage, done: VersionVector, place: ExpiryPlace
     ) -> tuple[list[KeyEvent], ExpiryPlace]:
         """
-        Return the keyspace events for a page of the change feed, and the reader's new
-        cursor in the store's index of expiry times, from which ``expired`` events come.
+        Return the keyspace events for a page of the change feed, and the reader's next
+        position among the expiries.
 
         :param page: must have been read in this reactor turn.
         :param done: the vector of the changes that the reader had received before the
@@ -204,8 +188,8 @@ class KeyEvents:
         self, place: ExpiryPlace, wall_us: int
     ) -> tuple[list[str], ExpiryPlace]:
         """
-        Return the next keys for which a reader of keyspace events is due an ``expired``
-        event, and its new cursor in the store's index of expiry times.
+        Return the next keys whose values have expired, and the reader's position after
+        them.
         """
         if place.is_complete:
             upto_us = max(place.upto_us, self._settled_us(place, wall_us - GRACE_US))
@@ -231,9 +215,8 @@ class KeyEvents:
 
     def _settled_us(self, place: ExpiryPlace, upto_us: int) -> int:
         """
-        Return the latest expiry time, at most ``upto_us``, for which ``expired``
-        keyspace events may be sent now.  It stops short of any TTL that a commit which
-        is not yet durable changes.
+        Return a time up to which ``expired`` events may be sent: no pending commit
+        changes a TTL that ends by then.
         """
         antichains = self._replica_set.replica.antichains
         for key in antichains.pending_keys():

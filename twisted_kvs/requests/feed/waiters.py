@@ -28,25 +28,20 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.requests.page_throttle import PageThrottle
 
 WAKE_S = 0.005
-"""Readers of the change feed are woken at most this often."""
+"""Readers are woken at most this often."""
 SHARE = 0.1
-"""The share of the event loop's time for feed readers; if they take more, they are
-woken less often."""
+"""If readers take more than this share of the time, they are woken less often."""
 PAUSE_MAX_S = 1.0
 """The longest pause between two wake-ups of feed readers: one reader's long listing
 must not hold up the changes that others wait for."""
 TURNS_S = 0.01
-"""How long feed readers may keep the event loop before other requests are answered."""
+"""How long readers may keep the event loop before other requests are answered."""
 KEYS_MAX = 10_000
-"""If more keys than this change at once, all feed readers are woken, whatever their
-prefix."""
+"""If more keys change at once, all readers are woken, whatever their prefix."""
 
 
 class FeedWaiters:
-    """
-    The readers of the change feed at one node that wait for changes, or for their turn
-    to read a page.
-    """
+    """The readers that wait for changes, or for their turn to read a page."""
 
     _log = Logger()
 
@@ -56,11 +51,9 @@ class FeedWaiters:
         self._clock = clock
         self._replica = replica
         self._waiting: dict[Deferred[None], tuple[str | None, Feed | None]] = {}
-        """The key prefix and the feed cursor of each waiting reader; a reader whose
-        prefix is None is always woken."""
+        """The prefix and cursor of each waiting reader; prefix None: always wake it."""
         self._keys: set[str] | None = set()
-        """The keys that have changed since feed readers were last woken; None: maybe
-        any key."""
+        """The keys that have changed since readers were last woken; None: maybe any."""
         self._turns: deque[Deferred[None]] = deque()
         self._throttle = throttle
         self._due = False
@@ -94,12 +87,7 @@ class FeedWaiters:
         self._waiting.pop(waiting, None)
 
     def changed(self, keys: Iterable[str] | None) -> None:
-        """
-        Record that keys have changed, so that the feed readers that follow them are
-        woken.
-
-        :param keys: None if any key may have changed.
-        """
+        """Wake the readers of these keys soon; None: any key may have changed."""
         if not self._waiting:
             return
         if keys is None or self._keys is None:

@@ -1,7 +1,7 @@
 """
 Serves the change feed to its readers, as a stream of pages (R26).
 
-A serving (caught-up) replica reads the pages from its store.  Any other node fetches
+A serving replica reads the pages from its store.  Any other node *relays*: it fetches
 each page from such a replica, and asks one which keys have changed, once for all of its
 readers.
 
@@ -47,45 +47,37 @@ from .waiters import FeedWaiters
 
 PIECE_BYTES = 64 * 1024
 CHECKPOINT_S = 10.0
-"""A reader of the change feed gets a checkpoint at least this often."""
+"""A reader gets a checkpoint at least this often."""
 CATCH_UP_S = 5.0
-"""How long a node tries to get the writes that a feed reader's checkpoint covers and
-the node lacks; then the reader is reset."""
+"""How long a node tries to get the writes of a checkpoint; then it resets the
+reader."""
 RETRY_S = 0.1
 RELAY_WAIT_S = 0.15
-"""How long a replica waits for a change before it answers the long poll of a node that
-relays the change feed.  Less than ``read_hedge_s``, or a second replica would be asked,
-too."""
+"""How long a replica waits for a change before it answers a relaying node.  Less than
+``read_hedge_s``, or a second replica would be asked, too."""
 
 SHARED_S = 1.0
-"""How long a page of the change feed is cached for other readers at the same
-position."""
+"""How long a page is cached for other readers at the same position."""
 SHARED_BYTES_MAX = 4 * PIECE_BYTES
-"""Pages of the change feed that are larger than this are not cached for other
-readers."""
+"""Larger pages are not cached."""
 PAGES_BYTES_MAX = 8 * 1024 * 1024
 PAGE_BYTES, ENTRY_BYTES = 4096, 250
-"""Estimates for the page cache of the change feed: the memory of a page beside its
-entries, and of an entry beside its value."""
+"""About the memory of a page beside its entries, and of an entry beside its value."""
 
 
 class SharedPage(NamedTuple):
-    """A cached page of the change feed, shared by readers at the same position."""
+    """A cached page, shared by readers at the same position."""
 
     begin: Place
-    """The position in the change feed at which this cached page begins.  The cache key
-    has the ``id()`` of its version vectors, so this reference keeps them from being
-    freed and their ids from being reused."""
+    """Where the page begins; keeps alive the vectors whose ``id`` is in the cache
+    key."""
     end: Place
     page: Watched
     until: float
 
 
 class Watches:
-    """
-    Serves the change feed to all readers at this node, from its store or through a
-    replica.
-    """
+    """Serves all readers at this node, from its store or through a replica."""
 
     _log = Logger()
 
@@ -112,9 +104,9 @@ class Watches:
         self._lookups = lookups
         self._relaying = False
         self.heard: Payload = EMPTY_PAYLOAD
-        """At a node that relays the change feed from replicas: a causal payload that
-        covers all changes which they have reported.  It is sent with each request for a
-        page, so that the page's payload covers the change that woke its reader."""
+        """Covers the changes that replicas have reported to this relaying node.  It is
+        sent with each request, so that a page covers the change that woke its
+        reader."""
         self.readers: set[Watch] = set()
         self.lines = self.resets = 0
         """How many lines of the change feed were sent, and how many of them were
@@ -151,10 +143,7 @@ class Watches:
 
     @property
     def serves(self) -> bool:
-        """
-        Whether this node is a caught-up replica, and so reads the change feed from its
-        own store.
-        """
+        """Whether this node reads the pages from its own store."""
         return self._standing.serves
 
     # Pages that this node reads from its own store.
@@ -181,8 +170,7 @@ class Watches:
 
     async def catch_up(self, feed: Feed, until: float) -> bool:
         """
-        Pull the writes that a feed reader's checkpoint covers; return whether this node
-        has them by ``until``.
+        Pull the writes of a reader's checkpoint; return whether they came in time.
         """
         replica, now = self.replica_set.replica, self.runtime.now
         while feed.lacks(replica.durable.vv):
@@ -195,10 +183,7 @@ class Watches:
         return True
 
     def read(self, feed: Feed, payload: Payload, options: WatchOptions) -> Watched:
-        """
-        Return a reader's next page of the change feed; readers at the same position
-        share a cached page.
-        """
+        """Return a reader's next page; readers at the same position share one."""
         if options.events is not None:
             return self._read_events(feed, options.events)
         now, begin, hidden = self.runtime.now(), feed.place, options.hidden
@@ -254,11 +239,7 @@ class Watches:
     def _finish(
         self, page: FeedPage, payload: Payload, options: WatchOptions
     ) -> Watched:
-        """
-        Build the answer for a reader of the change feed from a page that was read from
-        the store: the entries of its keys, a checkpoint token, and a causal payload
-        that also covers the reader's own ``payload``.
-        """
+        """Turn a page into the result for a reader that has sent ``payload``."""
         replica, lookups = self.replica_set.replica, self._lookups
         if _wants_hidden(options):
             entries = [
@@ -282,10 +263,7 @@ class Watches:
         )
 
     async def page(self, request: KeyRequest) -> Watched | Rejected:
-        """
-        Answer another node's request for one page of the change feed; this node must
-        have caught up.
-        """
+        """Answer a relaying node's request for a page; this node must serve."""
         options = request.options.following
         feed, vv = self.begin(options), self.replica_set.replica.durable.vv
         until = request.deadline - self.runtime.settings.answer_reserve_s
@@ -326,10 +304,7 @@ class Watches:
         return answer if isinstance(answer, Watched) else None
 
     def wait_for_others(self, prefix: str, limit_s: float) -> Deferred[None]:
-        """
-        Wait until a replica reports a change of a key with this prefix, or time is up;
-        for feed readers at a node that does not read the feed itself.
-        """
+        """Wait until a replica reports a change with this prefix, or time is up."""
         waiting = self.waiters.wait(prefix, None, limit_s)
         if not self._relaying:
             self._relaying = True
@@ -374,8 +349,6 @@ class Watch:
         self, owner: Watches, options: WatchOptions, payload: Payload, *, ends: bool
     ) -> None:
         """
-        Prepare a reader's stream of the change feed; nothing is read before ``begin``.
-
         :param ends: whether the stream ends when the reader has received everything.
         """
         self._owner = owner
@@ -383,15 +356,14 @@ class Watch:
         self._options = options
         self._payload = payload
         self._feed: Feed | None = None
-        """The reader's cursor in the change feed; None while its pages come from
-        another node."""
+        """The reader's cursor; None while its pages come from another node."""
         self._first: Watched | None = None
         self._is_live = self._ended = False
         self._told_at = -math.inf
         self._live_at = owner.runtime.now()
         self._behind_until: float | None = None
-        """The deadline for finding a replica that has all writes of the feed reader's
-        checkpoint.  None unless the replica that was asked last lacked some."""
+        """The deadline for finding a replica that covers the reader's checkpoint; None
+        unless the last one asked did not."""
 
     async def begin(self) -> bool:
         """Read the first page of the change feed ahead; return whether there is one."""
@@ -399,10 +371,7 @@ class Watch:
         return self._first is not None
 
     async def next(self) -> Watched | None:
-        """
-        Return the reader's next page of the change feed; None at the end of the stream.
-        Ask for one at a time.
-        """
+        """Return the next page; None at the end.  Ask for one at a time."""
         piece, self._first = self._first, None
         while piece is None and not self._ended:
             if self._owner.serves:
@@ -425,10 +394,7 @@ class Watch:
         return max(now - self._live_at, 0.0)
 
     def _idle_s(self) -> float:
-        """
-        Return how long this feed reader may wait for a write before its next
-        checkpoint, or check for expired keys, is due.
-        """
+        """Return the time until the next checkpoint, or check for expired keys."""
         left_s = self._told_at + CHECKPOINT_S - self._owner.runtime.now()
         return left_s if self._options.events is None else min(left_s, EXPIRY_S)
 
@@ -502,9 +468,8 @@ def _wants_hidden(options: WatchOptions) -> bool:
 
 def _identity(place: Place) -> object:
     """
-    Return the key for a position in the change feed, for the cache of feed pages.  It
-    uses the ``id()`` of the position's version vectors, so it is unique only as long as
-    those objects exist.
+    Return a cache key for a position in the change feed; it is unique as long as the
+    position's vectors exist.
     """
     since, upto = place
     if since is None:
@@ -514,8 +479,7 @@ def _identity(place: Place) -> object:
 
 def _covers(given: Payload, wanted: Payload) -> bool:
     """
-    Return whether a cached page of the change feed may be reused for a reader: the
-    page's causal payload (``given``) must cover the reader's (``wanted``).
+    Return whether a cached page with ``given`` suits a reader that sent ``wanted``.
     """
     return leq(wanted.vector, given.vector) and wanted.lamport < given.lamport
 

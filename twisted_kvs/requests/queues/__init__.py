@@ -1,4 +1,1 @@
-"""
-Job queues across nodes: redelivery of popped elements that no client has received
-(R43), and clients that are blocked in ``BLPOP`` or the like (R44).
-"""
+"""Job queues across nodes: receipts of pops (R43) and blocked clients (R44)."""

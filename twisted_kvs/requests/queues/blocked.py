@@ -1,4 +1,8 @@
-"""Tracks this node's clients that are blocked in ``BLPOP`` or the like (R44)."""
+"""
+This node's clients that are blocked in ``BLPOP`` or the like (R44).
+
+A *ticket* names a blocked command in the whole cluster.
+"""
 
 from __future__ import annotations
 
@@ -12,31 +16,23 @@ from twisted_kvs.core.messages.requests import Ticket
 from twisted_kvs.core.payload import Payload
 
 BLOCKED_MAX = 5000
-"""How many clients of one node may be blocked in ``BLPOP`` or the like at once."""
+"""Limit for the blocked clients of one node."""
 RENEW_S, RENEWALS_PER_S = 1.0, 200
-"""The interval at which a node resends each blocked command (``BLPOP`` or the like) to
-the primary, and the limit for all such renewals per second, which stretches the
-interval if many clients are blocked."""
+"""A node resends each blocked command at this interval, but only so many a second."""
 
 
 class Blocked(Protocol):
-    """A client's blocking command, such as ``BLPOP``, that waits for an element."""
+    """A client's command that waits for an element."""
 
     def serve(self, outcome: bytes, past: Payload) -> None:
-        """
-        End the wait of a blocked command with the encoded reply that the primary has
-        sent.  ``past`` is a causal payload that covers the command's writes.
-        """
+        """Take the packed outcome that the primary has sent; ``past`` covers it."""
 
     def wake(self) -> None:
-        """Send this blocked command (``BLPOP`` or the like) to the primary again."""
+        """Send the command to the primary again."""
 
 
 class BlockedClients:
-    """
-    The blocked commands (``BLPOP`` or the like) of this node's clients, indexed by
-    ticket: the cluster-wide id under which the primary sends a command's reply.
-    """
+    """Finds the waiting commands of this node's clients by their tickets."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
@@ -48,17 +44,11 @@ class BlockedClients:
 
     @property
     def renew_s(self) -> float:
-        """
-        The interval at which each blocked command (``BLPOP`` or the like) is resent to
-        the primary; it grows if many clients are blocked.
-        """
+        """The time between two tries of a blocked command."""
         return max(RENEW_S, len(self) / RENEWALS_PER_S)
 
     def add(self, blocked: Blocked) -> Ticket:
-        """
-        Register a new blocking command, such as ``BLPOP``, and return its cluster-wide
-        id (ticket); pass that to ``remove`` when the command ends.
-        """
+        """Return the ticket for a new blocking command; ``remove`` it afterwards."""
         if len(self) >= BLOCKED_MAX:
             raise Overloaded(
                 f"the limit for the blocked clients of a node is {BLOCKED_MAX}; "
@@ -78,10 +68,7 @@ class BlockedClients:
             blocked.wake()
 
     def answer(self, served: Served) -> ServedAnswer:
-        """
-        Pass the replies that the primary has sent to this node's blocked clients.  A
-        pop for a client that has left is never confirmed, so the primary undoes it.
-        """
+        """Pass outcomes to their clients; pops for those that left stay unconfirmed."""
         for ticket, outcome in served.outcomes:
             if blocked := self._blocked.get(ticket):
                 blocked.serve(outcome, Payload(served.vector, served.lamport))

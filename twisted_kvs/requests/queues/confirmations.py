@@ -1,6 +1,6 @@
 """
-Confirms to the primary that clients have been sent the replies of their pops (``LPOP``
-and the like).  The primary puts unconfirmed elements back (R43).
+The client's node confirms the pops whose replies it has sent, by removing their
+receipts.  The primary undoes the others (R43).
 """
 
 from __future__ import annotations
@@ -23,43 +23,28 @@ from twisted_kvs.core.messages.requests import WRITES_MAX
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 
 CONFIRM_S = 0.1
-"""How long a node collects confirmations that pop replies were sent to clients, so that
-the confirmations of many pops share one commit."""
+"""Confirmations are collected for so long, so that many pops share one commit."""
 FINISH_S = 1.0
-"""How long a stopping node waits for the primary to record its last confirmations that
-pop replies were sent to clients."""
+"""Time limit for the last confirmations of a node that stops."""
 _IN_TRANSIT_S = 0.5
-"""A safety margin for different clock rates.  It is added when a node compares the age
-of an unconfirmed pop, measured by the primary, with that of its own oldest unanswered
-request, to decide whether it may still confirm the pop."""
+"""Allows for clocks that run at different rates, when ages of two nodes are
+compared."""
 Settle: TypeAlias = Callable[[bool], None]
 """Ends the hold of a pop; call it once, with whether its reply was sent."""
 
 
 class Confirmations:
-    """
-    Confirms the pops whose replies this node has sent to clients, by deleting their
-    receipts (the stored copies of the popped elements).  Also tells the primary which
-    other pops may still be confirmed, and so must not be undone.
-    """
+    """Confirms pops, and tells the primary which others it may still confirm."""
 
     def __init__(
         self,
         runtime: Runtime,
         remove: Callable[[list[str], Payload], Awaitable[object]],
     ) -> None:
-        """
-        Set up the confirmation of pops (``LPOP`` and the like) whose replies were sent
-        to clients; none is pending at first.
-
-        :param remove: deletes receipts (the stored copies of popped elements) by their
-            keys, after the writes that a causal payload covers.
-        """
+        """:param remove: deletes receipts, after the writes of a payload."""
         self._runtime, self._remove = runtime, remove
         self._open: dict[int, float] = {}
-        """The start time of each unanswered request that may pop elements.  The primary
-        must not undo pops for this node that are younger than the oldest of these
-        requests."""
+        """When each request began that may pop, and has not been answered."""
         self._numbers = count()
         self._sending: dict[int, list[str]] = {}
         self._answered: dict[str, None] = {}
@@ -70,32 +55,19 @@ class Confirmations:
 
     def begin(self, since: float | None = None) -> int:
         """
-        Register a client's request that may pop elements (``LPOP`` or the like); return
-        a number to pass to ``end`` when it is over.
-
-        Until then, the primary does not put back as undelivered any element that was
-        popped for this node's clients from now on, or from the time ``since``.
+        Keep the primary from undoing pops from now on, or from ``since``; return the
+        number to pass to ``end``.
         """
         number = next(self._numbers)
         self._open[number] = self._runtime.now() if since is None else since
         return number
 
     def end(self, number: int) -> None:
-        """
-        Note that a client's request which may have popped elements (``LPOP`` or the
-        like) is over; ``number`` is from ``begin``.  The primary may then put back the
-        elements whose delivery to the client is not confirmed.
-        """
+        """Let the primary undo the pops since ``begin`` that were not confirmed."""
         del self._open[number]
 
     def hold(self, receipts: list[str], past: Payload) -> Settle:
-        """
-        Keep the primary from putting popped elements back as undelivered while the
-        reply that has them is being sent to the client.
-
-        :returns: a function to call once, with whether the reply was sent; if so, it
-            confirms the delivery.
-        """
+        """Keep the primary from undoing pops while their reply is being sent."""
         self._sending[number := next(self._numbers)] = receipts
 
         def settle(sent: bool) -> None:
@@ -106,11 +78,7 @@ class Confirmations:
         return settle
 
     def confirm(self, receipts: Iterable[str], past: Payload) -> None:
-        """
-        Confirm that the reply of a pop (``LPOP`` or the like) goes to its client:
-        schedule the deletion of the copies of the elements that are stored for
-        redelivery (receipts).  ``past`` is a causal payload that covers the pop.
-        """
+        """Record that a client gets popped elements; ``past`` covers the pop."""
         self._answered.update(dict.fromkeys(receipts))
         self._past = Payload(join(self._past.vector, past.vector), past.lamport)
         self._flush_soon()
@@ -127,10 +95,7 @@ class Confirmations:
         self._lock.run(lambda: ensureDeferred(self._remove_answered()))
 
     async def _remove_answered(self) -> None:
-        """
-        Delete the receipts (stored copies of popped elements) of all pops whose replies
-        were sent so far, which makes these pops final.
-        """
+        """Remove the receipts of all pops that were answered so far."""
         with suppress(KVSError):
             for _ in range(0, len(self._answered), WRITES_MAX):
                 if keys := list(islice(self._answered, WRITES_MAX)):
@@ -142,10 +107,7 @@ class Confirmations:
         self._flush_soon()
 
     def answer(self, asked: AskReceipts) -> HeldReceipts:
-        """
-        Tell the primary which of the pops that it asks about must not be undone: this
-        node has sent their replies to clients, or may still do so.
-        """
+        """Return the receipts that this node has confirmed or may still confirm."""
         now = self._runtime.now()
         open_s = now - min(self._open.values(), default=now) + _IN_TRANSIT_S
         ages = asked.ages_s.items()
@@ -153,10 +115,7 @@ class Confirmations:
         return HeldReceipts([k for k, age in ages if k in known or age < open_s])
 
     async def finish(self) -> None:
-        """
-        Before an orderly stop, confirm to the primary the last pops whose replies were
-        sent to clients; otherwise it would put their elements back.
-        """
+        """Confirm the last pops before an orderly stop, or they would be undone."""
         if self._sending:
             # The process of another group is sending an answer for this one.
             await deferLater(self._runtime.clock, CONFIRM_S)

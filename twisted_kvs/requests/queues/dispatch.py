@@ -1,7 +1,4 @@
-"""
-Carries the replies of blocked commands (``BLPOP`` and the like) from the primary to the
-nodes of their clients (R44).
-"""
+"""Carries the outcomes of blocked commands from the primary to their clients (R44)."""
 
 from __future__ import annotations
 
@@ -27,15 +24,11 @@ from twisted_kvs.replication.primary import PrimaryOrder
 from .blocked import BlockedClients
 
 SEND_S = 3.0
-"""Time limit for the message in which the primary sends a node the replies for its
-clients that are blocked in ``BLPOP`` or the like."""
+"""Time limit for the message with the outcomes of a node's blocked clients."""
 
 
 class Dispatcher:
-    """
-    Keeps the primary's queue of blocked commands (``BLPOP`` and the like), and sends
-    their replies to the nodes of their clients.
-    """
+    """Keeps the primary's queue of blocked commands, and sends out their outcomes."""
 
     def __init__(
         self,
@@ -46,30 +39,21 @@ class Dispatcher:
         messenger: Messenger,
         serve: Callable[[], Awaitable[object]],
     ) -> None:
-        """
-        Start with an empty queue of blocked commands (``BLPOP`` and the like).
-
-        :param serve: submits a write request with no commands of its own, so that the
-            blocked commands whose keys now have elements are executed.
-        """
+        """:param serve: makes a write request in which only blocked commands run."""
         self._runtime, self._members, self._serve = runtime, members, serve
         self._primary_order, self._messenger = primary_order, messenger
         self.room = WaitingRoom(runtime.now)
         self.clients = BlockedClients(runtime)
         self._sending: dict[Ticket, float] = {}
-        """For each blocked command that was served and whose reply still waits for the
-        commit or is on its way to the client's node: the time at which it was
-        served."""
+        """Since when each outcome waits for the disk or is on its way."""
         self._serves = False
         self._first: list[Name] = []
 
     def take_served(self) -> Callable[[Result | Failure], Result | Failure]:
         """
-        Collect the replies of the blocked commands (``BLPOP`` and the like) that a
-        write request has just unblocked.
+        Take the outcomes of the commands that a write request has just unblocked.
 
-        :returns: a callback for the request's result.  It sends the replies to their
-            clients' nodes, or discards them if the request has failed.
+        :returns: the callback for the request's result, which sends or revokes them.
         """
         served, self.room.served = dict(self.room.served), []
         self._sending.update(dict.fromkeys(served, self._runtime.now()))
@@ -106,10 +90,7 @@ class Dispatcher:
             self.room.expire(lambda ticket: ticket.node == node)
 
     def sending_s(self, node: Name) -> float:
-        """
-        Return the age of the oldest reply to a blocked command (``BLPOP`` or the like)
-        that is still on its way from this primary to ``node``; 0 if there is none.
-        """
+        """Return the age of the oldest outcome on its way to a node; 0 if none."""
         now = self._runtime.now()
         return now - min(
             [at for t, at in self._sending.items() if t.node == node], default=now
@@ -117,16 +98,14 @@ class Dispatcher:
 
     def revoke(self, node: Name) -> None:
         """
-        Discard the saved replies to the blocked commands (``BLPOP`` and the like) of
-        ``node`` that it has not received and that are not being sent.  Call this before
-        their elements are put back for redelivery, or they could be delivered twice.
+        Drop the outcomes that a node has not got and that are not being sent.  Call it
+        before their pops are undone, or the elements could be delivered twice.
         """
         self.room.revoke(lambda one: one.node == node and one not in self._sending)
 
     def committed(self, commit: Commit) -> None:
         """
-        Run the blocked commands (``BLPOP`` and the like) that a commit may have
-        unblocked with elements that were replicated from other nodes.
+        Serve blocked commands after a commit, which may have pushes of other nodes.
         """
         if not self.room:
             return
@@ -152,9 +131,8 @@ class Dispatcher:
 
     def beat(self) -> None:
         """
-        Adapt the blocked commands (``BLPOP`` and the like) to changes in the cluster:
-        drop those of dead or restarted nodes, and resend this node's own to a new
-        primary.  Call this in each gossip round.
+        Drop the commands of dead or restarted nodes, and resend this node's own to a
+        new primary; call it in each gossip round.
         """
         alive = (
             self._members.alive()

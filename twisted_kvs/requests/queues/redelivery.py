@@ -1,7 +1,4 @@
-"""
-Redelivery: the primary puts popped elements back into their list or sorted set if the
-reply of the pop has reached no client (R43).
-"""
+"""The primary puts back the elements of pops that no client has got (R43)."""
 
 from __future__ import annotations
 
@@ -33,27 +30,19 @@ from .confirmations import Confirmations
 from .dispatch import Dispatcher
 
 ASK_AFTER_S = 1.0
-"""When a pop has been unconfirmed for this long, the primary asks the client's node
-whether it has sent, or may still send, the reply to the client."""
+"""The primary asks the client's node about a receipt of this age."""
 UNREACHED_S = 10.0
-"""When a pop has been unconfirmed for this long, the primary puts its elements back if
-the client's node is believed alive but does not answer."""
+"""At this age a receipt is undone if the client's node is alive but does not answer."""
 REPEATED_S = CLIENTS_S + 5.0
-"""How long the primary waits before it undoes an unconfirmed pop that was sent with an
-``Idempotency-Key``.  By then all nodes have forgotten that key, so no retry can fetch
-the elements any more."""
+"""At this age of a receipt, all nodes have forgotten its pop's ``Idempotency-Key``, so
+no retry can fetch the elements."""
 _SCANNED_MAX, _ASKED_MAX = 1000, 500
-"""Limits per gossip round for the primary's check of unconfirmed pops: how many of
-their records (receipts) it scans in the store, and how many it asks the clients' nodes
-about."""
+"""How many receipts one round reads from the store, and asks about."""
 
 
 @dataclass(eq=False, repr=False)
 class Redelivery:
-    """
-    Tracks the pops whose replies are not known to have reached a client, by their
-    records (receipts) in the store, and puts back the elements of abandoned ones.
-    """
+    """Tracks the unconfirmed receipts in the store, and undoes the abandoned pops."""
 
     _log = Logger()
 
@@ -65,28 +54,20 @@ class Redelivery:
     messenger: Messenger
     confirmations: Confirmations
     undo: Callable[[list[list[str]]], Awaitable[list[Reply]]]
-    """Puts the elements of undelivered pops back into their list or sorted set.  Runs
-    an internal command once for each argument list, which has the key of one pop's
-    stored record (receipt)."""
+    """Runs the command that undoes a pop, once for each list of arguments."""
     dispatcher: Dispatcher
     restored: int = 0
-    """How many popped elements this node has put back because no client was confirmed
-    to have received them."""
+    """How many elements this node has put back."""
     _seen_at: dict[str, float] = field(default_factory=dict)
     _reserved: dict[str, float] = field(default_factory=dict)
-    """The unconfirmed pops whose elements are kept for a client's retry with the same
-    ``Idempotency-Key``: when each one's record (receipt) was first seen, by its key."""
+    """When the receipts were first seen whose elements wait for a client's retry."""
     _unscanned: str | None = RECEIPTS
-    """The key at which the scan of the store for records of unconfirmed pops (receipts)
-    continues; None if the scan is complete.  The scan finds those that were not seen in
-    a commit, as after a restart."""
+    """From this key on the store may have receipts that no commit has announced, as
+    after a restart; None if the scan is complete."""
     _asking: set[Name] = field(default_factory=set)
 
     def committed(self, commit: Commit) -> None:
-        """
-        Update the list of unconfirmed pops with the records of pops (receipts) that a
-        durable commit has added or deleted.
-        """
+        """Note the receipts that a durable commit has added or removed."""
         if commit.validate is not None or commit.forget_all:
             self._seen_at, self._unscanned = {}, RECEIPTS
         for version in commit.insert:
@@ -98,11 +79,7 @@ class Redelivery:
                     self._reserved.pop(version.key, None)
 
     def beat(self) -> None:
-        """
-        At the primary, ask the clients' nodes about pops that are still unconfirmed
-        after ``ASK_AFTER_S``, and undo the abandoned ones; call this in every gossip
-        round.
-        """
+        """At the primary, ask about old receipts; call this in every gossip round."""
         if reserved := self._reserved:
             due = self.runtime.now() - REPEATED_S
             for key in list(takewhile(lambda key: reserved[key] < due, reserved)):
@@ -155,11 +132,7 @@ class Redelivery:
             self._asking.remove(origin)
 
     async def _held(self, origin: Name, asked: AskReceipts) -> list[str]:
-        """
-        Return the keys of those records of pops (receipts) that must not be undone yet,
-        because the client's node ``origin`` may still confirm that it has sent the
-        reply.
-        """
+        """Return the receipts that a node may still confirm."""
         if origin == self.runtime.me:
             return self.confirmations.answer(asked).keys
         with suppress(KVSError):

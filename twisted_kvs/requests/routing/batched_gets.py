@@ -37,16 +37,12 @@ from .hedging import HedgedRead
 
 _Waiting: TypeAlias = list[tuple[KeyRequest, Deferred[Result]]]
 _Found: TypeAlias = tuple[Name, list[Result | None]]
-"""The replica that has answered a batch of forwarded GETs, and its answer to each
-GET."""
+"""The replica that has answered a batch, and its answer to each GET."""
 
 
 @dataclass(eq=False, repr=False)
 class BatchedGets:
-    """
-    Forwards the GETs that arrive in one turn of the reactor to a replica in one
-    message.
-    """
+    """Forwards the GETs of one turn of the reactor in one message."""
 
     runtime: Runtime
     replica: Replica
@@ -54,18 +50,14 @@ class BatchedGets:
     forwarder: Forwarder
     in_flight: InFlight
     alone: Callable[[KeyRequest, list[Name]], Coroutine[Any, Any, Result]]
-    """The fallback for a GET that was forwarded in one message with others and got no
-    answer: forwards it alone to the given replicas, or else answers it at this node."""
+    """Answers a GET that its batch has left unanswered, first trying these replicas."""
 
     def __post_init__(self) -> None:
         self._waiting: _Waiting = []
         """The GETs that will be forwarded together at the end of this reactor turn."""
 
     def takes(self, request: KeyRequest) -> bool:
-        """
-        Return whether a client's GET may be forwarded to a replica in one message with
-        other GETs: it has no staleness bound, and its causal payload is small.
-        """
+        """Return whether a GET may be forwarded in a batch with others."""
         return (
             request.options.max_staleness_s is None
             and len(request.payload.vector) <= GET_ACTORS_MAX

@@ -105,10 +105,8 @@ class Forwarder:
         List the replicas to forward a request to; none if this node should answer
         itself.
 
-        :param stays: True to keep the request at this node even if replicas forward
-            requests to each other to balance the load (``Settings.spread``).  That
-            would take a Redis command out of the order that the primary has given it
-            (R30).
+        :param stays: whether the request is exempt from load spreading
+            (``Settings.spread``), which would take it out of the primary's order (R30).
         """
         me, standing = self._members.me, self._standing.level
         able = (
@@ -188,12 +186,10 @@ class Forwarder:
 
     async def read_large(self, request: KeyRequest, names: Sequence[Name]) -> Result:
         """
-        Forward a read again, with a longer time limit, to the first replica of
-        ``names``; for a read whose values were too large to be sent within the usual
-        limit.
+        Repeat a read that has found large values, with more time, at the first replica.
 
-        :raises Overloaded: if there is no answer, so that a proxy does not report the
-            keys as missing.
+        :raises Overloaded: if there is no answer.  A proxy must not then say that the
+            keys have no values.
         """
         request = request.with_options(patient=True)
         limit_s = self.runtime.settings.long_read_s

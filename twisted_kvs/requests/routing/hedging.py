@@ -24,10 +24,7 @@ ALL_OVERLOADED = "all replicas are overloaded; try again later"
 
 
 class HedgedRead(Generic[_T]):
-    """
-    A hedged read: it is forwarded to one replica, and also to the next if that one
-    fails or is slow.  The first answer is used.
-    """
+    """One read, sent to several replicas if needed; the first answer counts."""
 
     def __init__(
         self,
@@ -61,8 +58,7 @@ class HedgedRead(Generic[_T]):
 
     async def answer(self) -> _T | None:
         """
-        Send the hedged read to one replica after another until one answers, all have
-        been asked, or time is up.
+        Ask replicas until one answers, all have been asked, or time is up.
 
         :returns: None if no replica has answered.
         :raises Overloaded: if all replicas refused because of overload.

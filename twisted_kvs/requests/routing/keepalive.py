@@ -8,8 +8,8 @@ gives up when that is no longer confirmed (R30).
 Silence is counted in ticks of a timer.  The ticks of a node that is busy itself come
 late, so it does not blame the replica for answers that it has not read yet.
 
-A replica cannot confirm anything during a long transaction or script.  So it announces
-such a step first, and its peers then wait until they would believe it dead.
+A replica cannot confirm anything during a long step.  So it first sends a *notice*, and
+its peers then wait until they would believe it dead.
 """
 
 from __future__ import annotations
@@ -37,11 +37,9 @@ from twisted_kvs.replication.probes import Probes
 _T = TypeVar("_T")
 TICK_S = 0.05
 NOTICE_S = 0.1
-"""How long a node waits for its peers to acknowledge its notice that a long transaction
-or script is about to block its event loop."""
+"""How long a node waits for its peers to confirm the notice of a long step."""
 NOTICE_VALID_S = 0.5
-"""How long a node's notice to its peers, that a long transaction or script will block
-it, stays valid.  One that begins later needs a new notice."""
+"""A long step that begins later than this after a notice needs a new one."""
 
 
 @dataclass(slots=True, eq=False)
@@ -53,9 +51,8 @@ class _Awaited:
     asking: Deferred[Any]
     ticks_max: int
     silent_ticks: int = 0
-    """For how many ticks (``TICK_S``) of the keep-alive timer the replica has been
-    silent about this forwarded request: since it was sent, or since the replica last
-    confirmed that it works on it."""
+    """Timer ticks since the request was forwarded, or since the replica last confirmed
+    that it works on it."""
 
 
 class KeepAlive:
@@ -78,30 +75,23 @@ class KeepAlive:
         self._probes = probes
         self._awaited: dict[_Awaited, None] = {}
         self._asked: set[Name] = set()
-        """The replicas that are being asked right now whether they still work on the
-        requests forwarded to them; each gets one such keep-alive probe at a time."""
+        """The replicas to which a keep-alive probe is under way."""
         self._ticking: IDelayedCall | None = None
-        """The timer that checks whether replicas still work on the requests forwarded
-        to them.  All requests share it: a timer for each would wake the process even
-        after it was cancelled."""
+        """One keep-alive timer for all forwarded requests.  A timer for each would wake
+        the process even after it was cancelled."""
         self._may_block_until = -math.inf
         self._noticing: IDelayedCall | None = None
-        """The timer that ends the wait for peers to acknowledge the notice that a long
-        transaction or script will block this node; None if no notice is under way."""
+        """Ends the wait for the answers to the notice of a long step."""
         self._finishing = False
 
     def may_block(self, began: float) -> bool:
         """
-        Return whether a long Redis transaction or Lua script may block this node's
-        event loop now: its peers have been warned, and so will not take the silence for
-        a failure.
+        Return whether the peers expect a long step to block this node now.
 
-        If not, warn them, and pause clients' commands until they have answered, for at
-        most ``NOTICE_S``.
+        If not, send a notice, and pause commands until the peers have answered.
 
-        :param began: when the transaction or script began.  Judged by the present time,
-            a slow one would outlast each warning before it turns out to be long, and
-            never end.
+        :param began: when the step began.  By the present time, a slow step would
+            outlast each notice before it turns out to be long, and never end.
         """
         runtime, members = self._runtime, self._members
         peers = sorted(set(members.alive()) - {members.me})
@@ -126,10 +116,7 @@ class KeepAlive:
         self._runtime.turn.release()
 
     def finish(self) -> None:
-        """
-        Let long transactions and scripts block this node without a warning to its peers
-        from now on, because the node is stopping.
-        """
+        """Let long steps run without a notice, because the node is stopping."""
         self._finishing = True
 
     async def wait(
@@ -154,12 +141,10 @@ class KeepAlive:
 
     def without_silent(self, ids: list[str]) -> list[str]:
         """
-        Filter the ids of forwarded requests that a peer's keep-alive probe asks about:
-        leave out those that this node has forwarded further, to a replica that is
-        silent now.
+        Return request ids without those that this node has passed on to a replica which
+        is silent now.
 
-        If this node confirmed that it works on those, the peer's timeout would start
-        only after this node's had ended.
+        If this node confirmed those to their sender, the timeouts of both would add up.
         """
         ticks_max = self._runtime.settings.write_try_s[0] / TICK_S
         silent = {a.request_id for a in self._awaited if self._is_silent(a, ticks_max)}

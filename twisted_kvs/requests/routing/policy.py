@@ -62,13 +62,10 @@ NO_PRIMARY = "this node reaches no primary, so nothing was written; try again"
 
 
 class Stage(enum.Enum):
-    """
-    Where the next try of a request goes: to the primary, to other replicas, or to this
-    node.
-    """
+    """Where the next try of a request goes."""
 
     START = enum.auto()
-    """No node is chosen for the request yet: it is new, or its routing begins again."""
+    """No stage is chosen yet: the request is new, or begins again."""
     PRIMARY = enum.auto()
     REPLICAS = enum.auto()
     HERE = enum.auto()
@@ -79,8 +76,7 @@ class Route:
     """The routing state of one client request between its tries."""
 
     request: KeyRequest
-    """The client's request, with the deadline and options for its next try at a
-    replica."""
+    """The request as the next try sends it."""
     ordered: bool
     """Whether the client asked for the request to be ordered by the primary.  A try may
     still go elsewhere if the primary is silent."""
@@ -91,24 +87,21 @@ class Route:
     tried_at: float = 0.0
     """When the last try of the request began."""
     target: Name | None = None
-    """The replica that was chosen for the request's last try.  If that was the primary,
-    the try may have failed before anything was sent."""
+    """The replica that got the request's last try, or would have got it as the
+    primary."""
     waits_since: float = 0.0
-    """The time since which the request has waited for a primary to be reachable; the
-    limits on waiting for a failover count from it."""
+    """Since when the request has waited for a primary."""
     replicas: Iterator[Sequence[Name]] = field(default_factory=lambda: iter(()))
     """The remaining tries at replicas other than the primary; a try of a hedged read
     may name several replicas."""
     unanswered: int = 0
-    """How many times the request was sent to a replica and got no answer, not counting
-    attempts to reach the primary.  Limits the retries at further replicas."""
+    """How many tries in the stage ``REPLICAS`` got no answer."""
     overloaded: bool | None = None
     """Whether all replicas that the request reached were overloaded; None if it reached
     none."""
     was_full: bool = False
-    """Whether this node knew that its disk is full before it tried the write itself.
-    If it finds out only during the try, the write is routed again, to another
-    replica."""
+    """Whether this node knew before its own try that its disk is full.  If it finds out
+    during the try, the write is routed again."""
     damage: ValueDamaged | None = None
     """The error of a read at this node; the client gets it if no replica answers."""
 
@@ -244,8 +237,8 @@ class RoutingPolicy:
 
     def _after_all_seen(self, request: KeyRequest) -> KeyRequest:
         """
-        Return a request for the primary with this node's writes added to its causal
-        payload, so that the primary runs it on a state that includes them.
+        Add the writes that this node has to a request's causal payload, so that the
+        primary sees them, too.
         """
         replica = self.replica_set.replica
         here = replica.durable.closed
@@ -288,18 +281,11 @@ class RoutingPolicy:
         return self._give_up_on_primary(route, error)
 
     def _answer_s(self, name: Name) -> float:
-        """
-        Return the seconds within which a replica should answer a forwarded request; one
-        that takes longer counts as busy or unresponsive.
-        """
+        """Return the time in which a replica answers unless it is busy or silent."""
         delay_s = self.members.sites.delay_s(name)
         return self.runtime.settings.write_try_s[0] + ANSWER_TRIPS * delay_s
 
     def _waits_for_primary(self, route: Route) -> bool:
-        """
-        Return whether a request should keep waiting for a primary that it has not
-        reached yet.
-        """
         settings, now, request = (
             self.runtime.settings,
             self.runtime.now(),
@@ -369,8 +355,8 @@ class RoutingPolicy:
 
     def _replicas(self, route: Route, first: Name | None) -> Iterator[Sequence[Name]]:
         """
-        Yield the replicas to send a request to when it does not go to the primary, one
-        list per attempt; each is chosen only when the attempt before has failed.
+        Yield the replicas for each try in the stage ``REPLICAS``; each is chosen only
+        when the try before has failed.
         """
         if first is not None:
             yield [first]
@@ -396,11 +382,9 @@ class RoutingPolicy:
 
     def _got_no_answer(self, route: Route, silence: Unanswered) -> None:
         """
-        Record that a replica got a request but did not answer, and so may have executed
-        it; prepare the request for another try (R22, R33).
+        Prepare a request that a replica may have executed for another try (R22, R33).
 
-        :raises Unanswered: the error ``silence``, if the request must not be sent
-            again.
+        :raises Unanswered: ``silence``, if the request must not be sent again.
         """
         request, name, settings = route.request, route.target, self.runtime.settings
         # A try lasts longer than that only if the replica confirmed that it was busy.
@@ -449,9 +433,8 @@ class RoutingPolicy:
 
     def _with_time(self, request: KeyRequest) -> KeyRequest:
         """
-        Return a request with time for another try, if its deadline has passed while it
-        waited, or if it is conditional.  The deadline is not extended beyond
-        ``waits_until``, the time for which its client waits.
+        Give a request that is overdue or conditional time for another try, but none
+        beyond ``waits_until``.
         """
         now = self.runtime.now()
         if request.deadline > now and not request.conditional:

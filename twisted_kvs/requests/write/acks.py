@@ -41,18 +41,15 @@ class _Waiting(Struct):
     """A batch of writes that waits for its commit before it is acknowledged."""
 
     until: float
-    """The time by which this batch of writes must be on disk; after it, its clients get
-    the error that the disk is slow."""
+    """The deadline of the batch's commit; then its clients are told that the disk is
+    slow."""
     last: Minted
     copies: Deferred[int]
 
 
 @dataclass(eq=False, repr=False)
 class PendingAcks:
-    """
-    The writes that wait for the disk and for another replica before they are
-    acknowledged, grouped by commit.
-    """
+    """The writes that wait for the disk and for another replica, by commit."""
 
     runtime: Runtime
     members: Members

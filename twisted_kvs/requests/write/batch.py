@@ -58,33 +58,24 @@ class Accepted(Struct):
     digest: bytes
     values: list[NewValue]
     replies: list[bytes] | None = None
-    """The encoded replies to the Redis commands of an accepted write request; None if
-    the request has no Redis commands."""
+    """The replies of the request's Redis commands; None if it has no commands."""
 
 
 class OpenBatch:
-    """
-    The accepted write requests that are collected for one batch, before their versions
-    are created.
-    """
+    """The accepted requests of one batch, before their versions are minted."""
 
     renewed: Mapping[str, int] | None = None
-    """The keys for which this batch of writes changes only the TTL, each with the
-    timestamp of its value, which the new version keeps (R31)."""
+    """The keys of which only the TTL changes, each with its value's timestamp (R31)."""
     edited: Collection[str] = ()
-    """The keys for which this batch writes a CRDT value that was computed from this
-    node's copy.  Such a value must not replace writes that this node lacks (R33)."""
+    """The keys whose new CRDT values were derived from this node's state, and so must
+    not replace writes that it lacks (R33)."""
 
     def __init__(
         self, payload: Payload, unread: VersionVector = EMPTY, *, wall_us: int
     ) -> None:
         """
-        Start an empty batch of writes.
-
-        :param payload: the client's causal payload; the batch's writes are causally
-            later than those that it names.
-        :param unread: the part of the client's payload that this node could not use;
-            the client gets it back with its new payload (R20).
+        :param payload: the payload that the writes come after.
+        :param unread: see ``with_rest``.
         """
         self.vector, self.lamport = payload
         self.unread, self.wall_us = unread, wall_us
@@ -96,9 +87,8 @@ class OpenBatch:
 
     def admits(self, request: KeyRequest) -> bool:
         """
-        Return whether another write request may join this batch of uncommitted writes:
-        it shares no key or request id with the batch, waits equally long for the disk,
-        and fits the limits for writes and bytes.
+        Return whether a request may join: it shares no key or id with the batch, waits
+        equally long for the disk, and fits.
         """
         keys = self._keys
         for write in request.writes:
@@ -113,12 +103,7 @@ class OpenBatch:
         )
 
     def add(self, accepted: Accepted, size: int) -> None:
-        """
-        Add a write request that has passed its checks to the writes that are committed
-        together.
-
-        :param size: the bytes that were reserved for its values.
-        """
+        """Add a request; ``size`` bytes were reserved for its values."""
         request = accepted.request
         self.accepted.append(accepted)
         self.values += accepted.values
@@ -138,10 +123,7 @@ siblings that its keys had before."""
 
 @dataclass(eq=False, repr=False)
 class BatchWriter:
-    """
-    Creates the versions for a batch of accepted write requests, and answers the
-    requests when the batch is durable.
-    """
+    """Mints the versions of batches, and answers their requests once durable."""
 
     replica_set: ReplicaSet
     _: KW_ONLY
@@ -151,10 +133,7 @@ class BatchWriter:
     on_minted: OnMinted | None = None
 
     def mint(self, batch: OpenBatch) -> None:
-        """
-        Apply a non-empty batch of write requests to the replica in memory, as new
-        versions of their keys; the requests are answered after the commit to disk.
-        """
+        """Mint the versions of a non-empty batch; answer after the commit."""
         replica, committer = self.replica_set.replica, self.replica_set.committer
         first = batch.accepted[0].request
         watched = batch.values if self.on_minted else ()
@@ -231,7 +210,7 @@ def with_rest(payload: Payload, unread: VersionVector) -> Payload:
 
 
 def fail_all(failure: Failure, batch: OpenBatch) -> None:
-    """Answer all write requests that were to be committed together with a failure."""
+    """Let all requests of a batch fail."""
     for accepted in batch.accepted:
         accepted.result.errback(failure)
 

@@ -33,10 +33,7 @@ time."""
 
 
 class WriteCoalescer:
-    """
-    Queues write requests until the end of the reactor turn, or a later turn, so that
-    they share a batch and a commit.
-    """
+    """Queues write requests, so that they share a batch and a commit."""
 
     def __init__(
         self,
@@ -46,11 +43,7 @@ class WriteCoalescer:
         *,
         on_executed: Callable[[], None],
     ) -> None:
-        """
-        Start with an empty queue of write requests.
-
-        :param on_executed: called after some requests were executed.
-        """
+        """:param on_executed: called after some requests were executed."""
         self._on_executed = on_executed
         self._now, self._clock, self._turn = runtime.now, runtime.clock, runtime.turn
         self._committer = committer
@@ -59,13 +52,12 @@ class WriteCoalescer:
         self._since = 0.0
         """When the queue of write requests was last empty."""
         self._writes = 0
-        """The number of writes in the requests that have arrived since the queue was
-        last executed; when they fill a batch, it is executed at once."""
+        """The number of writes in the requests that have arrived since the last
+        flush."""
         self._executing = self._finishing = False
         self._expiring: IDelayedCall | None = None
         self.is_behind = False
-        """Whether write requests wait for a later reactor turn, because the time budget
-        was spent."""
+        """Whether requests wait for a later turn, because the time budget was spent."""
 
     def execute(self, request: KeyRequest) -> Deferred[Result]:
         """
@@ -86,10 +78,7 @@ class WriteCoalescer:
         return result
 
     def flush(self) -> None:
-        """
-        Execute the queued write requests, as far as the time budget of this reactor
-        turn allows.
-        """
+        """Execute the queued requests, as far as this turn has time."""
         # During a flush, a client that was refused may send its next request.
         if self._executing or self.is_behind:
             return
@@ -145,8 +134,7 @@ class WriteCoalescer:
 
     def finish(self) -> None:
         """
-        Execute all write requests without a time budget from now on, because the node
-        is stopping.
+        Execute all requests without a time budget from now on: the node is stopping.
         """
         self._finishing = True
         self._cancel_expiry()

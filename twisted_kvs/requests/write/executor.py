@@ -72,9 +72,8 @@ from .batch import Accepted, BatchWriter, OpenBatch, fail_all, with_rest
 
 Arrived: TypeAlias = tuple[KeyRequest, Deferred[Result]]
 _Verdict: TypeAlias = tuple[Executed | KVSError | None, list[bytes]]
-"""The outcome of a write request that has nothing to write.  First the reason: its
-earlier execution if it is a retry, the error that rejects it, or None if it changes
-nothing.  Then the replies to its Redis commands."""
+"""Why a write request writes nothing now (an earlier execution, an error, or None if it
+changes nothing), and the replies of its Redis commands."""
 UNWRITTEN_BYTES_MAX = 2**20
 ON_THE_WAY_S = 0.5
 """The time allowed for a forwarded request to be in transit, when a replica judges
@@ -118,8 +117,8 @@ class WriteExecutor:
         self._pending_acks = pending_acks
         self._batch_writer = batch_writer
         self._open: OpenBatch | None = None
-        """The batch that collects write requests for one commit while ``execute`` works
-        through them; None if no batch is begun."""
+        """The batch of writes that the next request may join; None outside of
+        ``execute``."""
         self._unwritten: LruCache[str, _Verdict] = LruCache(
             UNWRITTEN_BYTES_MAX, size=_size
         )
@@ -195,8 +194,7 @@ class WriteExecutor:
 
     def _make_way(self, request: KeyRequest) -> bool:
         """
-        Before a write request is executed, apply the writes collected from earlier
-        requests, unless it can join their batch.
+        Write out the open batch of writes, unless ``request`` may join it.
 
         :returns: whether the request may share a batch with others.
         """
@@ -348,10 +346,7 @@ class WriteExecutor:
         return None
 
     def _unmet(self, request: KeyRequest) -> Iterator[tuple[int, str]]:
-        """
-        Yield the conditional writes of a request whose condition, such as ``If-Match``,
-        fails here: the index of each, and the present ETag of its key.
-        """
+        """Yield the index and present ETag of each write whose condition fails."""
         wall_us = self._runtime.wall_us()
         for at, write in enumerate(request.writes):
             if write.expects is not None:
@@ -361,18 +356,14 @@ class WriteExecutor:
 
     def names_unknown(self, request: KeyRequest) -> bool:
         """
-        Whether a conditional write expects an ETag (``If-Match``) that its key does not
-        have at this node.
+        Whether a client expects an ETag that this node does not find.
 
         The client may have it from another node, whose write is on its way.
         """
         return any(request.writes[at].expects for at, _ in self._unmet(request))
 
     def _write(self, accepted: Accepted) -> bool:
-        """
-        Add the values and deletes of a request without Redis commands to the batch that
-        is committed next; return whether there is anything to write.
-        """
+        """Add the writes of a request to a batch; return whether it has any."""
         request, values = accepted.request, accepted.values
         batch = self._open or self._begin(request)
         for write in request.writes:
@@ -465,13 +456,13 @@ class WriteExecutor:
 
     def _may_renew(self, version: Version) -> bool:
         """
-        Whether this node may write a value again to change its TTL, without the risk of
-        reviving a deleted value whose tombstone was compacted (R31).
+        Whether this node may write a value again with a new TTL, without the risk of
+        reviving one whose delete was compacted (R31).
 
-        That is safe if this node has caught up, or has made the value and no peer is
-        known to have it.  It is also safe at the first K members of the view (K is the
-        replication factor): they always pull, so compaction waits until they have the
-        delete.  Any other node may have kept a value without hearing of its delete.
+        That is safe if this node serves, or has made the value and no peer is known to
+        have it.  One of the first K members always pulls, so compaction waits until it
+        has the delete.  Any other node may have kept a value without hearing of its
+        delete.
         """
         return (
             self._standing.serves
@@ -481,10 +472,8 @@ class WriteExecutor:
 
     def _must_delete(self, write: Write, request: KeyRequest) -> bool:
         """
-        Whether a delete must be stored as a tombstone: the key has a value here, this
-        node lacks writes that the client has seen, or the request restores losing
-        siblings of the key from a backup.  A write that only checks a condition needs
-        none (R9).
+        Whether a delete needs a tombstone: the key has a value here, this node lacks
+        writes that the client has seen, or the request restores losing siblings (R9).
         """
         # Also if the value has expired here: other nodes may still show it (R27).
         return not write.checks_only and (
@@ -556,9 +545,8 @@ class WriteExecutor:
 
     def _was_served(self, found: Executed) -> bool:
         """
-        Whether the answer to a retried write can go without a stale mark, although this
-        node has not caught up: another replica executed the first try, or a replica
-        that has caught up has its writes.
+        Whether a caught-up replica has executed a request or has its writes, so that
+        the answer to a retry needs no stale mark.
         """
         if actor_name(found.first[0]) != self._members.me:
             return True
@@ -590,8 +578,5 @@ def _digest(request: KeyRequest) -> bytes:
 
 
 def too_slow(_: object, limit_s: float) -> Failure:
-    """
-    Return a ``SlowDisk`` failure for a write request that has timed out at this node;
-    it replaces Twisted's ``TimeoutError``.
-    """
+    """Return ``SlowDisk`` in place of Twisted's ``TimeoutError``."""
     return Failure(SlowDisk(SLOW_DISK))

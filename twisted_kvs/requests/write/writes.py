@@ -50,10 +50,7 @@ from .executor import WriteExecutor, too_slow
 
 
 class WriteRequests:
-    """
-    Answers write requests: executes them at this node, or routes them to a replica or
-    the primary.
-    """
+    """Executes write requests at this node, or routes them to another replica."""
 
     def __init__(
         self,
@@ -228,8 +225,8 @@ class WriteRequests:
 
     async def _execute_large(self, request: KeyRequest) -> Result:
         """
-        Execute a write request with large values, after copying those to disk and to
-        the near replicas (preloading), so that they do not hold up small writes.
+        Preload a request's large values, so that they hold up no small writes; then
+        execute it.
         """
         converted: list[tuple[bytes, bytes]] = []
         left_s = request.deadline - self._runtime.now()

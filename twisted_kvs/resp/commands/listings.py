@@ -25,13 +25,12 @@ from twisted_kvs.resp.flushes import Flush
 from twisted_kvs.resp.wire import encode
 
 LISTED_KEYS_MAX = 1_000_000
-"""Limit for the number of keys that KEYS returns, since they form one reply."""
+"""Limit for KEYS, whose answer is one reply."""
 
 
 def _prefixes(client: RedisClient, database: int, begins: bytes) -> list[str]:
     """
-    Return the prefixes in the store under which a listing such as SCAN finds the Redis
-    keys of ``database`` whose names start with ``begins`` (R35).
+    Return the stored prefixes for key names that start with ``begins`` (R35).
 
     :raises Forbidden: if the client's token does not allow reading them.
     """
@@ -140,10 +139,7 @@ async def _walk(
     prefixes: list[str],
     take: Callable[[list[Entry]], Awaitable[object]],
 ) -> int:
-    """
-    List all stored keys with one of ``prefixes``, and call ``take`` with each page of
-    them; return the number of keys.
-    """
+    """Pass all keys to ``take``, page by page; return their number."""
     after: str | None = ""
     count = 0
     while after is not None:

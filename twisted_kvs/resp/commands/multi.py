@@ -24,8 +24,8 @@ QUEUED_MAX, QUEUED_WORDS_MAX = 10_000, 50_000
 """Limits for the commands between MULTI and EXEC, and for their arguments."""
 WATCHED_MAX = 10_000
 BRACKETS = (b"MULTI", b"DISCARD")
-"""MULTI and DISCARD, which are never refused for overload: the client's next commands
-would then run at once instead of being queued, or the reverse."""
+"""Commands that are never refused for overload: the next ones would run at once instead
+of being queued, or the reverse."""
 
 
 def multi(client: RedisClient, args: Args) -> Reply:
@@ -65,11 +65,7 @@ def enqueue(client: RedisClient, call: RedisCall) -> None:
 
 
 def refuse(client: RedisClient, name: bytes, error: KVSError) -> KVSError:
-    """
-    Record that a Redis command was refused before it could run, and return the error
-    for the client.  Inside MULTI, the later EXEC will fail; a refused EXEC discards the
-    transaction at once.
-    """
+    """Return the error for a command that cannot begin; its transaction fails, too."""
     if name != b"EXEC":
         client.spoilt = client.queue is not None
         return error
