@@ -29,7 +29,7 @@ _NEGATIVE_LIMIT = "ERR LIMIT can't be negative"
 
 
 class Combination(enum.Enum):
-    """The set operation of a command: union, intersection or difference."""
+    """The set operation of a command."""
 
     UNION = enum.auto()
     INTER = enum.auto()
@@ -88,10 +88,7 @@ def sintercard(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def _sources(keyspace: Keyspace, args: Args) -> list[Items]:
-    """
-    Parse the input keys of ZUNION, ZINTER or ZDIFF, and return the members of each with
-    their scores.  The members of a plain set have an empty string as their score.
-    """
+    """Return the inputs of ZUNION, ZINTER or ZDIFF; a set's scores are empty."""
     few = f"ERR at least 1 input key is needed for '{args.name}' command"
     return [
         keyspace.items(key, SET if keyspace.kind(key) is SET else ZSET)
@@ -187,10 +184,7 @@ def combine_zsets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
 
 
 def store_zsets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
-    """
-    ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE: store the union, intersection or difference of
-    sorted sets under the destination key; return its size.
-    """
+    """ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE: store the resulting sorted set."""
     target = args.key()
     scores, _ = _scored(keyspace, args, how, stores=True)
     args.meter.charge(ITEM_US * len(scores))

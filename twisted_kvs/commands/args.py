@@ -31,11 +31,7 @@ class Args:
         *,
         database: int,
     ) -> None:
-        """
-        Place the cursor before the command's first argument.
-
-        :param name: the command's name in lower case, for error messages.
-        """
+        """:param name: the command's name in lower case, for error messages."""
         self.name, self.meter, self.database = name, meter, database
         self._words, self._at = words, 0
         self.value_bytes_max = value_bytes_max
@@ -45,10 +41,7 @@ class Args:
         return len(self._words) - self._at
 
     def of(self, name: str, words: Sequence[bytes]) -> Args:
-        """
-        Return a parser for the arguments of a nested command, such as one that a script
-        calls.  It shares the meter of the outer command.
-        """
+        """Return a parser for a command that a script calls; it shares the meter."""
         return Args(
             name, words, self.value_bytes_max, self.meter, database=self.database
         )

@@ -23,8 +23,7 @@ _OFFSETS = range(2**32)
 """The bit offsets that Redis accepts.  A write must also keep to the limit for
 values."""
 _PIECE_BITS = 2**19
-"""BITCOUNT and BITPOS examine a long range in pieces of this many bits, which fit into
-the CPU's cache."""
+"""A long range is examined in pieces of this size, which fit into the CPU's cache."""
 _TYPE = re.compile(rb"([iu])([1-9][0-9]?)")
 _OPERATORS = {b"AND": operator.and_, b"OR": operator.or_, b"XOR": operator.xor}
 _FIELD_WORDS = {b"GET": 2, b"SET": 3, b"INCRBY": 3, b"OVERFLOW": 1}
@@ -32,9 +31,7 @@ _FIELD_US = 2
 
 
 def _read(content: memoryview | bytearray, offset: int, width: int) -> int:
-    """
-    Return ``width`` bits of a bitmap, from bit ``offset`` on, as an unsigned integer.
-    """
+    """Return ``width`` bits from ``offset`` on as an unsigned integer."""
     first, end = offset // 8, (offset + width + 7) // 8
     number = int.from_bytes(bytes(content[first:end]).ljust(end - first, b"\0"))
     return number >> -(offset + width) % 8 & (1 << width) - 1
@@ -48,10 +45,7 @@ def _flip(content: bytearray, offset: int, width: int, mask: int) -> None:
 
 
 def _offset(raw: bytes, width: int = 0) -> int:
-    """
-    Parse the bit offset of a bitmap command.  Given the ``width`` of a BITFIELD
-    integer, ``#n`` means n times that width.
-    """
+    """Parse a bit offset; with a ``width``, ``#n`` is that of the field number n."""
     error = "ERR bit offset is not an integer or out of range"
     is_index = width and raw.startswith(b"#")
     offset = integer(raw[1:], error) * width if is_index else integer(raw, error)
@@ -93,10 +87,7 @@ def _range(args: Args, length: int) -> tuple[range, bool]:
 
 
 def _pieces(args: Args, offsets: range) -> Iterator[tuple[int, int]]:
-    """
-    Split a range of bits into chunks that fit the CPU's cache; yield the offset and
-    width of each, and charge its bytes to the meter.
-    """
+    """Yield the offset and width of each piece of a range, and charge its bytes."""
     for offset in offsets[::_PIECE_BITS]:
         width = min(_PIECE_BITS, offsets.stop - offset)
         args.meter.charge_bytes(width // 8)
@@ -161,21 +152,16 @@ class _Field(NamedTuple):
     offset: int
     width: int
     least: int = 0
-    """The lowest value that a BITFIELD integer can hold; negative if it is signed."""
+    """The lowest value of the integer; negative if it is signed."""
     argument: int = 0
     overflow: bytes = b"WRAP"
 
     def wrapped(self, number: int) -> int:
-        """
-        Wrap ``number`` into the range of this BITFIELD integer, as OVERFLOW WRAP does.
-        """
+        """Wrap a number into the range of the integer, as OVERFLOW WRAP does."""
         return (number - self.least) % (1 << self.width) + self.least
 
     def after(self, before: int) -> int | None:
-        """
-        Return the new value of a BITFIELD integer after this SET or INCRBY; None if it
-        would overflow under OVERFLOW FAIL.
-        """
+        """Return the value that SET or INCRBY leaves; None if OVERFLOW FAIL applies."""
         wanted = before + self.argument
         if self.action == b"SET":
             # For an unsigned field, Redis takes a negative number for a large one.
@@ -218,10 +204,7 @@ def bitfield(keyspace: Keyspace, args: Args, *, may_write: bool = True) -> Reply
 
 
 def _run_fields(string: StringParts, fields: list[_Field], args: Args) -> list[Reply]:
-    """
-    Run the GET, SET and INCRBY operations of a BITFIELD, and return their replies;
-    write the string if it changes.
-    """
+    """Return the reply to each field's action; write the string if it changes."""
     args.meter.charge(_FIELD_US * len(fields))
     old = string.content
     ends = [(f.offset + f.width + 7) // 8 for f in fields if f.action != b"GET"]

@@ -25,7 +25,7 @@ _Result = TypeVar("_Result")
 
 class Runs(Flag):
     """
-    Flags that say in which states of a connection a Redis command runs at once.
+    The states of a connection in which a command runs at once.
 
     Other commands are refused before login and while subscribed, and queued in MULTI.
     """
@@ -35,8 +35,7 @@ class Runs(Flag):
     IN_MULTI = auto()
     SUBSCRIBED = auto()
     WAITING = auto()
-    """Marks a Redis command that may wait for other nodes without limit, such as WAIT;
-    inside MULTI/EXEC it gives an error."""
+    """The command may wait for other nodes without limit, so EXEC cannot run it."""
     ALWAYS = BEFORE_LOGIN | IN_MULTI | SUBSCRIBED
 
 
@@ -48,7 +47,8 @@ class Trait(Flag):
     """It writes but adds no data, so it also runs at the cap (R45).  The commands of a
     script are checked one by one."""
     INSPECTS = auto()
-    """It is no use of the key for LRU, as in Redis: tools send it for all keys."""
+    """It does not count as a use of the key for LRU, as in Redis: tools send it for all
+    keys."""
     BLIND = auto()
     """Without a condition, neither its effect nor its reply depends on stored values.
     So it may run on a node that has not caught up (R15)."""
@@ -85,7 +85,7 @@ def sort_target(words: Sequence[bytes]) -> Sequence[bytes]:
 
 class KeyPlaces(NamedTuple):
     """
-    The positions of the keys among a Redis command's arguments, counted from 1.
+    The positions of the keys among a command's arguments, counted from 1.
 
     ``last`` is -1 for the last argument, and -2 for the one before it.
     """
@@ -94,14 +94,11 @@ class KeyPlaces(NamedTuple):
     last: int
     step: int = 1
     counted: bool = False
-    """Whether a Redis command has a counted list of keys, ``numkeys key [key ...]``,
-    after its keys at fixed positions, as ZUNIONSTORE has."""
+    """Whether ``numkeys key [key ...]`` follows the keys at fixed positions."""
     streams: bool = False
-    """Whether a Redis command names its keys as XREAD does: in the first half of the
-    arguments after ``STREAMS``."""
+    """Whether the keys are the first half of the arguments after ``STREAMS``."""
     sorts: bool = False
-    """Whether a Redis command's first key is followed by the options of SORT, which
-    name more keys (STORE) or describe them by patterns (BY, GET)."""
+    """Whether the options of SORT follow, which name or describe more keys."""
     value: int = 0
     """For a command that sets strings, the distance from each key to its value."""
 
@@ -120,20 +117,18 @@ class KeyPlaces(NamedTuple):
 
 
 class Command(NamedTuple, Generic[_Subject, _Result]):
-    """An entry of the table of Redis commands: all that a node knows of it."""
+    """An entry of a table of commands: all that a node knows of a command."""
 
     name: str
-    """The name of the Redis command, in lower case."""
+    """In lower case."""
     arity: int
-    """The arity of a Redis command: its number of arguments, name included.  A negative
-    number -n means at least n."""
+    """The number of arguments, name included; negative: at least so many."""
     run: Callable[[_Subject, Args], _Result]
     kind: Kind = Kind.OTHER
     keys: KeyPlaces | None = None
     """
-    Which arguments of the Redis command are keys; None if it takes no keys.  This also
-    decides what ``run`` is given: the stored data (``Keyspace``), or for None the
-    client's connection.
+    Which arguments are keys.  A command with keys is a function of a ``Keyspace``; one
+    without (None) is a function of the client's connection.
     """
     needs: Needs | Callable[[Sequence[bytes]], Needs] = Needs.READS
     """
@@ -142,8 +137,8 @@ class Command(NamedTuple, Generic[_Subject, _Result]):
     """
     runs: Runs = Runs.NORMALLY
     timeout: Callable[[list[bytes]], float | None] | None = None
-    """For a blocking command such as BLPOP: a function that parses from its arguments
-    how many seconds it may wait.  None, as field or result, means no blocking."""
+    """Parses the seconds that a command may block; None, as field or result: it does
+    not."""
     traits: Trait = Trait.NONE
 
     def __or__(self, traits: Trait) -> Command[_Subject, _Result]:
@@ -191,10 +186,7 @@ class RedisCall(Struct, frozen=True):
         return needs if isinstance(needs, Needs) else needs(self.words)
 
     def timeout_s(self) -> float | None:
-        """
-        Return how many seconds this Redis command may block, as BLPOP does; None if it
-        does not block, or its timeout argument is invalid.
-        """
+        """Return how long this call may block; None if it does not, or is invalid."""
         with suppress(RedisError):
             return self.command.timeout(self.words) if self.command.timeout else None
         return None

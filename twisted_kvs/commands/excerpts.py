@@ -1,6 +1,5 @@
 """
-Excerpts: pages of a Redis list or stream, each encoded as one self-contained value,
-although a long list is stored under many internal keys (R42).
+Excerpts: consecutive elements of a list or stream, as a value without rows (R42).
 
 HTTP reads return the first excerpt of a list.  Exports read all of them by
 ``KVS.ELEMENTS``, and imports write them one after the other.
@@ -38,41 +37,31 @@ from .store_view import Edit, StoreView
 from .streams import ID_BYTES, STREAM, id_at, id_text, last_id
 
 ELEMENTS_MAX, EXCERPT_BYTES = 1000, 256 * 1024
-"""Limits for an excerpt, the page of a list or stream that is read or exported at once.
-It ends after this many elements, or with the element that reaches this many bytes.
-That fits into the limit for the work of a command."""
+"""An excerpt ends after this many elements, or with the one that reaches this many
+bytes.  That is within the limit for the work of a command."""
 _HEADS = ValueKind.LIST.head, STREAM.head
 _BEFORE, _AFTER = b"<", b">"
-"""The names under which an encoded excerpt (a page of a list or stream) records how
-many elements come before it and after it."""
+"""The names of the items that count the elements before and after an excerpt."""
 
 
 class Excerpt(NamedTuple):
-    """
-    A page of a Redis list or stream, as HTTP reads, exports and imports transfer it:
-    some consecutive elements, or all of them.
-    """
+    """Consecutive elements of a list or stream; maybe all of them."""
 
     kind: ValueKind
     contents: list[bytes]
     ids: list[int]
     """The id of each entry of a stream; empty for a list."""
     last_id: int = 0
-    """The greatest entry id that the Redis stream has ever had.  It may be left at 0 if
-    that entry is among those of this page of the stream (``ids``)."""
+    """The greatest id that a stream has had, if that is not among ``ids``."""
     before: int = 0
-    """How many elements of the list or stream precede this excerpt (page).  If any do,
-    writing the excerpt appends to the key instead of replacing its value."""
+    """How many elements precede the excerpt.  If any do, writing it appends."""
     after: int = 0
-    """How many elements of the list or stream follow the excerpt (page) that a read
-    returns."""
+    """How many elements follow the excerpt of a read."""
 
     @classmethod
     def of(cls, value: bytes) -> Excerpt:
         """
-        Decode a page (excerpt) of a list or stream, from its packed form or from the
-        value stored under the list's key.  If that value only refers to elements under
-        internal keys, the page is empty and says just how many elements there are.
+        Decode an excerpt or a stored value; a value with rows gives only its length.
         """
         content = content_of(value)
         kind, items = content.kind, content.items
@@ -88,10 +77,7 @@ class Excerpt(NamedTuple):
         )
 
     def pack(self) -> bytes:
-        """
-        Encode this excerpt (page) of a list or stream.  An excerpt that has all
-        elements is a valid stored value.
-        """
+        """Encode the excerpt; one with all elements is a valid stored value."""
         tags = [at.to_bytes(TAG_BYTES) for at in range(len(self.contents))]
         counts = {_BEFORE: self.before, _AFTER: self.after}
         items = {name: b"%d" % count for name, count in counts.items() if count}
@@ -134,7 +120,7 @@ def _limited(elements: Iterable[Element], meter: Meter) -> list[Element]:
 
 
 def read_first(keyspace: Keyspace, key: str, kind: ValueKind) -> Excerpt:
-    """Return the first elements of a list or stream, as many as fit into one page."""
+    """Return the excerpt with which a list or stream begins."""
     sequence = keyspace.sequence(key, kind)
     shown = _limited(sequence.walk(), keyspace.meter)
     return _excerpt(kind, shown, last_id(sequence), len(sequence))
@@ -144,12 +130,10 @@ def write_excerpts(
     store_view: StoreView, values: Iterable[tuple[str, bytes | None, int]]
 ) -> dict[str, Edit]:
     """
-    Return the writes that store the lists and streams among the values of a batch
-    write.  Each arrives as an excerpt (a page of elements), and becomes the key's own
-    value and the rows that hold its elements.
+    Return the values and rows that store the excerpts among the values of a batch.
 
     :param values: each with its key and expiry time.
-    :raises BadRequest: if another client's write keeps an excerpt from being appended.
+    :raises BadRequest: if another client's write keeps one from being appended.
     :raises Unanswered: if another replica may have written them.
     """
     edits: dict[str, Edit] = {}
@@ -185,12 +169,11 @@ def _write(keyspace: Keyspace, key: str, value: bytes, expires: int) -> None:
 
 def elements(keyspace: Keyspace, args: Args) -> Reply:
     """
-    KVS.ELEMENTS: return a cursor and the next page of a list or stream, so that one of
-    any length can be read piece by piece, as for an export.
+    KVS.ELEMENTS: return a cursor and the next excerpt of a list or stream.
 
     The cursor has two positions: where to go on, and the end at the first call.  So
-    pops do not shift the iteration, and pushes do not prolong it.  The first cursor is
-    0, or two indexes as ``first:last``.
+    pops do not shift the walk, and pushes do not prolong it.  The first cursor is 0, or
+    two indexes as ``first:last``.
     """
     key, kinds = args.key(), {b"LIST": ValueKind.LIST, b"STREAM": STREAM}
     kind, cursor = kinds.get(args.take().upper()), args.take()

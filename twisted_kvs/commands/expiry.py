@@ -25,10 +25,7 @@ class TimeUnit(NamedTuple):
     from_now: bool
 
     def zero_us(self, keyspace: Keyspace) -> int:
-        """
-        Return the time, in microseconds, from which a TTL argument counts: now for a
-        relative one such as EX, the epoch (0) for an absolute one such as EXAT.
-        """
+        """Return the origin of a TTL argument: now if relative, else the epoch."""
         return keyspace.wall_us if self.from_now else 0
 
 

@@ -20,8 +20,7 @@ _LONG_DOUBLE_MAX = Decimal("1.1897e4932")
 _PLACES = Decimal("1e-17")
 _USUAL = re.compile(rb"[-0-9.,]*").fullmatch
 _USUAL_BYTES_MAX = 100
-"""Limit for the length of a sorted-set score that is parsed by the fast JSON decoder.
-A number this short without an exponent always fits a double."""
+"""The longest score for the fast parser.  Without an exponent, it fits a double."""
 # Ten times as fast as ``float`` for a score with all of its digits.
 _from_json = msgspec.json.Decoder(list[float]).decode
 

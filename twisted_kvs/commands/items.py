@@ -96,10 +96,7 @@ def scan(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
 def sample(
     keyspace: Keyspace, args: Args, names: list[bytes], count: int
 ) -> list[bytes]:
-    """
-    Return ``count`` different random hash fields or set members; all if there are
-    fewer.
-    """
+    """Return ``count`` different random names, or all if there are fewer."""
     drawn = max(min(count, len(names) - count), 0)
     args.meter.charge(2 * ITEM_US * drawn)
     chosen = keyspace.rng.sample(names, drawn)

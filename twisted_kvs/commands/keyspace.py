@@ -57,7 +57,7 @@ from .store_view import Edit, Held, StoreView
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 _ABSENT = "-"
-"""The prefix of WATCH's fingerprint of a key's versions if the key has no value."""
+"""The prefix of the WATCH fingerprint of a key that has no value."""
 _DECODED_PER_US, _ENCODED_PER_US = 8, 32
 """The items of a CRDT that are decoded, or encoded, in a microsecond."""
 _COUNTED_US = 6
@@ -149,7 +149,7 @@ class Keyspace:
         return None if held is None else held.expires
 
     def kind(self, key: str) -> ValueKind | None:
-        """Return the type of a key's value, such as hash; None if it has none."""
+        """Return the type of a key's value; None if it has none."""
         self._read(key)
         if draft := self._drafts.get(key):
             return draft.state.kind if draft.state.items else None
@@ -263,22 +263,17 @@ class Keyspace:
 
     @property
     def rows(self) -> RowBuffer:
-        """
-        The buffer through which these commands read and change rows, the internal keys
-        that hold the elements of long lists and streams.
-        """
+        """The rows of lists and streams, with the changes of this step."""
         if self._rows is None:
             self._rows = RowBuffer(self._store_view, self._earlier, self.meter)
         return self._rows
 
     def sequence(self, key: str, kind: ValueKind) -> SequenceView:
-        """Open a Redis list or stream to read it; a change of it voids the handle."""
+        """Open a list or stream to read it; a change of it voids the handle."""
         return SequenceView(key, self.items(key, kind), self.rows)
 
     def changing(self, key: str, kind: ValueKind) -> SequenceDraft:
-        """
-        Open a Redis list or stream to change it; this voids earlier handles on it.
-        """
+        """Open a list or stream to change it; this voids earlier handles on it."""
         is_scripted = self.scripts.since_s is not None
         self.meter.charge_overhead(_SCRIPTED_LIST_US if is_scripted else _LIST_US)
         return SequenceDraft(key, self.draft(key, kind), self.rows)
@@ -350,14 +345,11 @@ class Keyspace:
         return draft
 
     def fill(self, draft: Draft, items: Items) -> None:
-        """Write fields or members into a CRDT value; charge the meter."""
+        """Write items into a draft, and charge the meter."""
         draft.put(items, self._count_writes(draft, items))
 
     def _count_writes(self, draft: Draft, items: Items) -> list[bytes]:
-        """
-        Charge the meter for writing fields or members into a CRDT; return
-        the names of those with a history to overwrite, such as increments or removals.
-        """
+        """Charge the writing of items; return those with a history to overwrite."""
         counted = draft.state.with_cells(items)
         self.meter.charge(ITEM_US * len(items) + _COUNTED_US * len(counted))
         return counted
@@ -421,10 +413,7 @@ class Keyspace:
         return self._edits.get(key) or self._earlier.get(key)
 
     def _kept_ts(self, key: str) -> int | None:
-        """
-        Return the write timestamp that a key's value keeps when only its TTL changes,
-        as by EXPIRE; None if this request has written a new value to the key.
-        """
+        """Return the timestamp that a TTL change keeps; None if the value is new."""
         if edit := self._edit(key):
             return edit.renewed_ts
         version = self._version(key)
@@ -452,7 +441,7 @@ class Keyspace:
 def run_command(
     command: Command[Keyspace, Reply], keyspace: Keyspace, args: Args
 ) -> Reply:
-    """Run a command of a step or script; an error that Redis has too is its reply."""
+    """Run a command of a step or script; a ``RedisError`` becomes its reply."""
     keyspace.access.check_command(command)
     if keyspace.uses is not None:
         keyspace.uses.begin(command)

@@ -23,10 +23,7 @@ def checked(args: Args, content: bytes) -> bytes:
 
 
 def grown(sequence: SequenceView, count: int) -> int:
-    """
-    Return the length that a list or stream would have with ``count`` more elements;
-    raise ``TooLarge`` if that exceeds the limit.
-    """
+    """Return the length after adding elements; raise ``TooLarge`` above the limit."""
     if (length := len(sequence) + count) > LENGTH_MAX:
         raise TooLarge(f"the limit for the length of a list or stream is {LENGTH_MAX}")
     return length
@@ -51,8 +48,7 @@ def length(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
 
 def span(first: int, last: int, size: int) -> range:
     """
-    Convert an inclusive start and stop, as of LRANGE, to a range of list indexes;
-    negative ones count from the end.
+    Return the indexes from ``first`` to ``last``; negative ones count from the end.
     """
     start = min(max(first + size, 0) if first < 0 else first, size)
     return range(start, max(start, min((last + size if last < 0 else last) + 1, size)))

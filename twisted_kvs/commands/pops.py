@@ -29,8 +29,7 @@ ZSET = ValueKind.ZSET
 NO_ARRAY = Shaped(Shape.MISSING, [])
 _ENDS = b"LEFT", b"RIGHT"
 _RESTORED_MAX = 250
-"""The elements of an unanswered pop are pushed back into their list this many at a
-time.  So many of any size fit into the limit for one push."""
+"""This many elements of any size are within the limit for the work of one push."""
 
 
 def timeout_at(words: Sequence[bytes], at: int) -> float:
@@ -131,9 +130,8 @@ def _take_first(
     count: int,
 ) -> tuple[bytes, list[Reply]] | None:
     """
-    For BLPOP, LMPOP and the like: pop up to ``count`` elements from the first of
-    ``keys`` that has any.  Return that key's name and the elements (members with their
-    scores); None if there are none, or other blocked clients are ahead.
+    Pop from the first key that has elements; return its name and what was taken.  None
+    if no key has any, or other blocked clients are ahead.
     """
     kind, left = end
     for key in keys:
@@ -177,22 +175,14 @@ def serve(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def confirm(keyspace: Keyspace, args: Args) -> Reply:
-    """
-    KVS.CONFIRM: delete the receipts (stored copies of popped elements) of pops whose
-    replies were sent.  Only nodes send this command.
-    """
+    """KVS.CONFIRM: seal the receipts of pops whose replies were sent."""
     for key in args.rest():
         keyspace.rows.seal(key.decode())
     return OK
 
 
 def restore(keyspace: Keyspace, args: Args) -> Reply:
-    """
-    KVS.RESTORE: put back the elements of a pop whose reply was lost, from its receipt
-    (their stored copy); return how many are back.
-
-    Only nodes send this command.
-    """
+    """KVS.RESTORE: undo the pop of a receipt; return how many elements are back."""
     name = args.take().decode()
     values = keyspace.rows.values(name)
     if not values:
@@ -223,10 +213,7 @@ def restore(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def _take_back(keyspace: Keyspace, key: str, position: bytes) -> bool:
-    """
-    To undo a BLMOVE, remove its element from the destination list; return False if the
-    element is no longer there.
-    """
+    """Remove a moved element from its new list; return False if it is gone."""
     if keyspace.kind(key) is not LIST:
         return False
     sequence = keyspace.changing(key, LIST)

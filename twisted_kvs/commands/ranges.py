@@ -26,8 +26,7 @@ _NO_BOUND = "ERR min or max is not a float"
 Chooser: TypeAlias = Callable[[Args, Ranking], Sequence[int]]
 """A function that returns the ranks of the members in a range of a sorted set."""
 Test: TypeAlias = Callable[[Any], bool]
-"""A predicate for one bound of a sorted-set range, as in ZRANGE: whether a member's
-score or name lies on the inner side of that bound."""
+"""A predicate for one bound of a range: whether a score or a name is inside it."""
 
 
 class By(enum.Enum):

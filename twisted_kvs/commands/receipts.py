@@ -22,37 +22,25 @@ from .store_view import StoreView
 
 
 class Receipt(msgspec.Struct, array_like=True, gc=False):
-    """
-    A stored copy of the elements popped from one end of a list, or from a sorted set.
-    The primary puts them back if the client never gets the reply.
-    """
+    """What pops have taken from one end of a list, or from a sorted set."""
 
     contents: list[bytes]
-    """The list elements or sorted-set members that a pop has removed, in the order in
-    which it took them; kept to undo the pop."""
+    """The elements or members, in the order in which they were popped."""
     left: bool = False
     scores: list[bytes] = []
-    """The score of each member that was popped from a sorted set, kept to undo the pop;
-    empty for a pop from a list."""
+    """The score of each member; empty for a list."""
     moved: tuple[str, bytes] | None = None
-    """For BLMOVE: the destination list and the element's position there, so that the
-    move can be undone if its reply is lost.  None for a plain pop."""
+    """For BLMOVE: the list to which the element has gone, and its position there."""
     expires: int = 0
-    """The expiry time of the list or sorted set at the time of a pop.  If the pop has
-    emptied the key, and is undone because its reply was lost, the key gets this expiry
-    time again."""
+    """When the key was to expire; it gets this time again if the pop has emptied it."""
     origin: str = ""
-    """The node to which the client of a pop (LPOP or the like) is connected.  It tells
-    the primary when it has sent the reply, so that the pop is not undone."""
+    """The client's node."""
     repeatable: bool = False
-    """Whether the pop came with an ``Idempotency-Key``, so that the client's retry may
-    still fetch the popped elements."""
+    """Whether a retry with the client's ``Idempotency-Key`` may fetch the elements."""
 
     @property
     def kind(self) -> ValueKind:
-        """
-        The type of the value from which the elements were popped: list or sorted set.
-        """
+        """The type of the key that was popped."""
         return ValueKind.ZSET if self.scores else ValueKind.LIST
 
 
@@ -60,10 +48,7 @@ unpack_receipt = msgspec.msgpack.Decoder(Receipt).decode
 
 
 class MustLeaveSite(Exception):
-    """
-    A Redis command is about to pop elements, which only the primary of the whole
-    cluster may do, so the client's node must resend it there.
-    """
+    """A command is about to pop, and this node is not the primary of the cluster."""
 
 
 class Pops(msgspec.Struct, gc=False):

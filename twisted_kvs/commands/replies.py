@@ -53,8 +53,7 @@ class Shape(enum.IntEnum):
     PAIRS = 2
     """A flat list of pairs, such as members and scores; RESP3 nests each pair."""
     MISSING = 3
-    """The RESP null array, with which BLPOP times out, for example.  Unlike
-    ``NoArray``, this form can be sent between nodes."""
+    """The null array; unlike ``NoArray``, it can be sent between nodes."""
     # Only scripts return the shapes below.
     MAP = 4
     """A RESP3 map with keys of any type, as a flat list: key, value, and so on."""
@@ -66,13 +65,11 @@ class Shape(enum.IntEnum):
     STREAMS = 8
     """The reply of XREAD, as a flat list: key, entries, and so on."""
     WAITING = 9
-    """The primary's answer to another node that a blocking command such as BLPOP has no
-    reply yet.  Its items, if any, are the arguments with which that node resends the
-    command from now on."""
+    """No reply yet: the command is blocked.  Its items, if any, are its new
+    arguments."""
     POPPED = 10
-    """Wraps the replies of commands that have popped elements, on their way to the
-    client's node, which must confirm their delivery.  Its items are the keys of the
-    receipts (stored copies of the popped elements), then the replies."""
+    """How ``Popped`` travels between nodes: the keys of its receipts, then its
+    replies."""
 
 
 class Shaped:
@@ -117,7 +114,7 @@ OK = Status("OK")
 
 
 class Popped(list[Reply]):
-    """The replies of a command or transaction whose pops must be confirmed (R43)."""
+    """The replies of a step whose pops must be confirmed (R43)."""
 
     receipts: list[str]
 

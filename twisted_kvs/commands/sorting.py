@@ -26,12 +26,9 @@ _SORT_US, _LOOKUP_US = 3, 1
 
 @dataclass(slots=True)
 class _SortOptions:
-    """The options of one SORT."""
-
     by: bytes | None = None
     sorts: bool = True
-    """Whether SORT reorders the elements; False after a BY pattern without ``*``, such
-    as ``BY nosort``."""
+    """False after a BY without ``*``: the elements keep their order."""
     alpha: bool = False
     descending: bool = False
     offset: int = 0

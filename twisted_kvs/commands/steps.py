@@ -31,25 +31,20 @@ from .table import KEY_COMMANDS, NODE_COMMANDS, SORTED, UNNAMED
 from .waiting import STILL_WAITING, WaitingRoom, WouldBlock
 
 IN_PARTS = 0
-"""The outcome that tells the client's node to run a step in parts."""
+"""The outcome of a step that must run in parts.  Peers know it by this number."""
 LEAVE_SITE = 1
-"""The outcome code that tells the client's node to resend a command or transaction to
-the primary of the whole cluster, because it would pop elements (R43)."""
+"""The outcome of a step that would pop, and must run at the cluster's primary (R43)."""
 _WITH_MERGES = {Needs.MERGES, Needs.WRITES}, {Needs.MERGES, Needs.READS}
 
 
 class StepPlan(Struct, frozen=True):
-    """
-    A step (one Redis command or transaction), with the keys that it names and the kind
-    of store access that it needs; these decide which node runs it.
-    """
+    """A step, with the keys and needs that route it."""
 
     step: Step
     keys: list[str]
     needs: Needs
     uses_others: bool = False
-    """Whether the Redis command or transaction may use keys that its arguments do not
-    name, as a Lua script or SORT does."""
+    """Whether the step may use keys that it does not name, as a Lua script does."""
 
 
 def plan(
@@ -60,7 +55,7 @@ def plan(
     divisible: bool = False,
 ) -> StepPlan:
     """
-    Build the step (atomic unit) for one Redis command or one MULTI transaction.
+    Build the step for one command or one transaction.
 
     :param watched: the WATCH fingerprint of each watched key.
     :param divisible: whether the caller can run its one command in parts.  The step is
@@ -107,7 +102,7 @@ def run_steps(
     steps: Iterable[Step], store_view: StoreView, goes_on: Callable[[], bool]
 ) -> tuple[list[bytes], dict[str, Edit]]:
     """
-    Run steps (Redis commands or transactions) in order, until a budget is used up.
+    Run the steps of a request in order, until its time or ``REQUEST_US`` is used up.
 
     At least the first step runs.  At the primary, the blocked commands that a step has
     made ready run right after it (R44).
@@ -145,29 +140,22 @@ def run_steps(
 
 
 class _Request(Struct):
-    """
-    The running state of one request with Redis commands or transactions: their buffered
-    writes, and how much of the work budget they have used.
-    """
+    """The steps of one request while they run, with their writes and their work."""
 
     store_view: StoreView
     goes_on: Callable[[], bool]
     edits: dict[str, Edit]
     us: float = 0.0
-    """The work of the steps beyond their overhead, which ``goes_on`` limits."""
+    """The work of the steps, without their overhead: only ``goes_on`` limits that."""
     may_refuse: bool = False
-    """Whether a Redis command or transaction of this request has already run.  Only
-    then may one that writes too many further keys be left to the next request, so each
-    request makes progress."""
+    """Whether a step has run.  Only then may one that writes too many further keys be
+    left to the next request, so each request makes progress."""
 
     def has_room(self) -> bool:
         return self.us <= REQUEST_US and self.goes_on()
 
     def run(self, step: Step) -> bytes:
-        """
-        Run one Redis command or transaction, buffer its writes, and return its encoded
-        outcome.
-        """
+        """Run one step, keep its writes, and return its packed outcome."""
         edits, room = self.edits, self.store_view.room
         keyspace = Keyspace(
             self.store_view, edits, step.token, divisible=step.divisible, wait=step.wait
@@ -191,8 +179,7 @@ class _Request(Struct):
 
     def try_blocking(self, step: Step, room: WaitingRoom | None) -> bytes:
         """
-        Run a blocking command such as BLPOP, which its client's node resends while it
-        waits; return its encoded outcome, or queue it if it finds nothing.
+        Run one try of a blocking command, and queue the command if it finds nothing.
         """
         wait = step.wait
         assert wait is not None
@@ -208,10 +195,7 @@ class _Request(Struct):
         return outcome
 
     def serve(self, room: WaitingRoom) -> None:
-        """
-        Retry the waiting commands (BLPOP and the like) whose keys were written.  Those
-        for which this request has no work budget left stay queued for the next one.
-        """
+        """Run the blocked commands of the keys that were written, within the budget."""
         while room.ready:
             key = next(iter(room.ready))
             del room.ready[key]
@@ -232,10 +216,7 @@ class _Request(Struct):
 def _finish(
     step: Step, keyspace: Keyspace, replies: list[Reply] | None
 ) -> tuple[Reply, dict[str, Edit]]:
-    """
-    Return the outcome and the writes of a command or transaction that has run.  Both
-    include its receipts, the records by which unanswered pops are undone.
-    """
+    """Return the outcome of a step and its writes, with the receipts of its pops."""
     if step.whole and replies and isinstance(replies[-1], KVSError):
         return replies, {}
     edits = keyspace.finish(step.value_bytes_max)

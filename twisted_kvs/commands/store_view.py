@@ -35,37 +35,30 @@ class Held(NamedTuple):
 
 
 class Edit(Struct, frozen=True):
-    """The buffered write of Redis commands to one key: a new value, or a delete."""
+    """The buffered write to one key: a new value, or a delete."""
 
     held: Held | None
-    """The key's new value with its expiry time; None deletes the key."""
+    """None deletes the key."""
     changes: bool = True
-    """Whether this buffered write changes the key, as WATCH sees it: False for a delete
-    that has found no value."""
+    """False for a delete that has found no value."""
     renewed_ts: int | None = None
-    """For a write that changes only a key's TTL, such as EXPIRE: the original write
-    timestamp, which the value keeps.  None for a new value (R31)."""
+    """If only the TTL has changed: the timestamp that the value keeps (R31)."""
     merged: bool = False
     """Whether the new value is a CRDT state derived from the stored one (R33)."""
 
 
 SEALED = Edit(None, renewed_ts=SEAL_TS)
-"""The buffered write that deletes a key by a seal: a tombstone that loses against every
-concurrent write (R9)."""
+"""Removes a key by a seal, which loses against every concurrent write (R9)."""
 
 
 class Lua(Protocol):
     """The interface of the Lua interpreter; ``lua/process.py`` implements it."""
 
     spent_s: float
-    """The CPU seconds that Lua scripts and the Redis commands that they call have used
-    on this node, less any extensions; the clock for the scripts' time limit."""
+    """The CPU time of all scripts and their commands so far, less the extensions."""
 
     def extend(self, seconds: float) -> None:
-        """
-        Extend the CPU time limit of the running Lua script, by setting back the clock
-        that it is checked against (``spent_s``).
-        """
+        """Give the running script more CPU time, by taking it off ``spent_s``."""
 
     def run(
         self,
@@ -87,62 +80,45 @@ class Lua(Protocol):
 
 @dataclass(slots=True)
 class StoreView:
-    """
-    All that one request's Redis commands get from their node: read access to the stored
-    keys, the time, the Lua interpreter, and facts about the cluster.
-    """
+    """What the steps of one request get from their node."""
 
     siblings: Callable[[str], Antichain]
     wall_us: int
     rng: random.Random
     lua: Lua
     may_renew: Callable[[Version], bool] = lambda version: True
-    """
-    Returns whether this node may change the TTL of a stored version.  It may not if it
-    could have missed a delete whose tombstone is already compacted: the rewrite would
-    bring the deleted value back (R31).
-    """
+    """Whether this node may change the TTL of a version.  It may not if it could have
+    missed a delete whose tombstone is compacted: the value would return (R31)."""
     editor: CrdtEditor | None = None
-    """Opens stored CRDT values, such as hashes, so that Redis commands can change them;
-    None if the request has only read-only commands."""
+    """Opens CRDTs for changes; None if the commands are read-only."""
     listed: Callable[[str], Iterable[tuple[str, Antichain]]] = lambda first: ()
-    """Lists the stored keys from a given key on, without their values; it finds the
-    internal keys (rows) that hold a list's elements."""
+    """Lists keys, such as rows, from a given one on, without values."""
     holds: Callable[[str], bool] | None = None
-    """Whether a key belongs to this node's group (shard); None: every key does."""
+    """Whether a key belongs to this node's group; None: every key does."""
     search: Callable[[str, KeyFilter], Iterable[tuple[str, Antichain]]] = lambda *_: ()
-    """Yields the keys with a prefix that a filter chooses, with their siblings; for
-    KEYS and SCAN in Lua scripts."""
+    """Yields the keys with a prefix that a filter chooses; for KEYS and SCAN in
+    scripts."""
     decoded: DecodedValues = field(default_factory=DecodedValues)
-    """The node's cache of decoded hashes, sets and sorted sets, which saves Redis
-    commands from decoding the same stored value again."""
+    """The node's cache of decoded collections."""
     may_block: Callable[[], bool] = lambda: True
-    """Returns whether a long transaction or script may block this node now, because the
-    peers were warned; if not, it warns them (``KeepAlive.may_block``)."""
+    """Whether a long step may run now; if not, it warns the peers.  See
+    ``KeepAlive.may_block``."""
     is_repeat: bool = False
-    """Whether the request's Redis commands were sent before to a replica that did not
-    answer, and may have executed them; if so, INCR and the like must not run again."""
+    """Whether this is a retry of commands that another replica may have executed."""
     is_stable: Callable[[str], bool] = lambda key: False
-    """Returns whether every member has the versions of a list's key.  Then no element
-    that is missing here can still be on its way by replication."""
+    """Whether every member has the versions of a key, so no row of it is under way."""
     lacks_rows: bool = False
-    """Set when a command has left out list or stream elements because their contents
-    have not been replicated to this node yet (R42)."""
+    """Set when a command has left out elements whose rows have not arrived (R42)."""
     origin: str = ""
-    """The node to which the clients of this request's Redis commands are connected.  It
-    confirms that they have got the elements that they popped (R43)."""
+    """The node to which the clients are connected; it confirms their pops (R43)."""
     repeatable: bool = False
-    """Whether the client has sent the Redis commands with an ``Idempotency-Key``, so
-    that its retry may still fetch the elements that they have popped."""
+    """Whether the request has a client's ``Idempotency-Key``."""
     room: WaitingRoom | None = None
-    """The queue of clients blocked in BLPOP or the like; None unless this node is the
-    cluster's primary (R44)."""
+    """The blocked commands; None unless this node is the cluster's primary (R44)."""
     refusal: CapReached | None = None
-    """The error to raise for commands that add data; None unless the node has reached
-    the cap on its data size (R45)."""
+    """The error for commands that add data, if the node is at its cap (R45)."""
     reads: RecentReads | None = None
     """Records which keys the commands read; None unless the node evicts by LRU."""
     converted: Converted = ()
-    """The large string values in a request's SET and similar commands, each paired with
-    its stored encoding.  The node encodes them beforehand in pieces, so that the
-    commands do not block it for that."""
+    """The large strings of the steps, which the node has encoded beforehand in pieces,
+    so that a step does not block it for that."""

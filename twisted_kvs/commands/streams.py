@@ -36,10 +36,7 @@ _ENTRY_US = 2
 
 
 def parse_id(raw: bytes, sequence_number: int = 0) -> int:
-    """
-    Parse the id of a stream entry, ``ms-seq``, to one number.  If ``-seq`` is missing,
-    ``sequence_number`` is used for it.
-    """
+    """Parse ``ms-seq``, or ``ms`` alone, which gets ``sequence_number``."""
     if match := _ID.fullmatch(raw):
         ms, number = int(match[1]), int(match[2] or sequence_number)
         if max(ms, number) <= _PART_MAX:
@@ -53,10 +50,7 @@ def id_text(entry_id: int) -> bytes:
 
 
 def id_at(position: bytes) -> int:
-    """
-    Return the id of a stream entry, given its position: the sort key under which it is
-    stored, which begins with the id.
-    """
+    """Return the id of the stream entry at a position."""
     return int.from_bytes(position[:ID_BYTES])
 
 

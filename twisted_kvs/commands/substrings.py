@@ -20,25 +20,17 @@ _EMPTY = Held(b'""')
 
 
 class StringParts:
-    """
-    A Redis string value, opened for a command that works on parts of it, such as
-    GETRANGE or SETBIT.  It is a snapshot, so it allows only one ``write``.
-    """
+    """The string of a key, opened to read parts of it, or to change it once."""
 
     def __init__(self, keyspace: Keyspace, key: str) -> None:
-        """
-        Open the string value of a key.
-
-        :raises RedisError: if the key has a value of another type.
-        """
+        """:raises RedisError: if the key has a value of another type."""
         held = keyspace.get(key)
         self._keyspace, self._key, self._held = keyspace, key, held or _EMPTY
         self.exists = held is not None
         if not is_binary(self._held.value):
             keyspace.meter.charge(len(self._held.value) // _CONVERTED_PER_US)
         self.content = content_view(self._held.value)
-        """The bytes of the Redis string value, as a client sees them; empty if the key
-        does not exist."""
+        """The bytes of the string; empty if the key has no value."""
 
     def write(self, offset: int, part: bytes | bytearray, bytes_max: int) -> int:
         """
@@ -64,8 +56,7 @@ class StringParts:
 
 def span(first: int, last: int, length: int) -> range:
     """
-    Return the range of a string's offsets from ``first`` to ``last``, inclusive;
-    negative ones count from the end.
+    Return the offsets from ``first`` to ``last``; negative ones count from the end.
     """
     first, last = (max(at + length, 0) if at < 0 else at for at in (first, last))
     return range(first, min(last + 1, length))

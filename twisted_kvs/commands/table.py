@@ -106,10 +106,7 @@ def _pops(
     keys: KeyPlaces = ONE,
     **given: object,
 ) -> _Entry:
-    """
-    Return the command-table entry of a Redis pop or move, such as LPOP or BLMOVE; the
-    command is a blocking one if its name begins with b.
-    """
+    """Return the table entry of a pop or move; it blocks if its name begins with b."""
     timeout = partial(pops.timeout_at, at=0 if keys is AFTER_TIMEOUT else -1)
     entry = Command(name, arity, partial(run, **given), PUT, keys, DECISION) | AT_CAP
     return entry._replace(timeout=timeout) if name.startswith("b") else entry

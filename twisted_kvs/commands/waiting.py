@@ -2,7 +2,8 @@
 The primary's queue of blocked Redis clients, those of all nodes (R44).
 
 The primary keeps each blocking command that has found nothing, and runs it again right
-after a command has written one of its keys.
+after a command has written one of its keys.  The client's node sends the command again
+and again while it waits; each time is a *try*.
 """
 
 from __future__ import annotations
@@ -20,26 +21,18 @@ from .replies import Shape, Shaped, pack_reply
 
 STILL_WAITING = pack_reply(Shaped(Shape.WAITING, []))
 SERVED_S = 10.0
-"""Minimum seconds for which the primary remembers that it has served a blocked client,
-so that a late resend of the command is not run as a new one."""
+"""For at least this long, a late try of a served command does not run as a new one."""
 _JITTER_S = 0.02
-"""Tolerance for network delay, in seconds: a client blocked in BLPOP or the like moves
-ahead in the queue of waiters only if its resent command shows that it has waited this
-much longer than recorded."""
+"""A blocked command moves up only if a try shows that it is older by this much, which
+is more than the jitter of the network."""
 
 
 class WouldBlock(Exception):
-    """
-    Raised by a blocking Redis command such as BLPOP that has found nothing, so that the
-    primary queues it until one of ``keys`` is written.
-    """
+    """A blocking command has found nothing, and waits for a write of ``keys``."""
 
     def __init__(self, keys: list[str], words: list[bytes] | None = None) -> None:
         """
-        Record the keys for whose next write a command such as BLPOP or XREAD must wait.
-
-        :param words: the command's arguments from now on, if they change, as when XREAD
-            replaces ``$`` by an id.
+        :param words: the arguments from now on, if they change, as ``$`` of XREAD does.
         """
         self.keys, self.words = keys, words
 
@@ -53,8 +46,7 @@ class Waiter:
     keys: list[str]
     since: float
     until: float
-    """The time at which the primary drops this blocked command, unless the client's
-    node has renewed it by sending it again."""
+    """When the command is dropped, unless the client's node has sent it again."""
 
 
 class WaitingRoom:
@@ -65,24 +57,17 @@ class WaitingRoom:
         self._waiters: dict[Ticket, Waiter] = {}
         self._queues: dict[str, list[Waiter]] = {}
         self._outcomes: dict[Ticket, tuple[float, bytes]] = {}
-        """For each blocked command that was served: until when the primary remembers
-        that, and the answer that it gives if the command is sent again."""
+        """For each served command: until when a try is answered, and with what."""
         self.ready: dict[str, None] = {}
         """The keys that were written since their blocked commands have last run."""
         self.served: list[tuple[Ticket, bytes]] = []
-        """The encoded replies of the waiting commands (BLPOP and the like) that the
-        current write request has unblocked; they go to the clients when its writes are
-        durable."""
+        """The outcomes to send to clients when the current request is durable."""
 
     def __len__(self) -> int:
         return len(self._waiters)
 
     def enter(self, step: Step, blocked: WouldBlock) -> bytes:
-        """
-        Queue a command such as BLPOP that has found nothing, or extend its lease if it
-        is queued already.  Return the encoded answer that tells the client's node to
-        keep waiting.
-        """
+        """Queue a blocked command, or renew its place; return its packed outcome."""
         wait, now = step.wait, self._now()
         assert wait is not None
         known = self._waiters.get(wait.ticket)
@@ -106,7 +91,7 @@ class WaitingRoom:
         return pack_reply(Shaped(Shape.WAITING, [*(blocked.words or ())]))
 
     def leave(self, ticket: Ticket) -> None:
-        """Remove a blocked command from the wait queues of its keys, if it is there."""
+        """Take a command out of the queues, if it is there."""
         waiter = self._waiters.pop(ticket, None)
         if waiter is not None:
             for key in waiter.keys:
@@ -116,8 +101,7 @@ class WaitingRoom:
 
     def written(self, keys: Iterable[str] | None) -> None:
         """
-        Note that keys were written, so that the commands blocked on them run again;
-        None means all keys.
+        Note that keys were written, so that their blocked commands run; None: all keys.
         """
         queues = self._queues
         waited = queues if keys is None else filter(queues.__contains__, keys)
@@ -125,11 +109,11 @@ class WaitingRoom:
 
     def defers(self, key: str, wait: Wait) -> bool:
         """
-        Return whether a blocking pop must queue although its key has elements, because
-        other blocked commands are ahead of it.  The key's queue is then served next.
+        Return whether a try must queue although its key has elements, because other
+        commands are ahead of it.  The key is then served next.
 
-        A key can have both elements and waiting commands while another node's push is
-        not yet committed, or when a request had no time to serve them all.
+        That happens while another node's push is not yet committed, and when a request
+        had no time to serve all commands.
         """
         known = self._waiters.get(wait.ticket)
         # The queued copy of a command runs only when it is that command's turn.
@@ -147,8 +131,7 @@ class WaitingRoom:
 
     def serve(self, waiter: Waiter, outcome: bytes) -> None:
         """
-        Dequeue a blocked command that has now run, and keep its outcome for delivery to
-        its client.
+        End the wait of a command that has run, and keep its outcome for its client.
         """
         self.leave(waiter.ticket)
         self._outcomes[waiter.ticket] = (
@@ -158,33 +141,23 @@ class WaitingRoom:
         self.served.append((waiter.ticket, outcome))
 
     def outcome(self, ticket: Ticket) -> bytes | None:
-        """
-        Return the remembered answer for a command such as BLPOP that the client's node
-        resends although the primary has already run it; None if it has not run.
-        """
+        """Return the answer to a try of a command that was served; else None."""
         return self._outcomes.get(ticket, (0, None))[1]
 
     def delivered(self, ticket: Ticket) -> None:
         """
-        Drop the outcome of a blocked command once the client's node has received it; a
-        late resend of the command still does not run.
+        Free an outcome that the client's node has got; a late try still does not run.
         """
         self._outcomes[ticket] = self._now() + SERVED_S, STILL_WAITING
 
     def revoke(self, is_void: Callable[[Ticket], bool]) -> None:
-        """
-        Drop undelivered outcomes of blocked commands for which ``is_void`` holds, so
-        that these commands run anew when their nodes resend them.
-        """
+        """Drop undelivered outcomes, so that the next tries run these commands anew."""
         for ticket, (_, outcome) in list(self._outcomes.items()):
             if outcome is not STILL_WAITING and is_void(ticket):
                 del self._outcomes[ticket]
 
     def expire(self, is_gone: Callable[[Ticket], bool]) -> None:
-        """
-        Drop the blocked commands that their clients' nodes have not resent in time, or
-        whose node is gone.
-        """
+        """Drop the commands that were not renewed in time, or whose node is gone."""
         now = self._now()
         for ticket, waiter in list(self._waiters.items()):
             if waiter.until < now or is_gone(ticket):

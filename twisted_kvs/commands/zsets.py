@@ -43,10 +43,7 @@ def zadd(keyspace: Keyspace, args: Args) -> Reply:
 def _allowed(
     draft: Draft, given: Iterable[tuple[bytes, float]], flags: set[bytes]
 ) -> tuple[dict[bytes, float], int]:
-    """
-    Filter the scores given to ZADD by its options NX, XX, GT and LT.  Return the scores
-    to write, and how many of them add or change a member (the reply with option CH).
-    """
+    """Apply NX, XX, GT and LT of ZADD; return the scores to write, and the CH count."""
     written: dict[bytes, float] = {}
     changed, items = 0, draft.state.items
     for name, new in given:

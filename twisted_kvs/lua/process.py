@@ -39,8 +39,7 @@ WAIT_S = 2
 """Wall-clock limit for a script, in case the Lua process gets no CPU time."""
 MESSAGE_BYTES_MAX = 8 * 2**20
 """
-Limit for the bytes of a Lua script's result, or of one command that it calls; passing
-this many between the processes takes about 20 ms.
+Limit for a script's result or one of its commands; passing it on takes about 20 ms.
 """
 LOGGED_BYTES_MAX = 1024
 _FIRST_BYTES = 400
@@ -129,8 +128,8 @@ class LuaProcess:
     def __init__(self, settings: Settings) -> None:
         self._enabled, self._cpu_s = settings.redis_scripts, settings.script_cpu_s
         self.spent_s = 0.0
-        """The total CPU time of all Lua scripts so far, with their Redis commands; a
-        script's CPU limit applies to the growth of this number."""
+        """The CPU time of all scripts and their commands so far, less the
+        extensions."""
         self._child: _Child | None = None
 
     def close(self) -> None:
@@ -145,10 +144,7 @@ class LuaProcess:
             raise BadRequest("scripts are turned off by the setting KVS_REDIS_SCRIPTS")
 
     def extend(self, seconds: float) -> None:
-        """
-        Give the running Lua script more CPU time, by subtracting ``seconds`` from the
-        time that counts as used.
-        """
+        """Give the running script more CPU time, by taking it off ``spent_s``."""
         self.spent_s -= seconds
 
     def compile(self, source: bytes) -> bytes:
@@ -185,11 +181,11 @@ class LuaProcess:
         pause: Callable[[], Awaitable[None]],
     ) -> object:
         """
-        Run a Lua script whose Redis commands are asynchronous, so that the node serves
-        other clients between them.  Use a new instance, and close it afterwards.
+        Run a script whose commands may wait, while the node serves other clients.  Use
+        a new instance, and close it afterwards.
 
         :param pause: waits until the script may block the node again, which it does for
-            at most the configured CPU limit.
+            at most ``KVS_SCRIPT_CPU_S``.
         """
         self._start()
         message = ["run", *script]

@@ -17,11 +17,8 @@ from twisted_kvs.core.databases import beginnings, database_and_name
 from twisted_kvs.core.messages.requests import Needs
 
 _COMPARED_PER_KEY = 4000
-"""
-For the limit on the keys that KEYS or SCAN examines in a script, this many byte
-comparisons count as one key.  At worst, each byte of a key is compared with each byte
-of the pattern after its first star.
-"""
+"""This many comparisons of bytes count as one examined key.  At worst, each byte of a
+key is compared with each byte of the pattern after its first star."""
 
 
 def _ping(keyspace: Keyspace, args: Args) -> Reply:

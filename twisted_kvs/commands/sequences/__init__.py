@@ -1,4 +1,6 @@
 """
-Redis lists and streams of any length.  Their elements are stored in rows: internal keys
-that each hold a few elements (R42).
+Lists and streams of any length, stored in rows (R42).
+
+The *position* of an element is its sort key.  ``core/crdt/lanes.py`` defines *lanes*
+and *runs*.
 """

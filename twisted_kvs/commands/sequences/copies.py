@@ -1,6 +1,5 @@
 """
-Converts a list or stream to and from one value that holds all its elements, as RENAME,
-COPY and MOVE pass it to another key.
+Lists and streams as whole values without rows, as RENAME, COPY and MOVE pass them.
 """
 
 from __future__ import annotations
@@ -15,10 +14,7 @@ _COPY_US = 1.5
 
 
 def copy_out(sequence: SequenceView) -> Items:
-    """
-    Return all elements of a list or stream as the items of one self-contained value, to
-    copy them to another key.
-    """
+    """Return the items of a value that holds all elements itself."""
     sequence.charge(_COPY_US * len(sequence))
     items = {INLINE + one.position: one.content for one in sequence.walk()}
     if LAST_ID in sequence.items:
@@ -27,11 +23,7 @@ def copy_out(sequence: SequenceView) -> Items:
 
 
 def copy_in(sequence: SequenceDraft, content: Content) -> None:
-    """
-    Fill an empty list or stream with the elements of a self-contained copy, as
-    ``copy_out`` makes one for RENAME, COPY and MOVE.  An import also appends the
-    further pages of a long list or stream this way.
-    """
+    """Append what ``copy_out`` has returned, or an excerpt of an import."""
     items = content.items
     names = sorted([name for name in items if name[:1] == INLINE])
     if content.kind is ValueKind.LIST:

@@ -1,7 +1,4 @@
-"""
-Buffers rows, the internal keys that hold the elements of long lists and streams, for
-one command, transaction or script.
-"""
+"""The rows of lists and streams as one step sees them."""
 
 from __future__ import annotations
 
@@ -22,12 +19,10 @@ READ_US, WRITE_US, _BYTES_PER_US = 15, 70, 160
 """The cost of reading and of writing a row, and its bytes that are read in a further
 microsecond."""
 SEALS_MAX = 100
-"""Limit for the emptied rows (stored chunks of list elements) that a command deletes
-itself; the background sweeper deletes the others."""
+"""How many emptied rows a step seals itself; the sweeper seals the others."""
 
 Row: TypeAlias = dict[int, tuple[bytes, int, bytes]]
-"""A row, one stored chunk of a list or stream.  It maps each element's number to its
-position in the list, the timestamp of its last LSET, and its content."""
+"""The elements of a row by their numbers: position, stamp of the last LSET, content."""
 _decode = msgspec.msgpack.Decoder(Row).decode
 _TOO_MANY = (
     "this goes through too many elements of a list or stream at once; the limit for "
@@ -37,10 +32,7 @@ _TOO_MANY = (
 
 
 def pack_internal(content: object) -> Edit:
-    """
-    Return the write that stores an internal value: a chunk of list elements (row), or
-    the record of a pop (receipt).
-    """
+    """Return the write that stores the content of a row or a receipt."""
     value = INTERNAL_VALUE + msgspec.msgpack.encode(content)
     if len(value) > VALUE_BYTES_MAX:
         raise TooLarge(
@@ -52,33 +44,24 @@ def pack_internal(content: object) -> Edit:
 
 class RowBuffer:
     """
-    A cache of rows (stored chunks of list or stream elements).  It reads and decodes
-    each row once, and buffers the changed ones until ``finish``.
+    Reads and decodes each row once, and buffers the changed ones until ``finish``.
     """
 
     def __init__(
         self, store_view: StoreView, earlier: Mapping[str, Edit], meter: Meter
     ) -> None:
-        """
-        Create an empty buffer for the stored chunks (rows) of lists and streams.
-
-        :param earlier: the buffered writes of earlier Redis commands of the same
-            request; reads prefer them to the store.
-        """
+        """:param earlier: the buffered writes of earlier steps of the request."""
         self.store_view, self._earlier, self._meter = store_view, earlier, meter
         self._rows: dict[str, Row] = {}
         self._changed: dict[str, Row] = {}
         self.seals_left = SEALS_MAX
 
     def charge(self, us: float) -> None:
-        """Charge work on elements, whose refusal names the limits for lists."""
+        """Charge work on elements; a refusal names the limits for lists."""
         self._meter.charge(us, _TOO_MANY)
 
     def values(self, key: str) -> list[bytes]:
-        """
-        Return the encoded values of all siblings of an internal key: a chunk of list
-        elements (row), or the record of a pop (receipt).
-        """
+        """Return the values of all siblings of a row or receipt, still encoded."""
         if edit := self._earlier.get(key):
             values = [edit.held.value] if edit.held else []
         else:
@@ -91,10 +74,7 @@ class RowBuffer:
         return [value[1:] for value in values]
 
     def read(self, key: str) -> Row:
-        """
-        Return a row (a stored chunk of list elements), merged from its siblings: the
-        union of their elements, in which the last LSET wins.
-        """
+        """Return a row: the union of its siblings, in which the last LSET wins."""
         row = self._rows.get(key)
         if row is None:
             row, *others = [*map(_decode, self.values(key))] or [{}]
@@ -104,28 +84,19 @@ class RowBuffer:
         return row
 
     def change(self, key: str) -> Row:
-        """
-        Return a row (a stored chunk of list elements) for the caller to modify in
-        place; ``finish`` writes it.
-        """
+        """Return a row that the caller modifies in place."""
         if key not in self._changed:
             self.charge(WRITE_US)
             self._changed[key] = self.read(key)
         return self._changed[key]
 
     def seal(self, key: str) -> None:
-        """
-        Delete an internal key, a chunk of list elements (row) or the record of a pop
-        (receipt), so that a concurrent write of it survives (R9).
-        """
+        """Remove a row or receipt; a concurrent write of it survives (R9)."""
         self.seals_left -= 1
         self._rows[key] = self._changed[key] = {}
 
     def following(self, first: str, prefix: str) -> str | None:
-        """
-        Return the key of the first existing row (stored chunk of list elements) that
-        begins with ``prefix`` and is not below ``first``; None if there is none.
-        """
+        """Return the first existing row with a prefix, from the key ``first`` on."""
         buffered = chain(self._earlier, self._changed)
         found = [key for key in buffered if key >= first and key.startswith(prefix)]
         for key, siblings in self.store_view.listed(first):
@@ -138,6 +109,6 @@ class RowBuffer:
         return min(found, default=None)
 
     def finish(self) -> dict[str, Edit]:
-        """Return the writes of all changed rows (stored chunks of list elements)."""
+        """Return the writes of all changed rows."""
         changed = self._changed.items()
         return {key: pack_internal(row) if row else SEALED for key, row in changed}

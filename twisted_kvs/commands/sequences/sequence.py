@@ -1,6 +1,5 @@
 """
-Reads and changes a Redis list or stream.  Its elements are stored in the value of its
-key, and in rows: internal keys that each hold a chunk of elements (R42).
+Reads and changes a list or a stream, whose elements are in its value and in rows (R42).
 
 Invariant: the key's own value decides which elements exist.  Rows only hold their
 contents, so lengths are exact and a removal of any size is one write.
@@ -51,19 +50,16 @@ from .tracks import (
 )
 
 INLINE_MAX, INLINE_BYTES_MAX = 32, 2048
-"""Limits for the pushed elements, and their bytes, that a list keeps in its key's own
-value.  Further elements go into separate internal keys (rows)."""
+"""A list keeps this many pushed elements and bytes in its own value, without rows."""
 ELEMENT_BYTES_MAX = 8 * 2**20
 LENGTH_MAX = 2**32 - 1
 """Limit for the elements of a list or stream, as in Redis."""
 GAPS_MAX = 20_000
-"""Limit for the gaps that removals have left between the elements of one lane (the log
-of one process's pushes to a list).  Each gap takes 18 bytes of the key's value, which
-every change rewrites."""
+"""Limit for the gaps that removals have left in a lane.  Each takes 18 bytes of the
+key's value, which every change rewrites."""
 _PROBED_MAX = 8
-"""Before a list's length is counted, one element is read from each of at most this many
-lanes (per-process logs of pushes).  That finds lanes whose stored elements are gone, as
-when an old disk has brought back a deleted list."""
+"""Before a list is counted, one element is read from each of this many lanes.  That
+finds lanes whose rows are gone, as when an old disk has brought back a deleted list."""
 _PUSH_US, _CUT_US = 6, 15
 
 _T = TypeVar("_T")
@@ -73,24 +69,17 @@ class SequenceView:
     """
     A list or stream as one command reads it.
 
-    An element is left out once the command notices that this node lacks its row, the
-    internal key that holds its content.
+    Elements whose rows this node lacks are left out from the moment that it notices.
     """
 
     def __init__(self, key: str, items: Items, rows: RowBuffer) -> None:
-        """
-        Open a Redis list or stream for reading.
-
-        :param items: the decoded value that is stored under ``key`` itself: some
-            elements, and the index of those that are stored under internal keys.
-        """
+        """:param items: the content of the key's own value."""
         self.key, self.items, self._rows = key, items, rows
         self._prefix, self.charge = rows_of(key), rows.charge
         self._lanes = lanes_of(items)
         self._missing: list[tuple[bytes, int, int]] = []
-        """The list elements that are hidden because this node lacks their contents:
-        each range as the name of its lane (log of pushes), its start and its stop
-        number."""
+        """The lane, start and stop of each range of numbers whose rows this node
+        lacks."""
         self._known_tracks: list[Track] | None = None
         gaps = sum([len(lane.runs) for lane in self._lanes.values()])
         rows.charge(len(items) // 8 + gaps // 32)
@@ -116,39 +105,28 @@ class SequenceView:
         return inline + sum(map(len, self._lane_tracks()))
 
     def estimated_bytes(self) -> int:
-        """
-        Estimate the stored size of a list or stream, by sampling one element of each
-        lane (per-process log of pushes).
-        """
+        """Estimate the stored size of all elements from one element of each lane."""
         sampled = self._present(lambda: [(len(one), one[0]) for one in self._tracks])
         return sum([n * (len(one.position) + len(one.content)) for n, one in sampled])
 
     def edges(self) -> list[bytes]:
-        """
-        Return the outermost positions (sort keys of elements) in use in a list or
-        stream; a pushed element must get one beyond them.  This reads no further keys
-        from the store.
-        """
+        """Return some positions that include the outermost ones; this reads no row."""
         inline = [name[1:] for name in self.items if name[:1] == INLINE]
         ends = [min(inline), max(inline)] if inline else []
         return ends + [lane.edge for lane in self._lanes.values()]
 
     def rank(self, position: bytes) -> int:
-        """
-        Return how many elements of a list or stream lie before a position (the sort key
-        of an element).
-        """
+        """Return how many elements lie before a position."""
         return sum(self._present(partial(self._split, position)))
 
     def walk(
         self, start: int | bytes | None = None, *, reverse: bool = False
     ) -> Iterator[Element]:
         """
-        Iterate over the elements of a Redis list or stream from ``start`` on; with
-        ``reverse``, backwards over those before it.
+        Yield the elements from ``start`` on; with ``reverse``, those before it
+        backwards.
 
-        :param start: an index, or a position (an element's sort key); None: all
-            elements.
+        :param start: an index or a position; None: all elements.
         """
         if start is None:
             start = 2 * LENGTH_MAX if reverse else 0
@@ -165,10 +143,7 @@ class SequenceView:
                 return
 
     def at(self, index: int) -> Element | None:
-        """
-        Return the element of a list or stream at an index, which counts from the end if
-        negative; None if there is none.
-        """
+        """Return the element at an index, which counts from the end if negative."""
         size = len(self)
         if not -size <= index < size:
             return None
@@ -182,10 +157,7 @@ class SequenceView:
         return [bisect_left(track, Element(start, b"")) for track in self._tracks]
 
     def _present(self, read: Callable[[], _T]) -> _T:
-        """
-        Repeat a read of a list or stream until it succeeds, each time hiding the
-        elements whose stored contents this node lacks.
-        """
+        """Repeat a read until it meets no element whose row is missing."""
         while True:
             try:
                 return read()
@@ -193,10 +165,7 @@ class SequenceView:
                 self._leave_out(missing)
 
     def _leave_out(self, missing: ElementMissing) -> None:
-        """
-        Hide a list element whose row (the internal key with its content) is missing on
-        this node, and all its neighbours whose rows are missing too.
-        """
+        """Hide an element without a row, and all its neighbours that have none."""
         name, runs, number = missing.track.name, missing.track.runs, missing.number
 
         def next_row(first: int) -> int:
@@ -223,10 +192,7 @@ class SequenceView:
 
 
 class SequenceDraft(SequenceView):
-    """
-    A Redis list or stream, opened for one command to push, overwrite or remove
-    elements.  The changes are buffered, not yet stored.
-    """
+    """A list or stream as one command changes it."""
 
     def __init__(self, key: str, draft: Draft, rows: RowBuffer) -> None:
         super().__init__(key, draft.state.items, rows)
@@ -292,7 +258,7 @@ class SequenceDraft(SequenceView):
             self._store()
 
     def overwrite(self, element: Element, content: bytes) -> None:
-        """Replace the content of a list element, as LSET does."""
+        """Give an element a new content."""
         if element.lane:
             row = self._rows.change(self._row(element.lane, element.number))
             stamp = int.from_bytes(self.draft.new_tag()[:STAMP_BYTES])
@@ -303,7 +269,7 @@ class SequenceDraft(SequenceView):
         self._store()
 
     def remove(self, elements: list[Element]) -> None:
-        """Remove the given elements, as ``walk`` yields them, from a list or stream."""
+        """Remove elements that ``walk`` has yielded."""
         self._rows.charge(WALK_US * len(elements))
         stored = sorted([(one.lane, one.number) for one in elements if one.lane])
         start = None
@@ -317,8 +283,7 @@ class SequenceDraft(SequenceView):
 
     def trim(self, start: int, stop: int) -> None:
         """
-        Trim a list or stream to the elements from index ``start`` to before ``stop``,
-        reading few of the stored elements.
+        Keep only the indexes from ``start`` to before ``stop``; this reads few rows.
         """
         lows, highs = self._present(lambda: (self._split(start), self._split(stop)))
         inline = []
@@ -332,10 +297,7 @@ class SequenceDraft(SequenceView):
         self.remove(inline)
 
     def _cut(self, name: bytes, start: int, stop: int) -> None:
-        """
-        Remove the elements numbered from ``start`` to before ``stop`` from a lane (a
-        log of pushes to a list), and delete the stored rows that become empty.
-        """
+        """Remove a range of numbers from a lane, and the rows that are empty then."""
         self.draft.new_tag()
         lane, first = self._lanes[name], row_numbers(name, start)
         self._rows.charge(_CUT_US + len(lane.runs) // 256)
@@ -355,10 +317,7 @@ class SequenceDraft(SequenceView):
             self._store()
 
     def _store(self) -> None:
-        """
-        After a change of a list or stream, update the index in its key's value: which
-        elements still exist in each lane (one process's log of pushes).
-        """
+        """Write the lanes back into the key's value."""
         state = self.draft.state
         for name, lane in list(self._lanes.items()):
             if lane.runs:

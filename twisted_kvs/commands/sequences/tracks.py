@@ -1,9 +1,8 @@
 """
-The sorted parts (*tracks*) of a list or stream: each of its lanes (per-process logs of
-pushes), and the elements in the key's own value.
+The sorted parts of a list or stream: its lanes, and the elements in its own value.
 
-The list is the merge of these tracks by position.  Each has random access, so finding
-an index or a position reads only a few rows (stored chunks of elements).
+The list is the merge of these *tracks* by position.  Each has random access, so finding
+an index or a position reads only a few rows.
 """
 
 from __future__ import annotations
@@ -34,51 +33,34 @@ class Element(Struct, frozen=True, order=True, gc=False):
     position: bytes
     content: bytes
     lane: bytes = b""
-    """The name of the lane (per-process log of pushes) that stores this list element;
-    empty if the element is in the key's own value."""
+    """The name of the lane whose rows have it; empty if the key's own value has it."""
     number: int = 0
 
 
 class ElementMissing(Exception):
-    """
-    A list has an element whose row, the internal key with its content, is missing on
-    this node.
-    """
+    """A list names an element whose row this node lacks."""
 
     def __init__(self, track: LaneTrack, number: int) -> None:
         self.track, self.number = track, number
 
 
 class LaneTrack:
-    """
-    The elements of one lane (the log of one process's pushes to one end of a list), in
-    list order, read from the store on demand.
-    """
+    """The elements of one lane, in the order of the list, read from rows on demand."""
 
     def __init__(self, rows: RowBuffer, prefix: str, name: bytes, runs: Runs) -> None:
-        """
-        Open one lane (per-process log of pushes) of a list for reading.
-
-        :param prefix: begins all internal keys (rows) that hold the list's elements.
-        """
+        """:param prefix: begins the keys of all rows of the list."""
         self._rows, self._prefix, self.name, self.runs = rows, prefix, name, runs
         self._before: list[int] = [0, *accumulate(map(sub, runs[1::2], runs[::2]))]
-        """The index by which an element is found in a lane (log of pushes to a list)
-        with gaps: for each run of consecutive element numbers, how many elements the
-        earlier runs have.  The last entry is the total."""
+        """How many elements precede each run; the last entry counts all."""
         self._descends = grows_left(name)
         self._row: Row = {}
-        """A cache of the row (stored chunk of list elements) that was read last."""
+        """The row that was read last."""
 
     def __len__(self) -> int:
         return self._before[-1]
 
     def number(self, index: int) -> int:
-        """
-        Convert an index within a lane (one process's log of pushes to a Redis list) to
-        the sequence number under which that element is stored, without reading the
-        store.
-        """
+        """Return the number of the element at an index, without reading a row."""
         before = self._before
         if self._descends:
             index = before[-1] - 1 - index
@@ -95,10 +77,7 @@ class LaneTrack:
         return Element(position, content, self.name, number)
 
     def walk(self, index: int, *, reverse: bool) -> Iterator[Element]:
-        """
-        Iterate over the elements of one lane (one process's log of pushes to a Redis
-        list) from an index on; with ``reverse``, backwards over those before it.
-        """
+        """Yield the elements from an index on; with ``reverse``, those before it."""
         name, runs, upwards = self.name, self.runs, reverse == self._descends
         left = index if reverse else len(self) - index
         while left:
@@ -125,12 +104,11 @@ Track: TypeAlias = LaneTrack | list[Element]
 
 def split(tracks: Sequence[Track], index: int) -> list[int]:
     """
-    Locate an index in a Redis list that is the merge of several sorted parts (tracks):
-    return how many elements of each track lie before that index.
+    Return how many elements of each track precede an index of their merge.
 
-    To read few elements, each round skips ``step`` elements of the track in which the
-    last of them sorts lowest.  They all precede the index as long as ``step`` elements
-    of every track would fit before it.
+    To read few elements, each round advances the track whose next ``step`` elements end
+    first.  They all precede the index as long as ``step`` elements of every track would
+    fit before it.
     """
     sizes = list(map(len, tracks))
     if index >= sum(sizes) or len(tracks) == 1:
@@ -156,12 +134,8 @@ def merged(
     tracks: Sequence[Track], counts: list[int], *, reverse: bool
 ) -> Iterator[Element]:
     """
-    Iterate over a Redis list in order, by merging the sorted parts (tracks) in which it
-    is stored.
-
-    :param counts: the starting point, as the number of elements of each track that lie
-        before it.
-    :param reverse: whether to go backwards over those elements instead.
+    Yield the elements after the first ``counts`` of each track, in the order of the
+    list; with ``reverse``, those first ones backwards.
     """
     parts = [
         one.walk(at, reverse=reverse)
