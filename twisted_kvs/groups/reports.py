@@ -144,8 +144,10 @@ def machine_activity(
         which marks the key counts as incomplete.
     """
     # The processes have started together, so their newest samples belong together.
-    rows = zip_longest(*[reversed(one.samples) for one in groups])
-    samples = [_sample([one for one in row if one is not None]) for row in rows]
+    moments = zip_longest(*[reversed(one.samples) for one in groups])
+    samples = [
+        _sample([one for one in moment if one is not None]) for moment in moments
+    ]
     counts = [count for one in groups for count in one.databases or ()]
     databases = [
         DatabaseCount(
@@ -163,11 +165,11 @@ def machine_activity(
     )
 
 
-def _sample(row: Sequence[ActivitySample]) -> ActivitySample:
+def _sample(moment: Sequence[ActivitySample]) -> ActivitySample:
     return ActivitySample(
-        ago_s=max(one.ago_s for one in row),
-        reads=round(sum(one.reads for one in row), 1),
-        writes=round(sum(one.writes for one in row), 1),
-        failed=round(sum(one.failed for one in row), 1),
-        lag_s=max([one.lag_s for one in row if one.lag_s is not None], default=None),
+        ago_s=max(one.ago_s for one in moment),
+        reads=round(sum(one.reads for one in moment), 1),
+        writes=round(sum(one.writes for one in moment), 1),
+        failed=round(sum(one.failed for one in moment), 1),
+        lag_s=max([one.lag_s for one in moment if one.lag_s is not None], default=None),
     )
