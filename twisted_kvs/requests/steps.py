@@ -189,6 +189,8 @@ class StepRequests:
         A step that meets an element to pop at another replica is sent again, to the
         cluster's primary (R43).
         """
+        if routing.needs is Needs.READS:
+            return client.send(batch, routing)
         # The last try of a blocked pop is routed as a write, but may fetch a pop.
         if Needs.DECISION in (routing.needs, batch.needs):
             running = ensureDeferred(self._decide(client, batch, routing))
