@@ -108,6 +108,13 @@ RULES = (
         TEST.format("def", "None", "It holds.\n\n        Always.\n        "),
     ),
     Rule(
+        "a seed loses its case: write the scenario, and a mutation that it catches",
+        "tests/",
+        r"\b(?:(?:draw\w*|plan)\(|seed=|seed: int = )\d{3}",
+        "tests/test_node.py\nrun(draw(904005420))\n",
+        "tests/test_node.py\nfor seed in range(300): run(draw(seed))\n",
+    ),
+    Rule(
         "trial never runs a Machine.TestCase: call run_state_machine_as_test",
         "tests/",
         r"^\w+ = \w+\.TestCase$",

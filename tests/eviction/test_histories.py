@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.versions import visible
-from twisted_kvs.simulation.checks.crdts import COUNTER
+from twisted_kvs.simulation.checks.crdts import COUNTER, KEYS
 from twisted_kvs.simulation.histories import SETTINGS
 from twisted_kvs.simulation.model.crdt_spec import WRITTEN, Numbers, numbers_of
 from twisted_kvs.simulation.simulation import Simulation
@@ -20,14 +20,14 @@ class StartValueTests(SynchronousTestCase):
     def shown_after(
         self,
         *history: tuple[object, ...],
-        seed: int = 457490424,
         k: int = 2,
         keys: int = 1,
     ) -> Numbers:
         """Run a history on two nodes; return what the counter shows after a heal."""
         simulation = Simulation(
-            SETTINGS["ordinary"], seed=seed, nodes=2, k=k, keys=keys, older=False
+            SETTINGS["ordinary"], nodes=2, k=k, keys=keys, older=False
         )
+        self.patch(simulation.crdt_clients, "keys", KEYS[:keys])
         for operation in (*history, ("advance", 1000), ("heal",), ("advance", 2500)):
             simulation.step(operation)
         testbed = simulation.testbed
@@ -44,7 +44,7 @@ class StartValueTests(SynchronousTestCase):
         shown = self.shown_after(
             ("batch", 0, 0, 0),
             ("overwrite_crdt", 0, 0),
-            ("script", 882, False),
+            ("advance", 2500),
             ("evict_crdts", 4),
             k=1,
         )
@@ -54,9 +54,8 @@ class StartValueTests(SynchronousTestCase):
         """A replica evicts the value of a pipeline that ends with SET."""
         shown = self.shown_after(
             ("change_crdts_at_all", 316),
-            ("rollback", 3),
+            ("advance", 2500),
             ("evict_crdts", 2),
-            seed=989381239,
             k=3,
             keys=2,
         )

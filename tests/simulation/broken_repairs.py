@@ -144,6 +144,14 @@ REPAIRS = (
     ),
     _undone(
         "R30",
+        "the search of a starting node is no part of a command's second",
+        "staleness_s = 0.0 if routing.recent else None",
+        "staleness_s = 0.0 if routing.recent else None; "
+        "until = self._runtime.now() + self._runtime.settings.request_s",
+        test="protocol.test_time_limits.ReplyTimeTests.test_command_is_forwarded_late",
+    ),
+    _undone(
+        "R30",
         "a node confirms a request that it has passed on to a silent primary",
         "return [one for one in ids if one not in silent]",
         "return ids",

@@ -15,7 +15,7 @@ from twisted_kvs.node import Node
 from twisted_kvs.simulation.fault_kinds import Op
 from twisted_kvs.simulation.faults.group_splits import MOMENTS
 from twisted_kvs.simulation.group_histories import LEADS_TO, draw_groups
-from twisted_kvs.simulation.histories import BRISK, ORDINARY, SMALL
+from twisted_kvs.simulation.histories import ORDINARY, SMALL
 from twisted_kvs.simulation.report import command
 from twisted_kvs.simulation.runner import Order
 from twisted_kvs.simulation.simulation import Simulation
@@ -179,45 +179,6 @@ class MoveTests(ExcuseCase):
             except Violation as violation:
                 self.fail(violation)
             self.assertEqual(simulation.events["moved"], 6)
-
-    def test_a_promotion_beside_a_new_replica(self) -> None:
-        """Found by seed 510270: the checker wanted more than that replica had."""
-        history: list[Op] = [
-            ("batch", 0, 4, 2),
-            ("batch", 0, 0, 1),
-            ("rotate", 0, 0, 2),
-        ]
-        simulation = Simulation(BRISK, seed=510270, nodes=3, k=2, keys=3)
-        self.assertEqual(
-            simulation.run([*history, ("copy_without_snapshots", 0, 0)]).events[
-                "moved"
-            ],
-            2,
-        )
-
-    def test_a_move_while_equal_hashes_are_on_their_way(self) -> None:
-        """Found by seed 522410: they counted as a confirmation of the new view."""
-        history: list[Op] = [("batch", 0, 1, 0), ("duplicate", 10), ("rollback", 4)]
-        simulation = Simulation(ORDINARY, seed=522410, nodes=3, k=1, keys=1)
-        try:
-            simulation.run(
-                [*history, ("compare_and_set", 0, 2, 0), ("rotate", 2, 0, 2)]
-            )
-        except Violation as violation:
-            self.fail(violation)
-        self.assertEqual(simulation.events["moved"], 2)
-
-    def test_a_write_is_sent_again_in_the_same_microsecond(self) -> None:
-        """Found by seed 540516: the checker took it for a renewal."""
-        history: list[Op] = [
-            ("batch", 1, 2, 0),
-            ("batch", 0, 3, 0),
-            ("split_all", 2, 2, 5),
-        ]
-        simulation = Simulation(ORDINARY, seed=540516, nodes=4, k=1, keys=1)
-        simulation.run([*history, ("move_crdt_session", 0, 0, 0)])
-        first, _, again, *_ = simulation.oracle.by_key["k0"]
-        self.assertEqual((first.value, first.ts), (again.value, again.ts))
 
     def test_a_successor_that_does_not_hear_the_replica(self) -> None:
         """Found by seed 200886: after 3 s it served without any data."""

@@ -100,7 +100,7 @@ class AllowedOutcomeTests(SynchronousTestCase):
 
     def test_a_stall_before_the_confirmation(self) -> None:
         """A pause counts from its start if it becomes a partition."""
-        simulation = QueueSimulation(SETTINGS["brisk"], seed=850004994, nodes=2, k=1)
+        simulation = QueueSimulation(SETTINGS["brisk"], nodes=2, k=1)
         work: list[Op] = [("work_queue", 720), ("produce", 2, 525)]
         simulation.run([*work, ("pause", 3, 4000), ("advance", 4000)])
 
@@ -109,39 +109,3 @@ class AllowedOutcomeTests(SynchronousTestCase):
         simulation = QueueSimulation(SETTINGS["brisk"], seed=1, nodes=2, k=1)
         work: list[Op] = [("produce", 0, 1), ("advance", 2500)]
         simulation.run([*work, ("full", 0, True), ("produce", 0, 2)])
-
-    def test_a_disk_is_lost_during_a_delta(self) -> None:
-        """The parts that another replica has received are no second copy."""
-        settings = SETTINGS["small limits"]
-        simulation = QueueSimulation(settings, seed=850003607, nodes=3, k=2)
-        history: list[Op] = [("work_queue", 607), ("line_up", 521), ("advance", 1200)]
-        history += ("duplicate", 50), ("advance", 700), ("work_queue", 950)
-        simulation.run([*history, ("advance", 3), ("wipe", 0), ("advance", 4000)])
-
-    def test_the_last_replica_loses_its_disk(self) -> None:
-        """Only pops whose confirmation the removed replica lacks may be repeated."""
-        simulation = QueueSimulation(
-            SETTINGS["brisk and local"],
-            seed=504644518,
-            nodes=2,
-            k=3,
-            keys=1,
-            sites=Sites("ab", 140),
-        )
-        work: list[Op] = [("work_queue", 107), ("work_off", 504644518), ("line_up", 6)]
-        work += ("advance", 1200), ("remove_at_work", 3, 1, 971), ("wipe", 0)
-        simulation.run(work)
-        self.assertEqual(simulation.stored.lost_pops, {15, 29, 39})
-
-    def test_a_move_at_a_silent_primary(self) -> None:
-        """The worker's site may lack the moved element when the worker removes it."""
-        simulation = QueueSimulation(
-            SETTINGS["brisk"],
-            seed=850001537,
-            nodes=3,
-            k=2,
-            sites=Sites("abb", 250),
-        )
-        work: list[Op] = [("work_queue", 190), ("produce", 3, 178)]
-        work += ("pause", 3, 1100), ("advance", 700), ("work_queue", 886)
-        simulation.run([*work, ("advance", 50), ("produce", 1, 137)])

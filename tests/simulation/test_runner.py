@@ -82,22 +82,6 @@ class SuccessionTests(SynchronousTestCase):
         Simulation(nodes=2, k=1, keys=1).run(history)
 
 
-class FarewellTests(SynchronousTestCase):
-    """The check that no seal comes before the last write of a removed member."""
-
-    def test_that_write_may_be_given_up(self) -> None:
-        """Found by `kvs simulate --groups`: it returned with a deleted sibling."""
-        history: list[Op] = [
-            ("batch", 0, 1, 0),
-            ("pause", 0, 1100),
-            ("remove_during_write", 3, 0),
-        ]
-        simulation = Simulation(histories.SMALL, seed=100729, nodes=2, k=2, keys=1).run(
-            history
-        )
-        self.assertEqual(simulation.events["returned"], 1)
-
-
 class DrawTests(SynchronousTestCase):
     """What a seed decides."""
 

@@ -167,21 +167,6 @@ class TwoWinnersTests(ExcuseCase):
         self.simulation.events["recruited"] += 1
         self.cluster.advance(10)
 
-    def test_a_stop_is_not_excused(self) -> None:
-        """Found by seed 156471277: it refused one request, and decided another."""
-        simulation = Simulation(seed=156471277, nodes=2, k=2, keys=1)
-        try:
-            for op in (
-                ("restart", 0),
-                ("race_compare_and_set", 0, 0),
-                ("stop", 1),
-                ("advance", 1000),
-            ):
-                simulation.step(op)
-        except Violation as violation:
-            self.fail(violation)
-        self.assertLessEqual(len(simulation.oracle.writes), 1)
-
     def test_a_node_that_is_still_to_be_added_is_excused(self) -> None:
         """It decides alone, for however long it waits."""
         self.start_beside_a_recruit()

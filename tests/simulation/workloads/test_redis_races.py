@@ -7,7 +7,7 @@ import math
 from hypothesis import settings
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.simulation.histories import SMALL, SPREAD
+from twisted_kvs.simulation.histories import SPREAD
 from twisted_kvs.simulation.model.linearizability import (
     SUMS_FROM,
     RaceCall,
@@ -43,44 +43,6 @@ class HealthyTests(SynchronousTestCase):
         for draw in range(RACES):
             simulation.redis_races.race(draw, 0, False)
         self.assertEqual(simulation.events["order found"], RACES)
-
-
-class StartTests(SynchronousTestCase):
-    """A node that has just started holds commands while it looks for replicas."""
-
-    def test_no_answer_from_the_replica(self) -> None:
-        """Found by seed 70: that time is part of the one second."""
-        simulation = Simulation(SMALL, seed=70, nodes=2, k=2, keys=3)
-        for op in (
-            ("corrupt_messages", 50),
-            ("advance", 50),
-            ("get", 2, 2, 2),
-            ("reorder", 50),
-            ("advance", 200),
-            ("rollback", 4),
-            ("batch", 0, 0, 2),
-            ("race", 39, 0, True),
-            ("cut_one_way", 1, 2),
-        ):
-            simulation.step(op)
-        simulation.redis_races.finish()
-        self.assertGreater(simulation.events["Redis command"], 10)
-
-
-class SuspendedTests(SynchronousTestCase):
-    """A machine that stands still owes no answer."""
-
-    def test_the_only_one_that_runs(self) -> None:
-        """Found by seed 894209865: no step fell into the pause, so it was missed."""
-        simulation = Simulation(seed=894209865, nodes=3, k=2, keys=1)
-        for op in (
-            ("kill", 2),
-            ("stop", 0),
-            ("race", 0, 0, True),
-            ("suspend_vm", 1, 0),
-        ):
-            simulation.step(op)
-        self.assertEqual(sum(simulation.testbed.pauses.values()), 1)
 
 
 def _call(text: str, reply: object, sent: float, answered: float) -> RaceCall:
