@@ -64,7 +64,7 @@ class ReplyTimeTests(FailoverCase):
             deadlines.append(request.deadline - self.cluster.settings.answer_reserve_s)
             return Deferred()
 
-        late = deferLater(clock, 0.8)
+        late: Deferred[None] = deferLater(clock, 0.8)
         self.patch(self.node(3).forwarder, "ready", lambda: late)
         self.patch(self.node(self.first).writes, "execute", execute)
         began = clock.seconds()
