@@ -26,7 +26,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_kvs.service.auth_file import read_auth_file
 
 PROJECT = Path(__file__).resolve().parent.parent
-RELEASED = PROJECT / "tests" / "kubernetes" / "twisted-kvs-0.3.0.tgz"
+[RELEASED] = PROJECT.glob("tests/releases/*/*.tgz")
 LOOKUP = "lookup (index . 1) (index . 2) $root.Release.Namespace (last .)"
 FROM_FILE = 'dig (index . 2) (last .) dict ($root.Files.Get "installed" | fromJson)'
 QUICK = "tls.generate=false"
@@ -117,7 +117,7 @@ class ChartCase(SynchronousTestCase):
 
 
 class ReleasedTests(ChartCase):
-    """What worked with the chart of 0.3.0 keeps working."""
+    """What worked with the chart of the last release keeps working."""
 
     def test_same_objects(self) -> None:
         """An upgrade changes no name, selector or volume, and restarts no pod."""
@@ -156,6 +156,8 @@ class ReleasedTests(ChartCase):
     def test_variable_that_is_installed_twice(self) -> None:
         """It stays so, because Helm 3 would delete both entries with one of them."""
         old = self.render(QUICK, "env.K=2", chart=RELEASED)
+        # As the chart of 0.3.0 has installed it, and later ones have kept it.
+        pod(old)["containers"][0]["env"].insert(2, {"name": "K", "value": "3"})
         self.install(old)
         self.assertEqual(pod(self.render(QUICK, "env.K=2")), pod(old))
 
@@ -164,7 +166,11 @@ class ReleasedTests(ChartCase):
         changes = (QUICK, "secret.generate=false"), (QUICK, "backup.enabled=true")
         wanted = [[*filter(_has_spec, self.render(*values))] for values in changes]
         show = ["helm", "show", "values", str(RELEASED)]
-        (self.chart / "values.yaml").write_bytes(subprocess.check_output(show))
+        reused = yaml.safe_load(subprocess.check_output(show))
+        # Values may have been reused since 0.3.0, which had none of these.
+        for name in "nameOverride", "fullnameOverride", "site", "backup", "userId":
+            del reused[name]
+        (self.chart / "values.yaml").write_text(yaml.safe_dump(reused), "utf-8")
         found = [[*filter(_has_spec, self.render(*values))] for values in changes]
         self.assertEqual(found, wanted)
 
@@ -312,7 +318,7 @@ class DependencyTests(ChartCase):
             "global.imageRegistry=mirror.example,global.imagePullSecrets={a,b}",
         )
         for given, wanted in (
-            ("twisted-kvs:0.5.0", "mirror.example/twisted-kvs:0.5.0"),
+            ("twisted-kvs:0.4.0", "mirror.example/twisted-kvs:0.4.0"),
             ("team/kvs", "mirror.example/team/kvs"),
             ("own.example/kvs", "own.example/kvs"),
             ("localhost:5000/kvs", "localhost:5000/kvs"),
@@ -430,7 +436,9 @@ class SizeTests(ChartCase):
     def test_at_most_16(self) -> None:
         """A larger cluster of an earlier chart may stay or shrink, but not grow."""
         self.assert_refused("nodes: got 17, expected at most 16", "nodes=17")
-        self.install(self.render(QUICK, "nodes=20", chart=RELEASED))
+        installed = self.render(QUICK, chart=RELEASED)
+        only(installed, "StatefulSet")["spec"]["replicas"] = 20
+        self.install(installed)
         for nodes in (20, 18):
             found = only(self.render(QUICK, f"nodes={nodes}"), "StatefulSet")
             self.assertEqual(found["spec"]["replicas"], nodes)

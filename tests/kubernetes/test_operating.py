@@ -12,7 +12,7 @@ from tests.pages import PROJECT, paste, read_commands
 
 from .case import CHART, KubernetesCase
 
-RELEASED = str(Path(__file__).with_name("twisted-kvs-0.3.0.tgz"))
+[RELEASED] = map(str, PROJECT.glob("tests/releases/*/*.tgz"))
 KEYS = [f"key{number}" for number in range(8)]
 """Each of two groups has some."""
 ADMITTED = "export KVS_TOKEN=$(kvs token --name=test --rights=read,write)"
@@ -63,8 +63,6 @@ class OperatingTests(KubernetesCase):
         self.upgrade("nodes=3")
 
         old = self.in_pod("kvs token --name=app --rights=read")
-        # That chart has made one line.  The first block adds the operators' line.
-        self.paste("--line 3", {"--line 3": "--line 2"})
         operator = self.in_pod("kvs token --line=2 --name=me --rights=read")
         new = (self.paste("--line 3", more="> rotated") / "token").read_text("utf-8")
         self.wait_until("the old token is revoked", lambda: self.is_refused(old))

@@ -154,3 +154,12 @@ def ask_redis(port: int, *command: str | bytes, db: int = 0) -> object:
         with line.makefile("rb") as replies:
             text = replies.read()
     return read_reply(text, read_reply(text)[1] if db else 0)[0]
+
+
+def leave_unread(port: int, *command: str) -> socket.socket:
+    """Send a Redis command; return its connection, too small for a long reply."""
+    line = socket.socket()
+    line.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
+    line.connect(("127.0.0.1", port))
+    line.sendall(encode_command(*command))
+    return line

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+from collections.abc import Iterator
 
 from tests.releases.make_store import (
     ANSWERS,
@@ -11,7 +12,6 @@ from tests.releases.make_store import (
     SINGLES,
     WITH_GROUPS,
     prepare_node,
-    read_redis,
     send_command,
 )
 
@@ -23,32 +23,37 @@ from .released import ReleasedCase
 class SingleTests(ReleasedCase):
     """A machine with groups, and a node that only assumed its protocol version."""
 
-    def unpack(self, name: str) -> tuple[NodeProcess, dict[str, str]]:
-        """Return a node on the data of the last release, and its replies back then."""
-        [wheel] = PROJECT.glob("tests/releases/*/*.whl")
-        packed = wheel.with_name("singles.tar.xz")
-        shutil.unpack_archive(packed, self.directory / "kvs-data")
-        node = prepare_node(self.directory, name, **SINGLES[name])
-        self.nodes.append(node)
-        return node, json.loads(wheel.with_name(ANSWERS).read_bytes())["singles"][name]
+    def open(self, name: str) -> Iterator[tuple[NodeProcess, dict[str, str]]]:
+        """
+        Start a node on the data of each release, check that all replies are as they
+        were, increment a counter, and stop the node.
+        """
+        for packed in sorted(PROJECT.glob("tests/releases/*/singles.tar.xz")):
+            place = self.directory / packed.parent.name
+            shutil.unpack_archive(packed, place / "kvs-data")
+            node = prepare_node(place, name, **SINGLES[name])
+            self.nodes.append(node)
+            answers = json.loads(packed.with_name(ANSWERS).read_bytes())
+            replies = answers["singles"][name]
+            self.start_current(node)
+            wait_ready(node)
+            self.assert_replies(name, replies)
+            self.assertEqual(send_command(name, "INCR crdt/counter"), "7")
+            node.stop()
+            yield node, replies | {"GET crdt/counter": "b'7'"}
 
-    def open(self, name: str) -> tuple[NodeProcess, dict[str, str]]:
-        """Check that all replies are as they were, and increment a counter."""
-        node, replies = self.unpack(name)
-        self.start_current(node)
-        wait_ready(node)
-        self.assertEqual(read_redis(name), replies)
-        self.assertEqual(send_command(name, "INCR crdt/counter"), "7")
-        node.stop()
-        return node, replies | {"GET crdt/counter": "b'7'"}
+    def assert_replies(self, name: str, replies: dict[str, str]) -> None:
+        """A node gives these replies to their commands."""
+        self.assertEqual({text: send_command(name, text) for text in replies}, replies)
 
     def test_groups(self) -> None:
         """Each group opens its store."""
-        self.open(WITH_GROUPS)
+        self.assertTrue(list(self.open(WITH_GROUPS)))
 
     def test_assumed_version(self) -> None:
-        """A store of format 4 has CRDTs; its node can be rolled back."""
-        node, replies = self.open(ASSUMING)
-        self.start_released(node)
-        wait_ready(node)
-        self.assertEqual(read_redis(ASSUMING), replies)
+        """Its store has newer types than its format; the last release can open it."""
+        for node, replies in self.open(ASSUMING):
+            self.start_released(node)
+            wait_ready(node)
+            self.assert_replies(ASSUMING, replies)
+            node.stop()

@@ -5,27 +5,40 @@ from __future__ import annotations
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from itertools import count
-from threading import Event, Thread
+from itertools import count, cycle
+from threading import Event, Lock, Thread
 
 from twisted_kvs.client import Client
 from twisted_kvs.core.protocol import LAST_RELEASE, PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.release import RELEASE
 
-from .asking import ask, get, put, status
+from .asking import ask, ask_redis, get, put, status
+from .demo import free_port
 from .harness import TWISTD, NodeProcess, free_names, wait_serving, wait_until
 from .released import ReleasedCase
 
 NEXT = ("-m", "tests.process.programs.next_release", *TWISTD[2:])
 WRITTEN = 20
 """Writes between two restarts, at least."""
+BACKLOG = 300
+"""Jobs that wait at the start, so that the list is a long one (R42)."""
 
 
 class Sessions:
-    """Clients that write, read back, and note everything that goes wrong."""
+    """
+    Clients that note everything that goes wrong.
 
-    def __init__(self, names: list[str]) -> None:
-        self._names = names
+    HTTP clients write and read back.  At the Redis ports, a producer pushes and counts
+    jobs, and a worker pops them.
+    """
+
+    def __init__(self, redis_ports: dict[str, int]) -> None:
+        """:param redis_ports: by the name of their node."""
+        self._names, self._redis_ports = list(redis_ports), redis_ports
+        self.turns = {name: Lock() for name in redis_ports}
+        """Redis clients avoid a node while its lock is held, as behind a balancer."""
+        self.pushed = BACKLOG
+        self.popped: list[int] = []
         self._ended = Event()
         self.written: dict[str, int] = {}
         self.troubles: list[str] = []
@@ -33,7 +46,17 @@ class Sessions:
     @contextmanager
     def running(self) -> Iterator[None]:
         """Use the cluster as long as this lasts."""
+        ask_redis(
+            self._redis_ports[self._names[0]],
+            "RPUSH",
+            "jobs",
+            *map(_job, range(BACKLOG)),
+        )
         threads = [Thread(target=self._use, args=(n,)) for n in range(3)]
+        threads += [
+            Thread(target=self._use_redis, args=(step,))
+            for step in (self._push, self._pop)
+        ]
         for thread in threads:
             thread.start()
         try:
@@ -58,6 +81,35 @@ class Sessions:
                 except Exception as error:
                     self.troubles.append(f"{key}: {error!r}")
 
+    def _use_redis(self, step: Callable[[int], None]) -> None:
+        for name in cycle(self._names):
+            if self._ended.wait(0.02):
+                return
+            if self.turns[name].acquire(blocking=False):
+                try:
+                    step(self._redis_ports[name])
+                except Exception as error:
+                    self.troubles.append(f"Redis port of {name}: {error!r}")
+                finally:
+                    self.turns[name].release()
+
+    def _push(self, port: int) -> None:
+        length = ask_redis(port, "RPUSH", "jobs", _job(self.pushed))
+        self.pushed += 1
+        counted = ask_redis(port, "INCR", "pushed")
+        assert isinstance(length, int), length
+        assert counted == self.pushed - BACKLOG, counted
+
+    def _pop(self, port: int) -> None:
+        reply = ask_redis(port, "BLPOP", "jobs", "0.1")
+        assert reply is None or isinstance(reply, list), reply
+        if reply:
+            self.popped.append(int(reply[1]))
+
+
+def _job(number: int) -> str:
+    return f"{number:0100}"
+
 
 class UpdateTests(ReleasedCase):
     """No request fails, no answer is stale, and nothing is lost."""
@@ -66,9 +118,13 @@ class UpdateTests(ReleasedCase):
         super().setUp()
         self.names = free_names(4)
         view = ",".join(self.names)
-        for name in self.names:
-            self.node(name, K="3", VIEW=view, KVS_DRAIN_S="0.5")
-        self.load = Sessions(self.names)
+        self.redis_ports = dict(zip(self.names, count(free_port(4))))
+        for name, port in self.redis_ports.items():
+            listen = f"tcp:{port}:interface=127.0.0.1"
+            self.node(
+                name, K="3", VIEW=view, KVS_DRAIN_S="0.5", KVS_REDIS_LISTEN=listen
+            )
+        self.load = Sessions(self.redis_ports)
 
     def begin(self, start: Callable[..., None]) -> None:
         """Start the cluster."""
@@ -79,9 +135,12 @@ class UpdateTests(ReleasedCase):
     def replace(self, node: NodeProcess, start: Callable[..., None]) -> None:
         """Start a node with another program, as a rolling restart does."""
         written = len(self.load.written)
-        node.stop()
-        start(node)
-        wait_until("all nodes are ready", self.are_ready)
+        with self.load.turns[node.name]:
+            node.stop()
+            start(node)
+            wait_until("all nodes are ready", self.are_ready)
+        popped = len(self.load.popped) + WRITTEN
+        wait_until("the worker goes on", lambda: len(self.load.popped) >= popped)
         enough = min(written + WRITTEN, 150)
         wait_until("clients go on", lambda: len(self.load.written) >= enough)
 
@@ -101,8 +160,13 @@ class UpdateTests(ReleasedCase):
         return shown == expected
 
     def assert_all_well(self) -> None:
-        """Nothing went wrong, and every node has every last value."""
+        """Nothing went wrong, each job ran once, and all nodes have the last values."""
         self.assertEqual(self.load.troubles, [])
+        for port in self.redis_ports.values():
+            left = ask_redis(port, "LRANGE", "jobs", "0", "-1")
+            assert isinstance(left, list), left
+            jobs = [*self.load.popped, *map(int, left)]
+            self.assertEqual(jobs, list(range(self.load.pushed)))
         for name in self.names:
             for key, value in self.load.written.items():
                 self.assertEqual(get(name, key).fields["value"], value)
@@ -124,20 +188,19 @@ class UpdateTests(ReleasedCase):
             wait_until("all are updated", lambda: self.uses(PROTOCOL_VERSION))
         self.assert_all_well()
         second.stop()
-        second.settings["PYTHONPATH"] = str(self.released)
-        second.start()
-        self.assertNotEqual(second.ended(), 0)
-        self.assertIn("has format 6, this version reads", second.tail())
-        second.data.rename(second.data.with_name("kept"))
         self.start_released(second)
-        wait_until(
-            "the old program is refused",
-            lambda: f"{second.name} uses protocol version 4" in first.log_text,
-        )
+        refusal = f"{second.name} speaks protocol version {PROTOCOL_MIN}, but"
+        wait_until("the old program is refused", lambda: refusal in first.log_text)
         wait_until(
             "it does not count as alive",
             lambda: not status(first.name)["peers"][second.name]["alive"],
         )
+        second.stop()
+        self.start_current(second)
+        wait_until(
+            "it is back", lambda: self.uses(PROTOCOL_VERSION) and self.are_ready()
+        )
+        self.assert_all_well()
 
     def test_a_new_cluster_with_the_last_release(self) -> None:
         """It uses the newest version until a member starts with the older program."""

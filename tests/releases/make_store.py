@@ -25,7 +25,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 from urllib.parse import quote
 
-from tests.process.asking import ask, ask_redis, status, update_view
+from tests.process.asking import ask, ask_redis, leave_unread, status, update_view
 from tests.process.harness import NodeProcess, start_all, wait_serving, wait_until
 from tests.process.machines import wait_ready
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
@@ -33,6 +33,7 @@ from twisted_kvs.simulation.world.redis_client import RefusedCommand
 ANSWERS = "answers.json"
 NAMES = [f"127.0.0.1:{port}" for port in range(21_001, 21_005)]
 REPLICAS, PROXY = NAMES[:3], NAMES[3]
+SITES = dict(zip(NAMES, ("east", "west", "west", "west"), strict=True))
 REMOVED = "127.0.0.1:21000"
 """The first member, which never runs: so all others keep their numbers, from 1."""
 MERGED = "merged/", (NAMES[:1], NAMES[1:3])
@@ -45,11 +46,14 @@ FAR = "99999999999"
 """In the year 5138."""
 TEXT_MAX = 200
 """A longer value is represented by its hash in the answers."""
+REPLY_MAX = 1000
+"""The same for a reply to a Redis client."""
 
 VALUES: tuple[object, ...] = (
     *(None, True, False, 0, -1, 1.0, 0.1, 1e300, 2**64, "", [], {}),
     *('"\\/\b\0', "\u00fc \u4e16\u754c \U0001f600", [1, [None, {"": "a"}], "b"]),
     *("0123456789" * 40_000, ["large"] * 10_000),
+    "in pieces " * 250_000,
 )
 ODD_KEYS = (
     *("/", "a//b", "a/../b", ".", " ", "100% & more?#", '"\\', "{a}b", "k" * 200),
@@ -85,11 +89,23 @@ CRDT_WRITES = (
     *("SADD crdt/expired a", "PEXPIRE crdt/expired 500", "SET \xff\0 bytes"),
     *("3:SET redis/text other", "3:INCR crdt/counter", "15:HSET crdt/hash in 15"),
     f"15:EXPIREAT crdt/hash {FAR}",
+    *("RPUSH list/short a b c d", "LPUSH list/short \xff", "RPOP list/short"),
+    *("LSET list/short 1 A", "LINSERT list/short BEFORE c x"),
+    *(f"EXPIREAT list/short {FAR}", "RPUSH list/gone a", "LPOP list/gone"),
+    "RPUSH list/long " + " ".join(f"element-{n:032}" for n in range(2000)),
+    *("LPOP list/long 70", "LREM list/long 1 element-" + f"{1000:032}"),
+    *("LMOVE list/long list/moved LEFT RIGHT", "XADD stream/short 1-1 a 1 b 2"),
+    *("XADD stream/short 2-0 c \xff", "XADD stream/short 3-0 d 4"),
+    "XDEL stream/short 3-0",
+    *(f"XADD stream/long {n}-0 field {n:0500}" for n in range(1, 150)),
+    *("XTRIM stream/long MAXLEN 140", "PFADD crdt/visitors a b c"),
 )
 """CRDTs, names of any bytes and other databases; see ``parse_command``."""
 SIDE_WRITES = (
     *("INCRBY crdt/counter 1{side}0", "HINCRBY crdt/hash a 100", "3:INCR crdt/counter"),
     *("HSET crdt/hash {side} v", "SADD crdt/set {side}", "ZINCRBY crdt/zset 1 b"),
+    *("RPUSH list/short {side}", "LPUSH list/long {side}"),
+    *("XADD stream/short * side {side}", "PFADD crdt/visitors {side}"),
 )
 """Each side of each partition sends them, with a number of its own."""
 CRDT_READS = (
@@ -98,7 +114,16 @@ CRDT_READS = (
     *("HGETALL crdt/hash", "SMEMBERS crdt/set", "ZRANGE crdt/zset 0 -1 WITHSCORES"),
     *("GET \xff\0", "3:GET redis/text", "3:GET crdt/counter", "15:HGETALL crdt/hash"),
     "15:PEXPIRETIME crdt/hash",
+    *(f"LRANGE list/{name} 0 -1" for name in ("short", "long", "moved", "gone")),
+    *("LLEN list/long", "LINDEX list/long 1000", "PEXPIRETIME list/short"),
+    *("XRANGE stream/short - +", "XRANGE stream/long - +", "XLEN stream/long"),
+    "PFCOUNT crdt/visitors",
 )
+CACHED = [f"cache/{number:02}" for number in range(20)]
+"""Keys that expire in this order, before all others.  The first ones are evicted."""
+CACHED_BYTES = 100_000
+UNDELIVERED = "list/undelivered"
+"""A list whose element was popped for a client that never read it (R43)."""
 WITH_GROUPS, ASSUMING = "127.0.0.1:21021", "127.0.0.1:21041"
 SINGLES = {
     WITH_GROUPS: {"KVS_GROUPS": "4", "K": "1", "VIEW": WITH_GROUPS},
@@ -143,9 +168,15 @@ def parse_command(text: str) -> tuple[int, list[bytes]]:
 
 
 def send_command(name: str, text: str) -> str:
-    """Send a command to the Redis port of a node; return the ``repr`` of its reply."""
+    """Send a command to the Redis port of a node, and ``represent`` its reply."""
     database, words = parse_command(text)
-    return repr(_ask_owner(name, *words, db=database))
+    return represent(_ask_owner(name, *words, db=database))
+
+
+def represent(reply: object) -> str:
+    """Return the ``repr`` of a reply to a Redis client, or its hash if it is long."""
+    text = repr(reply)
+    return text if len(text) < REPLY_MAX else hashlib.sha256(text.encode()).hexdigest()
 
 
 def _ask_owner(name: str, *words: str | bytes, db: int = 0) -> object:
@@ -168,7 +199,7 @@ def write_redis(names: Sequence[str]) -> None:
     for write in REDIS_WRITES:
         print(*write, _ask_owner(next(turns), *write))
     for text in CRDT_WRITES:
-        print(ascii(text), send_command(next(turns), text))
+        print(ascii(text[:80]), send_command(next(turns), text))
 
 
 def prepare_node(directory: Path, name: str, **settings: str) -> NodeProcess:
@@ -214,7 +245,11 @@ class Recording:
     def __init__(self, directory: Path, program: str) -> None:
         """Prepare the nodes."""
         given = {"K": "3", "VIEW": ",".join([REMOVED, *NAMES]), "PYTHONPATH": program}
-        self.nodes = [prepare_node(directory, name, **given) for name in NAMES]
+        given["KVS_VALUE_BYTES_MAX"] = "3MiB"
+        self.nodes = [
+            prepare_node(directory, name, KVS_SITE=SITES[name], **given)
+            for name in NAMES
+        ]
         self._sides = count()
         self.keys: dict[str, None] = {}
         self.payload = ""
@@ -240,7 +275,29 @@ class Recording:
         self.wait_equal(REPLICAS)
         # This kills the nodes before they drop the seal, two seconds later.
         self.split(*SPLIT)
-        self.kill()
+        self.pop_undelivered(SPLIT[1][-1])
+
+    def pop_undelivered(self, side: Sequence[str]) -> None:
+        """Kill the nodes, of which these run, while they store the receipt of a pop."""
+        port = _redis_port(side[0])
+        with leave_unread(port, "LPOP", UNDELIVERED):
+            wait_until("it is popped", lambda: not ask_redis(port, "LLEN", UNDELIVERED))
+            self.keep_answers(side)
+            self.kill()
+
+    def evict(self, name: str) -> None:
+        """Restart a node that runs alone, with a cap below the size of its data."""
+        [node] = [node for node in self.nodes if node.name == name]
+        cap = status(name)["data"]["bytes"] - CACHED_BYTES
+        uncapped = dict(node.settings)
+        node.settings |= {
+            "KVS_DATA_BYTES_MAX": str(cap),
+            "KVS_EVICTION_POLICY": "volatile-ttl",
+        }
+        self.run(name)
+        node.settings = uncapped
+        wait_until("keys are evicted", lambda: status(name)["data"]["bytes"] < cap)
+        time.sleep(1)  # The node goes on to somewhat below the cap.
 
     def merge(self) -> None:
         """Run all nodes until they agree, and have removed deleted keys."""
@@ -307,8 +364,14 @@ class Recording:
         self.put(PROXY, "expires/late", 1, **{"KVS-TTL": "1000000000"})
         self.keys |= {str(write["key"]): None for write in BATCH}
         self._change(NAMES[1], "POST", "/v1/batch", {"writes": BATCH})
+        for number, key in enumerate(CACHED):
+            ttl = {"KVS-TTL": str(100_000_000 + 1000 * number)}
+            self.put(NAMES[1], key, "x" * CACHED_BYTES, **ttl)
         self.keys |= dict.fromkeys(REDIS_KEYS)
-        write_redis(NAMES)
+        # At one site, so that the commands have one order.
+        write_redis(NAMES[1:])
+        ask_redis(_redis_port(PROXY), "RPUSH", UNDELIVERED, "x" * CACHED_BYTES)
+        self.wait_equal(REPLICAS)
 
     def split(self, prefix: str, sides: Sequence[Sequence[str]]) -> None:
         """Let each side run alone and change keys; keep what its nodes answer."""
@@ -322,16 +385,23 @@ class Recording:
             number = next(self._sides)
             for text in SIDE_WRITES:
                 print(text, send_command(side[-1], text.format(side=number)))
-            self.wait_equal(side)
-            for name in side:
-                state = status(name)
-                kept = {field: state[field] for field in STATUS}
-                self.stores[name] = {
-                    "status": kept,
-                    "payloads": [self.early_payload, self.payload],
-                    "keys": self.ask_all(name),
-                    "redis": read_redis(name),
-                }
+            if prefix == SPLIT[0] and turn == 0:
+                self.evict(*side)
+            elif prefix == SPLIT[0]:
+                self.put(side[-1], CACHED[0], f"beside its eviction, by side {turn}")
+            self.keep_answers(side)
+
+    def keep_answers(self, side: Sequence[str]) -> None:
+        """Keep what these nodes answer once they have the same writes."""
+        self.wait_equal(side)
+        for name in side:
+            state = status(name)
+            self.stores[name] = {
+                "status": {field: state[field] for field in STATUS},
+                "payloads": [self.early_payload, self.payload],
+                "keys": self.ask_all(name),
+                "redis": read_redis(name),
+            }
 
     def wait_equal(self, names: Sequence[str]) -> None:
         """Wait until these nodes have the same writes."""
@@ -381,10 +451,13 @@ def main() -> None:
         try:
             recording.record()
             answers |= {"ended": int(time.time()), "stores": recording.stores}
+            answers["sites"] = SITES
             shutil.make_archive(str(target / "stores"), "xztar", f"{place}/kvs-data")
             recording.merge()
             answers["merged"] = recording.ask_all(NAMES[0])
-            answers["merged_redis"] = read_redis(NAMES[0])
+            undone = f"LRANGE {UNDELIVERED} 0 -1"
+            replies = {undone: send_command(NAMES[0], undone)}
+            answers["merged_redis"] = read_redis(NAMES[0]) | replies
         finally:
             recording.kill()
     text = json.dumps(answers, indent=1, sort_keys=True)

@@ -10,12 +10,14 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.storage.commits import listed
 from tests.storage.test_narrowing import run_sql
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name, covers
 from twisted_kvs.core.messages.requests import NO_OPTIONS, Operation
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
+from twisted_kvs.core.rows import RECEIPTS, head_of
 from twisted_kvs.core.versions import Version
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.resp.port import RedisPort
@@ -31,11 +33,14 @@ from twisted_kvs.web.bodies import stamp
 
 from .make_store import (
     ANSWERS,
+    CACHED,
     MERGED,
     NAMES,
     REPLICAS,
     SPLIT,
+    UNDELIVERED,
     parse_command,
+    represent,
     summarize,
 )
 
@@ -53,11 +58,13 @@ class Opened(SimulatedCluster):
         self.answers: dict[str, Any] = json.loads((release / ANSWERS).read_bytes())
         shutil.unpack_archive(release / "stores.tar.xz", place)
         self.place = place
+        self.sites.update(self.answers.get("sites", {}))
         self.stores = {
             name: SqliteStorage(
                 place / directory_name(name),
                 name=name,
                 fingerprints=FINGERPRINTS,
+                site=self.sites.get(name, ""),
                 thread=CallersThread(),
             )
             for name in map(Name, names)
@@ -72,18 +79,21 @@ class Opened(SimulatedCluster):
         """Ask a node about a key, as the released one was asked."""
         node = self.nodes[name]
         read = self.wait(Answers(node).get(key, EMPTY_PAYLOAD))
-        listed = Answers(node).look(Operation.VERSIONS, key, EMPTY_PAYLOAD, NO_OPTIONS)
-        return summarize(json.loads(read.body), json.loads(self.wait(listed).body))
+        versions = Answers(node).look(
+            Operation.VERSIONS, key, EMPTY_PAYLOAD, NO_OPTIONS
+        )
+        return summarize(json.loads(read.body), json.loads(self.wait(versions).body))
 
     def ask_redis(self, name: Name, commands: Iterable[str]) -> dict[str, str]:
-        """Return the ``repr`` of a node's reply to each command."""
+        """Return a node's reply to each command, as the answers have it."""
         node, replies = self.nodes[name], {}
         state = PortState(node.settings, node.runtime.clock)
         line = SimulatedRedisClient(self, RedisPort(node, state=state))
         for command in commands:
             database, words = parse_command(command)
             line.ask("SELECT", database)
-            replies[command] = repr(line.ask(*words))
+            # A node with a site waits longer for members that it has not heard (R40).
+            replies[command] = represent(line.ask(*words, limit_s=5))
         return replies
 
     def format_of(self, name: Name) -> object:
@@ -140,6 +150,30 @@ class ReleasedStoreTests(SynchronousTestCase):
             for opened in self.open(name):
                 replies = opened.answers["stores"][name].get("redis", {})
                 self.assertEqual(opened.ask_redis(name, replies), replies)
+
+    def test_evictions_and_receipts(self) -> None:
+        """They keep their effect: values stay evicted, and a lost pop is undone."""
+        judged = 0
+        for opened in self.open(*NAMES):
+            if CACHED[0] not in opened.answers["merged"]:
+                continue
+            judged += 1
+            capped, popping, *_ = opened.stores.values()
+            for key in CACHED[:2]:
+                self.assertTrue(any(one.evicted for one in capped.versions(key)), key)
+            length = f"LLEN {UNDELIVERED}"
+            stored = [one.key for one in listed(popping.snapshot())]
+            receipts = [head_of(key) for key in stored if key.startswith(RECEIPTS)]
+            self.assertIn(UNDELIVERED, receipts)
+            opened.advance(2 * CONVERGED_S)
+            for name in opened.nodes:
+                self.assertEqual(opened.ask_redis(name, [length]), {length: "1"})
+                self.assertIn(
+                    "beside its eviction", opened.ask(name, CACHED[0])["value"]
+                )
+                self.assertNotIn("value", opened.ask(name, CACHED[1]))
+                self.assertIn("value", opened.ask(name, CACHED[-1]))
+        self.assertGreater(judged, 0)
 
     def test_a_release_was_skipped(self) -> None:
         """A node that hears no member leaves its store to the last release."""

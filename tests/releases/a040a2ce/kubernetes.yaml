@@ -1,5 +1,5 @@
 ---
-# Made from deploy/chart by deploy/manifests.sh. How to use it: docs/kubernetes.md.
+# Made from deploy/chart by deploy/manifests.sh. How to use it: docs/operations/kubernetes.md.
 # Draining machines evicts one node at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -13,7 +13,7 @@ spec:
     matchLabels:
       app.kubernetes.io/name: twisted-kvs
 ---
-# Made from deploy/chart by deploy/manifests.sh. How to use it: docs/kubernetes.md.
+# Made from deploy/chart by deploy/manifests.sh. How to use it: docs/operations/kubernetes.md.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -64,7 +64,7 @@ spec:
         - protocol: TCP
           port: 53
 ---
-# Made from deploy/chart by deploy/manifests.sh. How to use it: docs/kubernetes.md.
+# Made from deploy/chart by deploy/manifests.sh. How to use it: docs/operations/kubernetes.md.
 # Gives each pod a host name.  Pods that are not ready have one, too: a node must reach others to
 # become ready.
 apiVersion: v1
@@ -104,7 +104,7 @@ spec:
       port: 6379
       targetPort: redis
 ---
-# Made from deploy/chart by deploy/manifests.sh. How to use it: docs/kubernetes.md.
+# Made from deploy/chart by deploy/manifests.sh. How to use it: docs/operations/kubernetes.md.
 # A pod keeps its name and its volume, so a node keeps its identity and its data at any IP address.
 apiVersion: apps/v1
 kind: StatefulSet
@@ -128,9 +128,9 @@ spec:
       labels:
         app.kubernetes.io/name: twisted-kvs
       annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "8080"
         prometheus.io/path: /metrics
+        prometheus.io/port: "8080"
+        prometheus.io/scrape: "true"
     spec:
       automountServiceAccountToken: false
       # Otherwise services whose names begin with kvs would set variables named KVS_...
@@ -177,21 +177,20 @@ spec:
                   fieldPath: metadata.namespace
             - name: K
               value: "3"
-            # The pods in VIEW found the cluster.  All others join it.
             - name: VIEW
-              value: kvs-0.kvs:8080,kvs-1.kvs:8080,kvs-2.kvs:8080
+              value: "kvs-0.kvs:8080,kvs-1.kvs:8080,kvs-2.kvs:8080"
             - name: KVS_JOIN
-              value: kvs-0.kvs:8080,kvs-1.kvs:8080,kvs-2.kvs:8080
+              value: "kvs-0.kvs:8080,kvs-1.kvs:8080,kvs-2.kvs:8080"
             - name: IPPORT
-              value: $(POD_NAME).kvs:8080
+              value: "$(POD_NAME).kvs:8080"
             - name: KVS_REDIS_LISTEN
               value: "6379"
             - name: KVS_REDIS_ANNOUNCE
-              value: $(POD_NAME).kvs.$(POD_NAMESPACE).svc:6379
+              value: "$(POD_NAME).kvs.$(POD_NAMESPACE).svc:6379"
             - name: KVS_SECRET_FILE
-              value: /run/kvs/secrets
+              value: "/run/kvs/secrets"
             - name: KVS_AUTH_FILE
-              value: /run/kvs/auth
+              value: "/run/kvs/auth"
             - name: KVS_BODY_BYTES_IN_FLIGHT_MAX
               value: "67108864"
             - name: KVS_CONNECTIONS_MAX
