@@ -250,9 +250,6 @@ class WireTests(SynchronousTestCase):
         plain = [sent.actor, sent.counter, sent.key, sent.value, sent.ts, sent.past]
         plain.append(sent.expires)
         self.assertEqual(msgspec.msgpack.decode(packed), [*plain, [], False])
-        # The form of release 0.3.0, which ignores further fields.
-        old = msgspec.msgpack.decode(msgspec.msgpack.encode(plain), type=Version)
-        self.assertEqual(msgspec.structs.astuple(old), msgspec.structs.astuple(sent))
 
     def test_limits_are_taken_and_what_is_beyond_them_is_refused(self) -> None:
         """No peer can bring in what this store could not have written."""

@@ -23,11 +23,6 @@ class FarRestartTests(SynchronousTestCase):
         """The primary of a site moves to another site and back, in one order."""
         play_at_sites("restart_site 1 0", Sites("abbb", 20), k=1)
 
-    def test_one_order_during_an_update(self) -> None:
-        """While a member runs the last release, all sites have the same primary."""
-        history = "update 1; advance 6000; race 1 0 0"
-        play_at_sites(history, Sites("ab", 80), k=2, older=True)
-
 
 class QueueTests(FailoverCase):
     """All nodes agree on the first replica of the failover queue (R23)."""

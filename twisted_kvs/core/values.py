@@ -23,8 +23,7 @@ from .errors import TooLarge, ValueDamaged
 VALUE_BYTES_MAX = 16 * 2**20
 """Limit for the content of one value.  An option can lower it for clients."""
 STORED_BYTES_MAX = VALUE_BYTES_MAX + 128
-"""Limit of the protocol for one value with its quotes or its media type.  Before
-``LARGE_VALUES_PROTOCOL`` it is ``VALUE_BYTES_MAX``."""
+"""Limit of the protocol for one value with its quotes or its media type."""
 
 UNREAD = b"null"
 """Placeholder for a value that was not read from disk, because only keys are listed."""

@@ -86,6 +86,8 @@ def headers() -> SearchStrategy[Header]:
         ages_ms=st.dictionaries(kvs.KNOWN_NAMES, NATURALS, max_size=3),
         retired=st.sampled_from(["", "0123456789abcdef"]),
         wall_us=NATURALS,
+        speaks=st.integers(1, 2**16),
+        protocol=st.integers(1, 2**16),
         uses=NATURALS,
         redis=st.none() | st.builds(RedisAddress, name=st.none() | kvs.KNOWN_NAMES),
     )

@@ -30,7 +30,7 @@ import msgspec
 from twisted_kvs.core.causality import Actor, Name, VersionVector, actor_name
 from twisted_kvs.core.cluster.view import Member, ReplicaCount
 from twisted_kvs.core.gc.fence import LiveDots
-from twisted_kvs.core.protocol import PROTOCOL_MIN, Protocol
+from twisted_kvs.core.protocol import Protocol
 from twisted_kvs.core.settings import NO_EVICTION, Settings
 from twisted_kvs.core.values import STORED_BYTES_MAX, VALUE_BYTES_MAX, Value
 from twisted_kvs.core.versions import Version
@@ -142,9 +142,9 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     wall_us: Natural
     """The sender's wall clock, microseconds since the epoch.  Compaction removes an
     expired value only when all members' clocks have passed its expiry."""
-    speaks: Protocol = PROTOCOL_MIN
+    speaks: Protocol
     """The newest protocol version that the sender knows (R29)."""
-    protocol: Protocol = PROTOCOL_MIN
+    protocol: Protocol
     """The protocol version that the sender's cluster has agreed on."""
     place: Natural = 0
     """The sender's place in the failover queue; 0: it has none (R23)."""
