@@ -36,6 +36,7 @@ def update(
     """
     until = session.now() + session.timeout_s
     while True:
+        began = session.now()
         part, found = yield from _look(session, key, until)
         read = part.payload
         if kind := next((v.kind for v in found.versions if v.shown and v.kind), ""):
@@ -51,7 +52,8 @@ def update(
         try:
             yield from calls.write_one(part, write, acks)
         except ConditionFailed:
-            if session.now() >= until:
+            # A try that is cut short would leave its write in doubt.
+            if until - session.now() <= 2 * (session.now() - began):
                 raise
             continue
         session.learn(part.payload, instead_of=(read,), stale=part.stale)
