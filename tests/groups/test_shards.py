@@ -87,14 +87,16 @@ class DescriptionTests(GroupClientsCase):
         """The other machines take its place, and only the first client waits."""
         first, _ = self.cluster(2, 2, k=2)
         client = GroupClient(first)
+        healthy = listed(client)
+        self.assertEqual([*map(sorted, healthy)], [addresses(n, 0, 1) for n in (0, 1)])
+        self.network.advance(PROBE_KEPT_S)
         silence(first, 1)
         for limit_s in (0.3, 0):
-            expected = [addresses(0, 0, 1), addresses(1, 1)]
-            self.assertEqual(listed(client, limit_s), expected)
+            self.assertEqual(listed(client, limit_s), [healthy[0], addresses(1, 1)])
             self.network.advance(PROBE_KEPT_S)
         silence(first, 1, silent=False)
         self.network.advance(PROBE_KEPT_S)
-        self.assertEqual(listed(client)[1], addresses(1, 0, 1))
+        self.assertEqual(listed(client), healthy)
 
     def test_only_machine(self) -> None:
         """Clients refuse a cluster that lacks slots, so a silent sibling stays."""
