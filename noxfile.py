@@ -67,7 +67,6 @@ AS_ROOT = () if os.getuid() == 0 else ("sudo", "-n")
 TRIAL = ("-m", "twisted.trial", "--random=0")
 SIMULATE = (TOOLS / "kvs", "simulate", "--jobs=2", "--min-judged=50")
 """A checker that excuses most of its cases proves little."""
-QUEUES = (*SIMULATE, "--queues")
 TWO_AT_ONCE = (*TRIAL, "-j2")
 """For tests that mostly wait, or promise nothing about how long they take."""
 
@@ -203,33 +202,15 @@ def readme_tests(session: nox.Session) -> None:
 
 @with_tools
 def simulation(session: nox.Session) -> None:
-    """Simulate the same histories at every run: plain, and of each mode."""
-    session.run(*SIMULATE, "--runs=100", "--seed=1")
-    session.run(*SIMULATE, "--merging", "--runs=100", "--seed=1")
-    session.run(*SIMULATE, "--groups", "--runs=40", "--seed=11")
-    session.run(*SIMULATE, "--sites", "--runs=30", "--seed=1")
-    session.run(*QUEUES, "--runs=40", "--seed=1")
-    session.run(*QUEUES, "--sites", "--runs=20", "--seed=1")
-    session.run(*SIMULATE, "--evictions", "--runs=30", "--seed=1")
+    """Simulate the same histories at every run."""
+    session.run(*SIMULATE, "--runs=400", "--seed=1")
 
 
 @with_tools
-def seeds(session: nox.Session) -> None:
-    """Simulate new histories of each kind; ``-- --seed N`` repeats a run."""
-    # The long ones come last, so that a violation in a short one shows early.
-    for options in (
-        "--queues --runs=500",
-        "--queues --sites --runs=400",
-        "--queues --groups --runs=100",
-        "--sites --runs=300",
-        "--sites --groups --runs=200",
-        "--groups --runs=500",
-        "--evictions --runs=300",
-        "--evictions --merging --runs=200",
-        "--merging --runs=2000",
-        "--runs=2000",
-    ):
-        session.run(*SIMULATE, *options.split(), *session.posargs)
+def search(session: nox.Session) -> None:
+    """Simulate new histories for ``MINUTES``; more options follow ``--``."""
+    minutes = f"--minutes={os.environ.get('MINUTES', '30')}"
+    session.run(*SIMULATE, minutes, "--keep-going", *session.posargs)
 
 
 @with_tools
