@@ -156,7 +156,9 @@ class PageTests(SynchronousTestCase):
                 rf"^\| \*\*\[{promise}.*\|(.*)\|$", text, re.MULTILINE
             )
             named = set(re.findall(r"\[(.*?)\]", events))
-            self.assertEqual(named, {cause.event for cause in causes}, promise)
+            # These two end all such checks.
+            destructive = {Event.LOST_WRITE, Event.STALE_NODE}
+            self.assertEqual(named, {c.event for c in causes} | destructive, promise)
 
     def test_output_is_compared(self) -> None:
         """Tokens and times may differ from what a page shows, names and values not."""

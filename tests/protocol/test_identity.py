@@ -18,6 +18,7 @@ from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica.writers import Writer
 from twisted_kvs.core.versions import Version, insert
+from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.web.answers import Answers
@@ -57,6 +58,7 @@ class IdentityTests(ReplicaCase):
         simulation.injector.kill(0, False)
         simulation.injector.start(0)
         replica = simulation.cluster.nodes[one].replica
+        simulation.testbed.timeline.destroy(Cause.OLD_DISK)
         replica.writers.first = Writer(actor, 1)
         simulation.cluster.advance(1.5)
         self.assertNotEqual(replica.actor, actor)
@@ -81,6 +83,7 @@ class IdentityTests(ReplicaCase):
         simulation.injector.start(0)
         simulation.cluster.advance(1)
         node = simulation.cluster.nodes[one]
+        simulation.testbed.timeline.destroy(Cause.OLD_DISK)
         node.replica.writers.first = Writer(actor, 1)
         node.standing.level = Standing.SERVING
         simulation.injector.heal()

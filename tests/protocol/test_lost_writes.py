@@ -180,7 +180,7 @@ class GivenUpTests(LostWriteCase):
         self.cluster.advance(HEALED_S)
         client.get(one, "key")
         self.assertFalse(client.stale)
-        self.assertIsNone(still_kept(self.cluster, ["other"]))
+        self.assertIsNone(still_kept(self.cluster, ["other"], deletes=False))
 
 
 class ReturnTests(LostWriteCase):
@@ -261,7 +261,7 @@ class ReturnTests(LostWriteCase):
         client.put(self.names[0], "other", "names the lost write")
         self.remove(gone)
         self.come_back(gone)
-        self.assertEqual(self.simulation.events["returned"], 1)
+        self.assertTrue(self.node(2).replica.cuts.known)
         self.assertEqual(self.shown("-"), {"kept"})
         self.assertEqual(self.shown("key"), {"later"})
         replica = self.node(0).replica
@@ -282,7 +282,7 @@ class ReturnTests(LostWriteCase):
         other.put(self.names[0], "more mail", "names the lost write")
         self.remove(gone)
         self.come_back(gone)
-        self.assertTrue(self.simulation.events["returned"])
+        self.assertTrue(self.node(2).replica.cuts.known)
         siblings = self.cluster.disks[self.names[0]].versions("key")
         self.assertEqual({v.value for v in siblings}, {b'"here"', b'"there"'})
 

@@ -12,6 +12,7 @@ from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.messages.peer import Exchange
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.web.answers import Answers
 
@@ -47,6 +48,7 @@ class RemovalTests(ClusterCase):
         self.simulation.injector.view(0, 2)
         self.cluster.advance(1)
         node, removed = self.node(0), self.names[2]
+        self.simulation.testbed.timeline.destroy(Cause.ONLY_COPY)
         node.lost_writes.learn(self.names[1], {Actor(f"{A}#0123456789abcdef"): 0})
         self.cluster.advance(0.1)
         vectors = msgspec.structs.replace(

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from twisted_kvs.simulation.fault_kinds import FAULTS
-from twisted_kvs.simulation.histories import draw_merging, run
+from twisted_kvs.simulation.drawing import draw
+from twisted_kvs.simulation.histories import run
 
 from .redis_case import RedisCase
 
@@ -99,4 +99,4 @@ class OneCopyTests(CopiesCase):
     def test_histories(self) -> None:
         """The other promises hold under faults."""
         for seed in range(3):
-            run(replace(draw_merging(seed, tuple(FAULTS)), settings="one copy"))
+            run(replace(draw(seed, ["merging"]), settings="one copy"))

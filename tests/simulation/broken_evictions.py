@@ -94,4 +94,15 @@ EVICTIONS = (
         "reads={}",
         "SharedReadTests.test_reads_elsewhere",
     ),
+    Mutation(
+        "R45",
+        "an eviction ranks below its oldest sibling",
+        (
+            (
+                "return max(stamps, default=SEAL_TS)",
+                "return min(stamps, default=SEAL_TS)",
+            ),
+        ),
+        evictions=True,
+    ),
 )

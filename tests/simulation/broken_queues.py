@@ -141,4 +141,10 @@ QUEUES = (
         "(outcome := await self._try(last=True))",
         "(outcome := None)",
     ),
+    _broken(
+        "R42",
+        "a push is placed by the clock alone",
+        "max(distance + 1, int.from_bytes(tag[:STAMP_BYTES]))",
+        "int.from_bytes(tag[:STAMP_BYTES])",
+    ),
 )

@@ -224,4 +224,12 @@ REPAIRS = (
         test="protocol.test_time_limits.RefusalTests"
         ".test_a_far_primary_that_keeps_refusing",
     ),
+    _undone(
+        "R15",
+        "a reinstated member takes its new place in the view for a missed removal",
+        "> last + reinstated + 1",
+        "> last + 1",
+        test="simulation.test_views.LastMemberTests"
+        ".test_replicas_that_had_removed_each_other_go_on_serving",
+    ),
 )

@@ -161,4 +161,11 @@ SITES = (
         "False",
         test="test_catching_up.FarCatchUpTests.test_a_site_loses_its_disks",
     ),
+    Mutation(
+        "R39",
+        "a step leaves for the cluster's primary without the barrier of its site",
+        (("payload = await self.barrier(payload) or payload", "pass"),),
+        sites=True,
+        queues=True,
+    ),
 )

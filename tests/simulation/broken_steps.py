@@ -260,4 +260,9 @@ STEPS = (
         (("if self._store_view.is_repeat:", "if False:"),),
         test="tests.resp.test_failover.RepeatTests.test_what_can",
     ),
+    Mutation(
+        "R38",
+        "the old primary hands over before its last decision is on disk",
+        (("return replica.durable_commit < min(", "return False and min("),),
+    ),
 )

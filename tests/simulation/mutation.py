@@ -27,6 +27,13 @@ class Mutation:
     evictions: bool = False
     """The same for ``--evictions``."""
 
+    @property
+    def modes(self) -> list[str]:
+        """The modes of its histories; without others, plain values and CRDTs."""
+        names = "merging", "queues", "evictions", "sites", "groups"
+        values = [] if self.merging or self.queues else ["plain", "merging"]
+        return values + [name for name in names if getattr(self, name)]
+
     def __str__(self) -> str:
         """Return rule and description."""
         return f"{self.rule}: {self.says}"

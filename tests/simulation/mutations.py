@@ -55,7 +55,6 @@ MUTATIONS = (
     *REPAIRS,
 )
 PACKAGE = Path(__file__).parents[2] / "twisted_kvs"
-MODES = "merging", "groups", "sites", "queues", "evictions"
 NOT_PATCHED = "simulation"
 PROGRAM = """
 import json, sys, twisted_kvs
@@ -132,7 +131,7 @@ def check(mutation: Mutation, *, seed: int, limit: int, drawn: bool = False) -> 
             str(copy),
             str(seed),
             str(limit),
-            json.dumps([history, [mode for mode in MODES if getattr(mutation, mode)]]),
+            json.dumps([history, mutation.modes]),
         )
         output = subprocess.run(
             [sys.executable, "-c", PROGRAM, *given],

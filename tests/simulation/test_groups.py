@@ -12,10 +12,11 @@ from twisted_kvs.core.errors import NotServing
 from twisted_kvs.core.messages.peer import Hello, PeerAnswer, Standing
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.node import Node
+from twisted_kvs.simulation.drawing import draw
 from twisted_kvs.simulation.fault_kinds import Op
 from twisted_kvs.simulation.faults.group_splits import MOMENTS
-from twisted_kvs.simulation.group_histories import LEADS_TO, draw_groups
 from twisted_kvs.simulation.histories import ORDINARY, SMALL
+from twisted_kvs.simulation.modes import LEADS_TO
 from twisted_kvs.simulation.report import command
 from twisted_kvs.simulation.runner import Order
 from twisted_kvs.simulation.simulation import Simulation
@@ -240,7 +241,7 @@ class FamilyTests(ExcuseCase):
         result = CliRunner().invoke(main, words)
         self.assertEqual(result.exit_code, 0, result.output)
         self.assertIn(f"{'split':<16}{10:>14}", result.output)
-        self.assertIn("--groups", command(Order(seed=1, runs=1, groups=True), 1))
+        self.assertIn("--groups", command(Order(seed=1, runs=1, modes=("groups",)), 1))
 
     def test_every_group_is_followed(self) -> None:
         """The seed decides which one."""
@@ -249,7 +250,7 @@ class FamilyTests(ExcuseCase):
 
     def test_every_moment_is_awaited(self) -> None:
         """Each state that is worth a split is drawn, with a scenario leading to it."""
-        ops = [op for seed in range(300) for op in draw_groups(seed).history]
+        ops = [op for seed in range(300) for op in draw(seed, ["groups"]).history]
         self.assertEqual(
             {op[1] for op in ops if op[0] == "split_at_state"}, set(MOMENTS)
         )

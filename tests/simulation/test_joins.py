@@ -143,7 +143,6 @@ class JoinTests(JoinCase):
         self.client().put(self.names[0], "k0", "v")
         view = self.join(NEW, self.names[0]).members.view
         self.cluster.kill(NEW, keep_disk=False)
-        self.simulation.monitor.disk_lost()
         self.assertEqual(self.join(NEW, self.names[0]).members.view, view)
         self.assertEqual(self.cluster.versions(NEW), {"k0": "v"})
 

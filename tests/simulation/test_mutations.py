@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.simulation.mutation import Mutation
 from tests.simulation.mutations import MUTATIONS, check, patched
 from tests.simulation.rare import SCENARIOS, WRITTEN, history_for
-from twisted_kvs.simulation.histories import CLIENTS
+from twisted_kvs.simulation.drawing import every_form
 from twisted_kvs.simulation.testbed import OPERATIONS
 
 CHECKERS = {
@@ -63,7 +63,7 @@ class MutationTests(SynchronousTestCase):
     def test_each_written_history_has_its_mutation(self) -> None:
         """Exactly one; and it has only operations that exist."""
         # An operation is known once its module is imported.
-        self.assertLessEqual(CLIENTS.keys(), OPERATIONS.keys())
+        self.assertLessEqual(every_form(()).keys(), OPERATIONS.keys())
         for words in WRITTEN:
             names = {op[0] for op in history_for(named(words))}
             self.assertTrue(names and names <= OPERATIONS.keys(), words)

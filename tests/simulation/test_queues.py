@@ -6,16 +6,17 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.simulation.test_runner import ask
 from twisted_kvs.core.causality import Name
-from twisted_kvs.simulation.checks.lists import ListChecks
+from twisted_kvs.simulation.checks.job_log import JobLog
+from twisted_kvs.simulation.checks.queues import QueueChecks
 from twisted_kvs.simulation.excuses.events import Cause, Timeline, Verdicts
 from twisted_kvs.simulation.excuses.fault_log import FaultLog
-from twisted_kvs.simulation.excuses.stored_jobs import StoredJobs
 from twisted_kvs.simulation.fault_kinds import Op
 from twisted_kvs.simulation.histories import SETTINGS
 from twisted_kvs.simulation.model.jobs import QUEUE, Act, QueueCall
-from twisted_kvs.simulation.queue_simulation import QueueSimulation
+from twisted_kvs.simulation.modes import MODES
 from twisted_kvs.simulation.report import command
 from twisted_kvs.simulation.runner import Order, run_seeds
+from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.simulation.world.sites import Sites
@@ -25,21 +26,21 @@ class QueueHistoryTests(SynchronousTestCase):
     """The mode runs, and excuses nothing without a reason."""
 
     def test_the_command(self) -> None:
-        """It can be combined with sites and groups, and a report says so."""
-        flags = "--groups --sites --queues"
+        """It can be combined with all other modes, and a report says so."""
+        flags = " ".join(f"--{name}" for name in MODES)
         status, output = ask("--runs", "2", "--seed", "1", *flags.split())
         self.assertEqual(status, 0, output)
-        self.assertIn("lists: none lost", output)
-        order = Order(seed=1, runs=1, groups=True, sites=True, queues=True)
+        self.assertIn("queues: replicas", output)
+        order = Order(seed=1, runs=1, modes=tuple(MODES))
         self.assertIn(flags, command(order, 1))
-        self.assertEqual(ask("--queues", "--merging")[0], 2)
 
     def test_healthy_sites_are_no_excuse(self) -> None:
         """Without faults every case is judged, and a seed gives the same messages."""
-        order = Order(seed=0, runs=3, faults=(), sites=True, queues=True)
+        order = Order(seed=0, runs=3, faults=(), modes=("queues", "sites"))
         totals, broken = run_seeds(range(3), order)
         self.assertEqual(broken, [])
-        self.assertEqual({event for _, event in totals.verdicts}, {None})
+        excuses = {e for name, e in totals.verdicts if name.startswith("queues")}
+        self.assertEqual(excuses, {None})
         self.assertEqual(run_seeds(range(3), order)[0].trace, totals.trace)
 
     def test_a_slow_disk_at_the_site_of_a_worker(self) -> None:
@@ -52,7 +53,7 @@ class QueueHistoryTests(SynchronousTestCase):
         work: list[Op] = [("work_queue", 963), ("work_off", seed), ("line_up", 115)]
         work += ("advance", 1200), ("slow", 1, 900), ("advance", 700)
         work += ("work_queue", 646), ("advance", 750)
-        QueueSimulation(settings, seed=seed, k=2, sites=sites).run(work)
+        Simulation(settings, seed=seed, k=2, sites=sites).run(work)
 
 
 class DuplicateTests(SynchronousTestCase):
@@ -61,8 +62,8 @@ class DuplicateTests(SynchronousTestCase):
     def is_excused(self, cause: Cause, node: str, *, cut_at: int) -> bool:
         """Judge a run in which a fault lasts for 20 s, and a link breaks briefly."""
         cluster, a, b = SimulatedCluster(1), Name("a"), Name("b")
-        timeline, stored = Timeline(cluster), StoredJobs(cluster)
-        faults, stored.primaries[1] = FaultLog(timeline), [a, b]
+        timeline, log = Timeline(cluster), JobLog()
+        faults, log.primaries[1] = FaultLog(timeline), [a, b]
         for tenth in range(1, 300):
             cluster.clock.advance(0.1)
             if tenth <= 200:
@@ -75,8 +76,13 @@ class DuplicateTests(SynchronousTestCase):
             for act, at, end in ((Act.PUSH, a, 0), (Act.POP, a, 1), (Act.POP, b, 29))
         ]
         try:
-            ListChecks(
-                calls, Verdicts(), faults=faults, stored=stored, round_trip_s=0
+            QueueChecks(
+                calls,
+                Verdicts(timeline),
+                faults=faults,
+                log=log,
+                evicted_at={},
+                round_trip_s=0,
             ).check()
         except Violation:
             return False
@@ -100,12 +106,12 @@ class AllowedOutcomeTests(SynchronousTestCase):
 
     def test_a_stall_before_the_confirmation(self) -> None:
         """A pause counts from its start if it becomes a partition."""
-        simulation = QueueSimulation(SETTINGS["brisk"], nodes=2, k=1)
+        simulation = Simulation(SETTINGS["brisk"], nodes=2, k=1)
         work: list[Op] = [("work_queue", 720), ("produce", 2, 525)]
         simulation.run([*work, ("pause", 3, 4000), ("advance", 4000)])
 
     def test_disks_that_were_full_a_moment_ago(self) -> None:
         """The last pops wait until a node has tried its disk again."""
-        simulation = QueueSimulation(SETTINGS["brisk"], seed=1, nodes=2, k=1)
+        simulation = Simulation(SETTINGS["brisk"], seed=1, nodes=2, k=1)
         work: list[Op] = [("produce", 0, 1), ("advance", 2500)]
         simulation.run([*work, ("full", 0, True), ("produce", 0, 2)])

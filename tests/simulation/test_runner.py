@@ -7,7 +7,9 @@ import signal
 import subprocess
 import sys
 import threading
+from itertools import combinations
 from pathlib import Path
+from typing import NoReturn
 
 from click.testing import CliRunner
 from hypothesis import given, settings
@@ -18,17 +20,21 @@ from twisted_kvs.cli.main import main
 from twisted_kvs.core.messages import peer
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.simulation import histories, runner
-from twisted_kvs.simulation.checks.queues import check_queues
+from twisted_kvs.simulation.checks.buffers import check_buffers
+from twisted_kvs.simulation.drawing import DESTRUCTIVE, draw, every_form
 from twisted_kvs.simulation.fault_kinds import FAULTS, MESSAGES, Op
-from twisted_kvs.simulation.histories import Plan, draw, run, shrink, shrunk
+from twisted_kvs.simulation.histories import Plan, run
+from twisted_kvs.simulation.modes import MODES
 from twisted_kvs.simulation.report import command, violation
 from twisted_kvs.simulation.runner import Broken, Order, explain, run_all
+from twisted_kvs.simulation.shrinking import shrink, shrunk
 from twisted_kvs.simulation.simulation import FaultMissing, Simulation
 from twisted_kvs.simulation.testbed import spell
 from twisted_kvs.simulation.violation import Violation
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
+FORMS = every_form([*FAULTS, DESTRUCTIVE]).values()
 ORPHANING = """
 import multiprocessing, os, time
 from concurrent.futures import ProcessPoolExecutor
@@ -52,7 +58,7 @@ class RestTests(SynchronousTestCase):
     """The check that a cluster at rest compacts what was deleted."""
 
     def test_a_value_may_expire_after_it(self) -> None:
-        """Found by `kvs simulate`: its seal was taken for one that is never dropped."""
+        """Its seal is not taken for one that is never dropped."""
         simulation = Simulation(nodes=2, k=2, keys=3)
         compare = simulation.demand_converged
 
@@ -76,7 +82,7 @@ class SuccessionTests(SynchronousTestCase):
     """The check that successors have the data of the replicas."""
 
     def test_a_suspended_replica_is_not_waited_for(self) -> None:
-        """Found by `kvs simulate`: its successor served without its last write."""
+        """Its successor may serve without its last write."""
         history = [("put", 0, 0, 0), ("kill", 1), ("advance", 2000), ("start", 1)]
         history += [("pause", 0, 4000), ("remove_all_replicas", 0, 0)]
         Simulation(nodes=2, k=1, keys=1).run(history)
@@ -93,9 +99,11 @@ class DrawTests(SynchronousTestCase):
     def test_only_what_is_allowed_is_drawn(self) -> None:
         """Each fault can be switched; without any there are clients alone."""
         for name in FAULTS:
-            planned = {f for seed in range(30) for f in draw(seed, (name,)).faults}
+            planned = {
+                f for seed in range(30) for f in draw(seed, ["plain"], [name]).faults
+            }
             self.assertLessEqual(planned, {name})
-        self.assertEqual({draw(seed, ()).faults for seed in range(30)}, {()})
+        self.assertEqual({draw(seed, (), ()).faults for seed in range(30)}, {()})
 
     def test_a_planned_fault_has_its_operation(self) -> None:
         """What is planned is also drawn, at least once."""
@@ -103,14 +111,28 @@ class DrawTests(SynchronousTestCase):
             plan = draw(seed)
             names = {op[0] for op in plan.history}
             for fault in plan.faults:
-                self.assertIn(next(iter(FAULTS[fault].ops)), names)
+                self.assertIn(FAULTS[fault].forms[0].name, names)
 
     def test_every_operation_can_be_spelled(self) -> None:
         """A history is read by people: each argument has a name."""
-        for fault in FAULTS.values():
-            for name, how in fault.ops.items():
-                words = spell((name, *(next(iter(choice)) for choice in how))).split()
-                self.assertEqual(len(words), 1 + len(how), words)
+        for name, arguments, _, _ in FORMS:
+            words = spell((name, *(values[0] for values in arguments))).split()
+            self.assertEqual(len(words), 1 + len(arguments), words)
+
+    def test_all_modes_meet(self) -> None:
+        """Without flags, each two of them are in some history together."""
+        drawn = [set(draw(seed).modes) for seed in range(200)]
+        for pair in combinations(MODES, 2):
+            self.assertTrue(any(modes.issuperset(pair) for modes in drawn), pair)
+
+    def test_flags_name_the_modes(self) -> None:
+        """Only the kinds of values are drawn, and only if no flag names one."""
+        for seed in range(20):
+            given = "queues", "evictions"
+            self.assertEqual(draw(seed, given).modes, given)
+            *values, last = draw(seed, ["sites"]).modes
+            self.assertEqual(last, "sites")
+            self.assertTrue(values and {*values} <= {"plain", "merging", "queues"})
 
 
 class FaultTests(SynchronousTestCase):
@@ -119,7 +141,7 @@ class FaultTests(SynchronousTestCase):
     def test_each_fault_alone_happens(self) -> None:
         """In the shortest run for which it was drawn, and the run ends well."""
         for name, fault in FAULTS.items():
-            plans = [draw(seed, (name,)) for seed in range(10)]
+            plans = [draw(seed, ["plain"], [name]) for seed in range(10)]
             drawn = [plan for plan in plans if name in plan.faults]
             simulation = run(min(drawn, key=lambda plan: len(plan.history)))
             self.assertGreater(simulation.events[fault.event], 0, name)
@@ -146,8 +168,7 @@ class FaultTests(SynchronousTestCase):
             st.one_of(
                 *(
                     st.tuples(st.just(name), *map(st.sampled_from, how))
-                    for fault in FAULTS.values()
-                    for name, how in {**histories.CLIENTS, **fault.ops}.items()
+                    for name, how, _, _ in FORMS
                 )
             ),
             max_size=20,
@@ -173,19 +194,18 @@ class CheckerTests(SynchronousTestCase):
         for op in (("write_at_all_nodes", 0), ("advance", 1000)):
             simulation.step(op)
         for name in simulation.names:
-            simulation.cluster.kill(name, keep_disk=False)
-        # So that no report is expected to hold.
-        simulation.events["disk lost"] += 1
-        self.assertEqual(self.violated(simulation, []), "durability")
+            simulation.cluster.kill(name)
+        simulation.cluster.disks.clear()
+        self.assertIn(self.violated(simulation, []), {"durability", "stability"})
 
-    def test_a_queue_that_grows(self) -> None:
-        """The queue is named, and where it is."""
+    def test_a_buffer_that_grows(self) -> None:
+        """The buffer is named, and where it is."""
         simulation = Simulation(nodes=2, k=2)
         node = simulation.cluster.nodes[simulation.names[0]]
-        check_queues(node, simulation.cluster.settings)
+        check_buffers(node, simulation.cluster.settings)
         node.committer.waiting_bytes = 2**40
         with self.assertRaises(Violation) as raised:
-            check_queues(node, simulation.cluster.settings)
+            check_buffers(node, simulation.cluster.settings)
         self.assertIn("bytes waiting for the disk", str(raised.exception))
 
     def test_a_silent_node(self) -> None:
@@ -224,13 +244,13 @@ class ShrinkTests(SynchronousTestCase):
 
     def test_a_run_that_ends_well_stays_as_it_is(self) -> None:
         """There is nothing to shrink."""
-        plan = draw(3)
+        plan = draw(3, ["merging"])
         self.assertEqual(shrink(plan, "sessions"), plan)
 
     def test_a_violation_is_told_with_all_that_is_needed(self) -> None:
         """Seed, checker, history, trace, and the command that shows it again."""
         order = Order(seed=3, runs=1, faults=("loss", "views"))
-        plan: Plan = draw(3, order.faults)
+        plan: Plan = draw(3, ["merging"], order.faults)
         shorter, trace = explain(Broken(plan, "sessions", "something is wrong"))
         text = "\n".join(violation(shorter, trace, order))
         self.assertGreater(len(shorter.plan.history), 0)
@@ -258,12 +278,27 @@ class CommandTests(SynchronousTestCase):
 
     def test_a_checker_that_excuses_too_much(self) -> None:
         """The run fails only if the user has asked for a share."""
-        words = ("--runs", "3", "--seed", "1", "--merging", "--only", "partition")
+        words = ("--runs", "6", "--seed", "1", "--merging", "--only", "partition")
         self.assertEqual(ask(*words)[0], 0)
         status, output = ask(*words, "--min-judged", "100")
         self.assertEqual(status, 1)
         self.assertIn("answers: decisions has judged only", output)
         self.assertEqual(ask("--min-judged", "101")[0], 2)
+
+    def test_a_search_can_go_on(self) -> None:
+        """It names the seed of each history that breaks a promise."""
+
+        def fail(plan: Plan) -> NoReturn:
+            raise Violation("sessions", "wrong")
+
+        self.patch(runner, "run", fail)
+        told: list[str] = []
+        for keeps_going, seeds in (False, [4]), (True, [4, 5, 6]):
+            result = run_all(
+                Order(seed=4, runs=3, keeps_going=keeps_going), told.append
+            )
+            self.assertEqual([one.plan.seed for one in result.broken], seeds)
+        self.assertEqual(told[-1], "seed 6 breaks a promise: sessions: wrong")
 
     def test_faults_can_be_listed_and_left_out(self) -> None:
         """Every fault has a name and a sentence."""

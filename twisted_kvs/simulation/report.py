@@ -8,7 +8,8 @@ from operator import itemgetter
 
 from .checks.monitor import CHECKERS
 from .excuses.events import Event
-from .fault_kinds import EXTRA_FAULTS, FAULTS
+from .fault_kinds import FAULTS, MODE_FAULTS
+from .modes import MODES
 from .runner import Broken, Order, Result, Totals
 
 TRACE_SHOWN = 40
@@ -48,9 +49,12 @@ def summary(result: Result) -> list[str]:
         f"{'trace':<28}{totals.trace:>14x}",
         f"{'took':<28}{result.seconds:>12.1f} s, {rate:.0f} histories a second",
         "",
+        f"{'mode':<16}{'in histories':>14}",
+        *[f"{name:<16}{totals.modes[name]:>14,}" for name in MODES],
+        "",
         f"{'fault':<16}{'in histories':>14}{'times':>14}",
     ]
-    for fault in (*FAULTS.values(), *[f for f in EXTRA_FAULTS if events[f.event]]):
+    for fault in (*FAULTS.values(), *[f for f in MODE_FAULTS if events[f.event]]):
         happened = events[fault.event]
         lines.append(
             f"{fault.name:<16}{totals.planned[fault.name]:>14,}{happened:>14,}"
@@ -64,7 +68,14 @@ def too_lenient(totals: Totals, percent: float) -> list[str]:
     ``percent`` of its cases, because faults suspended its guarantee in the others.
     """
     cases = _cases(totals)
-    return [
+    met = {checker.partition(":")[0] for checker in cases}
+    idle = [
+        f"{checker} has had no case in {totals.modes[name]:,} histories with --{name}"
+        for name, mode in MODES.items()
+        for checker in mode.checkers
+        if percent and totals.modes[name] >= CASES_MIN and checker not in met
+    ]
+    return idle + [
         f"{checker} has judged only {int(share)} % of its {cases[checker]:,} cases, "
         f"expected {percent:g} %"
         for checker, share in _shares(totals).items()
@@ -109,7 +120,8 @@ def violation(broken: Broken, trace: Sequence[str], order: Order) -> list[str]:
     shortened list of operations, the end of its trace, and how to reproduce it.
     """
     left_out = len(trace) - TRACE_SHOWN
-    is_checker = broken.checker in (*CHECKERS, "lists")
+    is_checker = broken.checker in CHECKERS
+    has_sites = broken.plan.sites is not None
     kind = f"VIOLATION of {broken.checker}" if is_checker else "ERROR"
     return [
         f"{kind}, seed {broken.plan.seed}",
@@ -122,10 +134,9 @@ def violation(broken: Broken, trace: Sequence[str], order: Order) -> list[str]:
         *trace[-TRACE_SHOWN:],
         "",
         "to run this history again:",
-        "from twisted_kvs.simulation.histories import SETTINGS",
-        f"from {broken.plan.kind.__module__} import {broken.plan.kind.__name__}",
-        *["from twisted_kvs.simulation.world.sites import Sites"] * order.sites,
-        broken.plan.code(),
+        "from twisted_kvs.simulation.histories import Plan, run",
+        *["from twisted_kvs.simulation.world.sites import Sites"] * has_sites,
+        f"run({broken.plan!r})",
         f"to run the original history again: {command(order, broken.plan.seed)}",
     ]
 
@@ -133,9 +144,7 @@ def violation(broken: Broken, trace: Sequence[str], order: Order) -> list[str]:
 def command(order: Order, seed: int) -> str:
     """Return the ``kvs simulate`` command line that repeats the run with this seed."""
     words = [f"kvs simulate --runs 1 --seed {seed}"]
-    words += ["--merging"] * order.merging + ["--groups"] * order.groups
-    words += ["--sites"] * order.sites + ["--queues"] * order.queues
-    words += ["--evictions"] * order.evictions
+    words += [f"--{name}" for name in order.modes]
     missing = [name for name in FAULTS if name not in order.faults]
     if not order.faults:
         words.append("--no-faults")

@@ -26,14 +26,12 @@ from typing import TypeAlias
 
 from twisted.logger import globalLogBeginner
 
-from .eviction_histories import with_evictions
+from .drawing import draw
 from .excuses.events import Event
-from .fault_kinds import EXTRA_FAULTS, FAULTS, Op
-from .group_histories import draw_groups, draw_plain
-from .histories import Plan, checker_of, draw, draw_merging, run, shrink
-from .queue_histories import draw_queues
+from .fault_kinds import FAULTS, MODE_FAULTS, Op
+from .histories import Plan, checker_of, run
+from .shrinking import shrink
 from .simulation import Simulation
-from .site_histories import at_sites
 from .violation import Violation
 
 BATCH = 5
@@ -66,6 +64,8 @@ class Totals:
     planned: Counter[str] = field(default_factory=Counter)
     """For each kind of fault, the number of simulation runs in which it happened.  If a
     run's plan requires certain faults, those that happen by chance are not counted."""
+    modes: Counter[str] = field(default_factory=Counter)
+    """How many histories had each mode."""
     events: Counter[str] = field(default_factory=Counter)
     verdicts: Counter[tuple[str, Event | None]] = field(default_factory=Counter)
     """How often each checker of the simulator has verified its guarantee (key: checker,
@@ -87,7 +87,8 @@ class Totals:
             name for name, fault in FAULTS.items() if simulation.events[fault.event]
         ]
         self.planned.update(plan.faults or happened)
-        self.planned.update(f.name for f in EXTRA_FAULTS if simulation.events[f.event])
+        self.planned.update(f.name for f in MODE_FAULTS if simulation.events[f.event])
+        self.modes.update(plan.modes)
         self.events.update(simulation.events)
         self.verdicts.update(simulation.monitor.verdicts.counts)
         self.trace ^= zlib.crc32(f"{plan.seed} {traffic.trace}".encode())
@@ -101,6 +102,7 @@ class Totals:
         self.slowest = max(self.slowest, other.slowest)
         self.converged = max(self.converged, other.converged)
         self.planned.update(other.planned)
+        self.modes.update(other.modes)
         self.events.update(other.events)
         self.verdicts.update(other.verdicts)
         self.trace ^= other.trace
@@ -130,35 +132,10 @@ class Order:
     seconds: float | None = None
     jobs: int = 1
     faults: tuple[str, ...] = tuple(FAULTS)
-    merging: bool = False
-    """Whether to simulate short runs in which clients change CRDTs."""
-    groups: bool = False
-    """Whether the simulation runs include splits of the cluster into groups (shards),
-    and moves of replicas."""
-    sites: bool = False
-    """Whether to simulate short runs of clusters that span distant data centers."""
-    evictions: bool = False
-    """Whether to simulate short runs in which nodes evict keys."""
-    queues: bool = False
-    """Whether to simulate short runs with producers and consumers of job queues."""
-
-    def plan(self, seed: int) -> Plan:
-        """
-        Generate the plan (cluster, faults and operations) of the simulation run with
-        this seed, under these options.
-        """
-        if self.queues:
-            return draw_queues(seed, self.faults, groups=self.groups, sites=self.sites)
-        is_short = self.sites or self.evictions
-        if self.groups:
-            plan = draw_groups(seed, self.faults, merging=self.merging)
-        elif self.merging:
-            plan = draw_merging(seed, self.faults)
-        else:
-            plan = (draw_plain if is_short else draw)(seed, self.faults)
-        if self.evictions:
-            plan = with_evictions(plan, self.faults)
-        return at_sites(plan, self.faults) if self.sites else plan
+    modes: tuple[str, ...] = ()
+    """Those that every history has."""
+    keeps_going: bool = False
+    """Whether to go on after a history has broken a promise."""
 
 
 @dataclass(slots=True)
@@ -192,7 +169,9 @@ def run_all(order: Order, tell: Callable[[str], None]) -> Result:
                 told = now
                 rate = result.totals.histories / result.seconds
                 tell(f"{result.totals.histories:,} histories, {rate:.0f} a second")
-            if result.broken:
+            for one in broken:
+                tell(f"seed {one.plan.seed} breaks a promise: {one.what:.200}")
+            if broken and not order.keeps_going:
                 break
             if order.seconds is not None and now - began >= order.seconds:
                 break
@@ -289,18 +268,19 @@ def _settle() -> None:
 
 def run_seeds(seeds: Iterable[int], order: Order) -> tuple[Totals, list[Broken]]:
     """
-    Run one simulation for each seed, and stop at the first that fails; return the
-    statistics, and a list with that failure, if any.
+    Run the history of each seed; return the statistics, and those that failed.
     """
-    totals = Totals()
+    totals, broken = Totals(), []
     for seed in seeds:
-        plan = order.plan(seed)
+        plan = draw(seed, order.modes, order.faults)
         try:
             totals.take(plan, run(plan))
         except Exception as error:
-            return totals, [Broken(plan, _kind(error), _words(error))]
+            broken.append(Broken(plan, _kind(error), _words(error)))
+            if not order.keeps_going:
+                break
     gc.collect()
-    return totals, []
+    return totals, broken
 
 
 def _kind(error: Exception) -> str:
@@ -347,21 +327,12 @@ def first_caught(
     Without a violation, the result has only the number of runs.
 
     :param history: the operations of every run, instead of random ones.
-    :param modes: the flags of ``Order`` that are set, such as ``merging``.
+    :param modes: as for ``draw``.
     """
     _settle()
     number = 0
-    order = Order(
-        seed=0,
-        runs=None,
-        merging="merging" in modes,
-        groups="groups" in modes,
-        sites="sites" in modes,
-        queues="queues" in modes,
-        evictions="evictions" in modes,
-    )
     for number, seed in enumerate(seeds, 1):
-        plan = order.plan(seed)
+        plan = draw(seed, modes)
         if history:
             plan = replace(plan, nodes=4, k=2, faults=(), history=tuple(history))
         checker = checker_of(plan)

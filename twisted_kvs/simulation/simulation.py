@@ -14,22 +14,19 @@ What is checked is in ``checks``, what clients do in ``workloads``, faults are i
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
-from twisted_kvs.core.causality import Name, VersionVector
+from twisted_kvs.core.causality import Name, covers
 from twisted_kvs.core.errors import Overloaded, Removed
-from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.node import Node
 from twisted_kvs.web.answers import Answers
 
-from .checks.evictions import check_outcome
 from .checks.sessions import stamp_of
-from .excuses.events import Cause, Event
 from .excuses.promises import CONVERGE_S
 from .fault_kinds import FAULTS, Fault, Op
 from .faults.group_splits import GroupSplits
@@ -37,24 +34,27 @@ from .faults.injector import FaultInjector
 from .faults.joins import Joins
 from .faults.moves import Moves
 from .faults.primary_changes import PrimaryChanges
+from .faults.queue_faults import QueueFaults
 from .faults.quiet_periods import QuietPeriods
 from .faults.site_faults import SiteFaults
 from .model.oracle import Write
 from .scenarios.crdt_compaction import CrdtScenarios
-from .scenarios.evictions import EvictionScenarios
+from .scenarios.evictions import CACHE_KEYS, EvictionScenarios
 from .scenarios.releases import ReleaseScenarios
 from .scenarios.replication import Scenarios
 from .scenarios.returned_writes import ReturnScenarios
 from .scenarios.ttl_renewal import RenewalScenarios
-from .testbed import OPERATIONS, Testbed, spell
+from .testbed import LOOK_S, OPERATIONS, Testbed, spell
 from .violation import checking
 from .workloads.clients import PATIENCE_S, Clients
 from .workloads.crdt_clients import CrdtClients
 from .workloads.overload import Overload
 from .workloads.pubsub import PubSubClients
+from .workloads.queue_clients import QueueClients
+from .workloads.queue_drain import QueueDrain
 from .workloads.reconnecting import ReconnectingClients
 from .workloads.redis_races import RedisRaces
-from .world.cluster import Died
+from .world.cluster import Died, Process
 from .world.inspection import is_idle, still_kept
 from .world.sites import Sites
 
@@ -71,8 +71,6 @@ PAST_US = 1_000_000
 """Tolerance in microseconds for the check that no answer shows an expired value: the
 longest time since the answer was made."""
 TIDY_LOOKS = 8
-LOOK_S = 0.25
-"""Seconds between two checks whether the cluster has converged."""
 REST_BEATS = 12
 """The most times that the end of a run waits for compaction: enough for all members to
 confirm a delete, replace its tombstone by the final one (a seal), drop that, and retire
@@ -148,20 +146,22 @@ class Simulation:
             redis_races=self.redis_races,
             quiet_periods=self.quiet_periods,
         )
+        self.workers = QueueClients(testbed, self.clients)
+        self.queue_faults = QueueFaults(testbed, self.injector, self.workers)
+        self._parts = {type(part).__name__: part for part in vars(self).values()}
+        """The objects whose methods are operations."""
         self.operations = 0
         self.converged_s = 0.0
         """Virtual seconds that the cluster took to converge after all faults ended."""
         if older:
             self.cluster.speaks = dict.fromkeys(self.names, PROTOCOL_MIN)
-        self._more_parts: tuple[object, ...] = ()
-        """Further objects whose methods are simulator operations; a subclass sets
-        them."""
-        self._start(SITES_START_S if sites else START_S)
-
-    def _start(self, seconds: float) -> None:
-        self.cluster.after_step = self._look
+        self.cluster.after_step, self.cluster.ends = self._look, self._ends
         self.cluster.start(self.names)
-        self.cluster.advance(seconds)
+        self.cluster.advance(SITES_START_S if sites else START_S)
+
+    def _ends(self, process: Process, keep_disk: bool) -> None:
+        self.monitor.ends(process, keep_disk)
+        self.workers.lost_with(process)
 
     def run(
         self,
@@ -192,43 +192,25 @@ class Simulation:
             self._go_on()
         self._rest()
         self.clients.readers.read_all()
-        if afterwards:
+        if afterwards and self.monitor.is_strict:
             self._serve_again(afterwards)
+        if self.workers.calls:
+            QueueDrain(self.testbed, self.workers).conclude()
         self.pubsub.check()
         self._find_corruption()
         for name in planned:
             if not self._happened(FAULTS[name]):
                 raise FaultMissing(f"a planned fault did not happen: {name}")
+        self.monitor.verdicts.count(
+            "strict histories", self.testbed.timeline.destroyed_by
+        )
         return self
 
     def step(self, op: Op) -> None:
         name, *arguments = op
         self.operations += 1
         method = OPERATIONS[str(name)]
-        redis = (self.reconnecting, self.redis_races, self.crdt_clients, self.pubsub)
-        clients = (self.clients, *redis)
-        scenarios = (
-            self.scenarios,
-            self.return_scenarios,
-            self.release_scenarios,
-            self.renewal_scenarios,
-            self.crdt_scenarios,
-            self.evictions,
-        )
-        parts = (
-            *clients,
-            self.injector,
-            self.overload,
-            self.joins,
-            self.group_splits,
-            self.moves,
-            self.quiet_periods,
-            self.primary_changes,
-            self.site_faults,
-            *scenarios,
-            *self._more_parts,
-        )
-        part = next(one for one in parts if method in vars(type(one)).values())
+        part = self._parts[method.__qualname__.partition(".")[0]]
         if self.clients.observe is not None:
             self.clients.observe(f"* {spell(op)}")
         with self.group_splits.beside(str(name)):
@@ -246,6 +228,8 @@ class Simulation:
             name, *arguments = op
             if name != "advance":
                 self.step(op)
+                if name == "wipe" and self._happened(fault):
+                    return
                 continue
             for _ in range(int(str(arguments[0])) // PROVOKE_MS):
                 self.step(("advance", PROVOKE_MS))
@@ -280,6 +264,7 @@ class Simulation:
         self.monitor.sites.look()
         self.redis_races.look()
         self.crdt_clients.look()
+        self.workers.look()
         now = self.cluster.clock.seconds()
         for session in self.clients.sessions:
             asking = session.asking
@@ -334,9 +319,9 @@ class Simulation:
         """
         # Seals are not pushed, so they take a few rounds of gossip.
         for _ in range(300):
-            nodes, known = list(self.cluster.nodes.values()), self.testbed.known()
+            nodes = self.cluster.nodes.values()
             if all(node.replica.idle for node in nodes) and all(
-                self._has_all(node, known) for node in nodes if node.members.is_replica
+                self._is_settled(node) for node in nodes if node.members.is_replica
             ):
                 break
             self.cluster.advance(0.01)
@@ -348,7 +333,7 @@ class Simulation:
         ``demand_converged`` is the full check.
         """
         nodes = list(self.cluster.nodes.values())
-        view, known = nodes[0].members.view, self.testbed.known()
+        view = nodes[0].members.view
         if view.members != set(self.names):
             return False
         replicas = nodes[0].members.replicas()
@@ -358,16 +343,14 @@ class Simulation:
             and node.members.k == nodes[0].members.k
             and is_idle(node)
             and node.protocol.agreed == PROTOCOL_VERSION
-            and (node.me not in replicas or self._has_all(node, known))
+            and (node.me not in replicas or self._is_settled(node))
             for node in nodes
         )
 
-    def _has_all(self, node: Node, known: VersionVector) -> bool:
-        serves = node.standing.level is Standing.SERVING
-        durable, others = node.replica.durable, self.cluster.nodes.values()
-        # Only proxies may know of a cut (R28), if the process that made it has ended.
-        cut = {actor for other in others for actor in other.replica.durable.cuts}
-        return serves and durable.vv == known and cut <= durable.cuts.keys()
+    def _is_settled(self, node: Node) -> bool:
+        """Return whether a replica has all writes, and need evict nothing."""
+        cap, usage = node.settings.data_bytes_max, node.replica_set.storage.usage
+        return self.testbed.has_all(node) and not (cap and usage.data > cap)
 
     def _sure(self) -> bool:
         """Return whether every node answers without the stale mark."""
@@ -384,13 +367,11 @@ class Simulation:
 
     def demand_converged(self) -> None:
         """
-        Check that the simulated cluster has converged: all replicas have all writes,
-        and show for each key the version that the model of all writes expects.
+        Check that all nodes agree, and in a strict history, agree with the oracle.
 
         :raises AssertionError: if they do not, or an acknowledged write is lost.
         """
         nodes = self.cluster.nodes
-        self.monitor.given_up.settle(nodes.values())
         view = nodes[self.names[0]].members.view
         for node in nodes.values():
             assert node.members.view == view, f"{node.me} has a different view"
@@ -402,43 +383,21 @@ class Simulation:
         wanted = self.monitor.sites.replicas(order, counts.pop().k)
         roles = tuple(n.me for n in replicas)
         assert roles == wanted, f"replicas {roles} of {order}"
-        known = self.testbed.known()
-        late, verdicts = self.monitor.late, self.monitor.verdicts
-        verdicts.judges("convergence")
-        with checking("renewals"):
-            self.monitor.renewals.demand_no_return(
-                replicas,
-                lambda key: verdicts.judges(
-                    "renewals: no return", late.excuse_of_key(key, known)
-                ),
-            )
-        for key in filter(self.oracle.by_key.get, self.clients.keys):
-            if not check_outcome(self.monitor, key, known):
-                self._check_seals(key, known)
-        shown: dict[str, Write | None] = {}
+        self.monitor.verdicts.count("convergence")
         for node in replicas:
-            assert node.replica.durable.vv == known, f"{node.me} lacks writes"
+            assert self.testbed.has_all(node), f"{node.me} lacks writes"
+            assert self._is_settled(node), f"{node.me} exceeds its cap"
             assert node.replica.idle
-            for key in self.clients.keys:
-                version = node.replica.read(key, EMPTY_PAYLOAD).version
-                right = self.oracle.winner(key, known)
-                assert (version and version.dot) == (right and right.dot), (
-                    f"{node.me} shows {version}, wanted {right}"
-                )
-                shown[key] = right
         hashes = {self.cluster.disks[n.me].result for n in replicas}
         assert len(hashes) == 1, "equal VVs, but different checksums"
-        with checking("durability"):
-            for dot in self.monitor.reads.acknowledged:
-                lost = Event.LOST_WRITE if dot in self.monitor.lost else None
-                if not verdicts.judges("durability", lost):
-                    continue
-                assert known.get(dot[0], 0) >= dot[1], (
-                    f"{dot} was acknowledged but is lost"
-                )
-                kept = dot not in self.oracle.gone or self.monitor.on_disk(dot)
-                kept = kept or dot in self.monitor.beyond_return
-                assert kept, f"{dot} was given up but not lost"
+        shown: dict[str, Write | None] = {}
+        for key in self._plain_keys():
+            versions = [n.replica.read(key, EMPTY_PAYLOAD).version for n in replicas]
+            dot, *others = {version and version.dot for version in versions}
+            assert not others, f"the replicas show {versions}"
+            shown[key] = self.oracle.writes[dot] if dot else None
+        if self.monitor.is_strict:
+            self._demand_right(replicas, shown)
         for name, node in nodes.items():
             used = node.protocol.agreed
             assert used == PROTOCOL_VERSION, f"{name} uses protocol version {used}"
@@ -450,16 +409,34 @@ class Simulation:
             self.cluster.advance(LOOK_S)
         self._demand_tidy()
 
-    def _check_seals(self, key: str, known: VersionVector) -> None:
-        """Check that compaction has not changed what a key shows (R9)."""
-        excuse = self.monitor.late.excuse_of_key(key, known)
-        if self.monitor.verdicts.judges("convergence: final deletes", excuse):
-            right = self.oracle.winner(key, known)
-            asif = self.oracle.winner(key, known, seals=False)
-            expired = right is None and asif and self.oracle.may_hide(asif)
-            assert right is asif or expired, (
-                f"a seal changed {key}: {right}, not {asif}"
+    def _plain_keys(self) -> list[str]:
+        return [*self.clients.keys, *filter(self.oracle.by_key.get, CACHE_KEYS)]
+
+    def _demand_right(
+        self, replicas: Sequence[Node], shown: Mapping[str, Write | None]
+    ) -> None:
+        """Check that no write is lost, and that each key shows the oracle's winner."""
+        monitor, known = self.monitor, self.testbed.known()
+        judges, excuse = monitor.verdicts.judges, monitor.stability.excuse
+        with checking("renewals"):
+            monitor.renewals.demand_no_return(
+                replicas, lambda key: judges("renewals: no return", excuse(key, known))
             )
+        with checking("durability"):
+            for dot in monitor.reads.acknowledged:
+                judges("durability")
+                assert covers(known, dot), f"{dot} was acknowledged but is lost"
+        for key, write in shown.items():
+            right = self.oracle.winner(key, known)
+            assert write is right, f"the replicas show {write}, wanted {right}"
+            if key in monitor.evictions.last_at:
+                monitor.evictions.check_outcome(key, known)
+            elif judges("convergence: final deletes", excuse(key, known)):
+                asif = self.oracle.winner(key, known, seals=False)
+                expired = right is None and asif and self.oracle.may_hide(asif)
+                assert right is asif or expired, (
+                    f"a seal changed {key}: {right}, not {asif}"
+                )
 
     def _demand_tidy(self) -> None:
         """
@@ -471,6 +448,8 @@ class Simulation:
             assert not node.replica_set.hash_mismatches, (
                 "equal VV, different data (R17)"
             )
+            if self.workers.calls:
+                continue  # Blocked clients go on asking, and pops are still undone.
             assert node.in_flight.count == 0
             assert node.receiver.receiving is None
             assert node.committer.waiting_bytes == 0
@@ -530,24 +509,16 @@ class Simulation:
         if not (merged or self.events["deleted"] or self.events["sealed"]):
             return
         interval_s = self.cluster.settings.compact_interval_s
-        keys = [*self.clients.keys, *merged]
-        # Only two sides that have compacted apart may leave versions behind.
-        apart = self.testbed.timeline.find(
-            (Cause.REMOVED, Cause.OLD_DISK, Cause.TWIN, Cause.RAN_ALONE), since=0.0
-        )
-        forgot_apart = self.monitor.invariants.forgot_apart
+        keys = [*self._plain_keys(), *merged]
         for _ in range(REST_BEATS):
             self.cluster.advance(2 * interval_s + 0.6)
-            left = still_kept(
-                self.cluster, keys, lambda c: bool(apart) and forgot_apart(c)
-            )
+            # Lost writes and stale nodes may leave deletes behind.
+            left = still_kept(self.cluster, keys, deletes=self.monitor.is_strict)
             if left is None:
                 break
         # A replica may just have given up writes (R28), which only gossip spreads.
-        agreed_at = self.monitor.given_up.last_at + CONVERGE_S
-        self.cluster.advance(
-            agreed_at - self.cluster.clock.seconds(), until=self._together
-        )
+        if not self._together():
+            self.cluster.advance(CONVERGE_S, until=self._together)
         self._let_commits_end()
         with checking("convergence"):
             self.demand_converged()

@@ -18,6 +18,7 @@ from twisted.python.failure import Failure
 from twisted_kvs.core.causality import Name, VersionVector
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.settings import Settings
+from twisted_kvs.node import Node
 
 from .checks.monitor import Monitor
 from .fault_kinds import Op
@@ -29,6 +30,8 @@ from .world.sites import Sites
 
 DISK_S = (0.0002, 0.003)
 """Shortest and longest time of a commit in a healthy cluster."""
+LOOK_S = 0.25
+"""Seconds between two looks at a cluster that is to settle."""
 OPERATIONS: dict[str, Callable[..., Any]] = {}
 """All operations that a history can contain: the methods marked ``@operation``, by
 name."""
@@ -111,6 +114,20 @@ class Testbed:
         """Return whether a running node is a member, but no replica."""
         members = self.cluster.nodes[name].members
         return not members.is_replica and not members.removed
+
+    def primary(self, otherwise: int = 0) -> int:
+        """Return the index of a node that acts as the primary."""
+        nodes, names = self.cluster.nodes, self.names
+        leading = [n for n in names if n in nodes and nodes[n].primary_order.is_primary]
+        return names.index(leading[0]) if leading else otherwise
+
+    def has_all(self, node: Node) -> bool:
+        """Return whether a replica serves, and has all that any running node has."""
+        durable, others = node.replica.durable, self.cluster.nodes.values()
+        # Only proxies may know of a cut (R28), if the process that made it has ended.
+        cut = {actor for other in others for actor in other.replica.durable.cuts}
+        has_writes = durable.vv == self.known() and cut <= durable.cuts.keys()
+        return has_writes and node.standing.serves
 
     def known(self) -> VersionVector:
         """Return the join of the durable version vectors of all running nodes."""

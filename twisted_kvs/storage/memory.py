@@ -74,10 +74,10 @@ class MemoryStorage(Storage):
         self._waiting: tuple[Commit, Deferred[CommitResult]] | None = None
         self._failures: list[BaseException] = []
         if content is not None:
-            for record in content.rows:
+            for record in content.records:
                 self._add(record.version, record.stage)
             self._state = content.state
-            usage = usage_of([record.version for record in content.rows])
+            usage = usage_of([record.version for record in content.records])
             self._tally = replace(content.tally, usage=usage)
             self._valid_since = dict.fromkeys(self._tally.valid, self._tally.serial)
             self._graves.update(content.graves)

@@ -50,7 +50,7 @@ class Durable(NamedTuple):
 
     state: ReplicaState | None
     tally: Tally
-    rows: Sequence[VersionRecord]
+    records: Sequence[VersionRecord]
     graves: Mapping[Dot, str]
 
 

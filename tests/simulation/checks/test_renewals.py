@@ -8,8 +8,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.causality import Actor
 from twisted_kvs.simulation.checks.renewals import RenewalChecks
-from twisted_kvs.simulation.excuses.events import Verdicts
+from twisted_kvs.simulation.excuses.events import Timeline, Verdicts
 from twisted_kvs.simulation.model.oracle import Oracle, Write
+from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
 ACTOR = Actor("10.0.0.1:8080#0000000000000002")
 NOW_US = 10**9
@@ -26,8 +27,10 @@ class MovedBackTests(SynchronousTestCase):
         oracle.mint(Write(ACTOR, 1, "k", b"1", NOW_US, {}))
         oracle.mint(Write(ACTOR, 2, "k", None, NOW_US, {ACTOR: 1}))
         back = Write(ACTOR, 3, "k", b"1", NOW_US, vv, expires=2 * NOW_US)
-        checks = RenewalChecks(oracle, Counter(), Verdicts())
-        checks.minted(back, vv, [{}], NOW_US)
+        checks = RenewalChecks(
+            oracle, Counter(), Verdicts(Timeline(SimulatedCluster(0)))
+        )
+        checks.minted(back, vv, NOW_US)
         self.assertEqual(oracle.renewals, set())
         with self.assertRaises(AssertionError):
-            checks.minted(back, vv, [{}], LATER_US)
+            checks.minted(back, vv, LATER_US)

@@ -127,16 +127,14 @@ class UpdateTests(ExcuseCase):
 
 
 class AfterLostDiskTests(ExcuseCase):
-    """A lost disk, an old one and a twin are over, and nothing was lost with them."""
+    """A disk was lost some time ago, and had no only copy."""
 
     def setUp(self) -> None:
-        """Let all that happen to the last node."""
+        """Let that happen to the last node."""
         self.start(3, lost_after_s=1.0)
         self.injector, self.clients = self.simulation.injector, self.simulation.clients
-        self.injector.rollback(2)
-        self.injector.twin(2, True)
+        self.clients.put(0, 2, 0)
         self.cluster.advance(1)
-        self.injector.stop_twin(2)
         self.injector.replace(2)
         self.cluster.advance(11)
 
@@ -157,13 +155,11 @@ class AfterLostDiskTests(ExcuseCase):
         with self.caught("staleness", "flagged"):
             self.clients.list(0, 0, 0)
 
-    def test_a_write_that_a_member_has_is_not_given_up(self) -> None:
-        """Here the checker is told that a replica does."""
-        self.clients.put(0, 1, 0)
-        self.cluster.advance(2)
-        dot = self.simulation.oracle.by_key["k0"][-1].dot
+    def test_no_write_is_given_up(self) -> None:
+        """Here a replica gives up writes although nothing is lost."""
+        self.node(1).lost_writes.learn(self.names[0], {self.node(2).replica.actor: 0})
         with self.caught("durability", "gives up"):
-            self.simulation.monitor.given_up._give_up(self.cluster.processes[0], dot)
+            self.clients.put(0, 1, 0)
 
 
 class RepeatTests(ExcuseCase):
@@ -230,7 +226,11 @@ class CountTests(ExcuseCase):
             ("race_compare_and_set", 0, 0),
             ("update", 0),
         ]
-        history += [("publish", 0), ("evict_in_partition", 0, 0, True)]
+        history += [
+            ("publish", 0),
+            ("evict_in_partition", 0, 0, True),
+            ("work_queue", 0),
+        ]
         simulation.run(
             [
                 *history,
@@ -244,7 +244,7 @@ class CountTests(ExcuseCase):
         counts = simulation.testbed.verdicts.counts + far.testbed.verdicts.counts
         counted = {name.partition(":")[0] for name, _ in counts}
         # A logged error fails the run, whatever has happened.
-        self.assertEqual(counted, set(CHECKERS) - {"errors"})
+        self.assertEqual(counted - {"strict histories"}, set(CHECKERS) - {"errors"})
 
 
 class TableTests(SynchronousTestCase):

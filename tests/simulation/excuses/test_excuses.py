@@ -4,25 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from itertools import combinations
 
+from tests.protocol.written import play
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Moment, Runtime
-from twisted_kvs.core.causality import COUNTER_MAX
 from twisted_kvs.core.crdt import join
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.gc import compaction
-from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.replica import replica
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.replication.compactor import Compactor
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.simulation.checks.crdts import COUNTER, HASH
 from twisted_kvs.simulation.checks.stability import StabilityChecks
-from twisted_kvs.simulation.histories import SMALL
+from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.model.crdt_spec import WRITTEN
-from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.storage.memory import MemoryStorage
 
@@ -40,14 +36,12 @@ class ExcuseCase(ClusterCase):
         self.assertIn(words, str(raised.exception))
 
 
-class GivenUpKeyTests(ExcuseCase):
-    """A key is still checked after one of its writes was given up."""
+class WrongAnswerTests(ExcuseCase):
+    """The value of a key decides what deletes, conditions and seals may do."""
 
     def setUp(self) -> None:
-        """Lose a write of the first key, and give that key a new value."""
-        self.clients = self.start(3, lost_after_s=1.0).clients
-        self.simulation.scenarios.lose_only_copy(2, 0)
-        self.assertEqual(len(self.simulation.oracle.gone), 1)
+        """Give the first key a value."""
+        self.clients = self.start(3).clients
         self.clients.put(0, 0, 0)
         self.cluster.advance(1)
 
@@ -158,30 +152,6 @@ class TwoWinnersTests(ExcuseCase):
         with self.caught("conditions", "both won"):
             self.simulation.clients.race_compare_and_set(0, 0)
 
-    def start_beside_a_recruit(self) -> None:
-        """Start two members, and a node that no operator adds."""
-        self.start(2)
-        name = parse_name("10.0.0.100:8080")
-        self.simulation.injector.names.append(name)
-        self.cluster.start_alone(name)
-        self.simulation.events["recruited"] += 1
-        self.cluster.advance(10)
-
-    def test_a_node_that_is_still_to_be_added_is_excused(self) -> None:
-        """It decides alone, for however long it waits."""
-        self.start_beside_a_recruit()
-        self.simulation.clients.race_compare_and_set(0, 0)
-        self.cluster.advance(1)
-        winners = [n.replica.etag("k0", wall_us=0) for n in self.cluster.nodes.values()]
-        self.assertEqual(len(set(winners)), 2)
-
-    def test_the_members_beside_it_are_not(self) -> None:
-        """Here every replica decides."""
-        self.start_beside_a_recruit()
-        self.patch(PrimaryOrder, "is_primary", True)
-        with self.caught("conditions", "both won"):
-            self.simulation.clients.race_compare_and_set(0, 0)
-
 
 class OutdatedValueTests(ExcuseCase):
     """Only the nodes that the guarantees name may bring back what was removed."""
@@ -221,13 +191,10 @@ class OutdatedValueTests(ExcuseCase):
         with self.caught("merging", "shows w1+2^0"):
             self.count_while_removed("SET key number", away_s=15)
 
-    def test_the_old_disk_of_another_node_excuses_nothing(self) -> None:
-        """Here nothing is kept for the removed node."""
-        self.injector.rollback(1)
-        self.cluster.advance(5)
-        self.patch(Compactor, "_kept_from_us", lambda _: COUNTER_MAX)
-        with self.caught("merging", "shows 2^0+2^1"):
-            self.count_while_removed("INCRBY key power", away_s=45)
+    def test_a_counter_after_30_s(self) -> None:
+        """The members have kept its removal for the removed node (R34)."""
+        self.count_while_removed("INCRBY key power", away_s=45)
+        self.assertEqual(self.ask(0, "GET key", COUNTER), b"2")
 
     def test_a_wrong_clock_does_not_excuse_the_earlier_field(self) -> None:
         """Here a join shows the one that was written first."""
@@ -245,56 +212,33 @@ def _keep_the_other(joined: State, names: object, one: State, other: State) -> N
     joined.items, joined.marks = other.items, other.marks
 
 
-class LateWriteTests(ClusterCase):
-    """A removed node may bring a write just when a replica gives it up (R28)."""
+class DestructionTests(ClusterCase):
+    """Only a lost write or a stale node ends the strict part of a history."""
 
-    def link(self, *pairs: tuple[int, int]) -> None:
-        """Leave only these links between the four nodes."""
-        self.simulation.injector.heal()
-        for pair in combinations(range(4), 2):
-            if pair not in pairs:
-                self.simulation.injector.cut(*pair)
+    def test_strict_histories(self) -> None:
+        """Disks are lost and members removed, and another node has their writes."""
+        for history in (
+            "put 0 0 0; advance 1000; replace 0",
+            "keep_only_copies; partition 1; put 0 0 0; advance 1000; wipe 0",
+            "put 0 0 0; advance 1000; view 1 0; advance 5000; join 1 0; advance 2000; "
+            "put 0 0 0",
+            "add_new_node 0; advance 1000; put 0 3 0",
+        ):
+            simulation = play(history, settings="brisk", nodes=3).run([])
+            self.assertTrue(simulation.monitor.is_strict, history)
 
-    def test_it_returns(self) -> None:
-        """Found by seed 810311: the checker took the member's copy for an old one."""
-        events = self.start(4, k=4, lost_after_s=3.0, leaving_s=60.0).events
-        client = self.client()
-        self.link((0, 1), (0, 2), (1, 2))
-        client.put(self.names[3], "key", "late")
-        client.put(self.names[0], "other", "names it")
-        self.change_view(0, "remove", self.names[3])
-        # The first node asks the second one, and waits for the third one.
-        self.link((0, 1))
-        self.cluster.advance(15)
-        self.link((1, 3))
-        antichains = self.node(1).replica.antichains
-        self.cluster.advance(2, until=lambda: bool(antichains.durable("key")))
-        self.assertEqual((len(antichains.durable("key")), events["given up"]), (1, 0))
-        self.link((0, 2))
-        self.cluster.advance(2)
-        self.assertEqual(events["given up"], 1)
-        self.simulation.end_faults()
-        self.assertEqual(self.client().get(self.names[0], "key"), "late")
-
-    def test_it_is_lost_with_its_copy(self) -> None:
-        """Found by seed 243938940: the checker took another write for the copy."""
-        simulation = Simulation(SMALL, nodes=4, k=3, keys=3)
-        cluster, injector, events = (
-            simulation.cluster,
-            simulation.injector,
-            simulation.events,
-        )
-        client = cluster.client()
-        injector.partition(0b0100)
-        client.put(simulation.names[2], "key", "late")
-        client.put(simulation.names[0], "other", "names it")
-        injector.view(0, 2)
-        cluster.advance(60, until=lambda: events["given up"] > 0)
-        cluster.advance(2)
-        injector.heal()
-        injector.join(0, 2)
-        cluster.advance(20, until=lambda: events["returned"] > 0)
-        self.assertEqual((events["returned"], simulation.oracle.gone), (1, set()))
-        simulation.run([("wipe", 2)])
-        lost = {simulation.oracle.writes[dot].key for dot in simulation.oracle.gone}
-        self.assertEqual(lost, {"key"})
+    def test_destructive_histories(self) -> None:
+        """Each has its cause, and its replicas agree in the end."""
+        for cause, history in {
+            Cause.ONLY_COPY: "partition 1; put 0 0 0; advance 1000; wipe 0",
+            Cause.EXILE: "partition 1; put 0 0 0; view 1 0; advance 5000",
+            Cause.OLD_DISK: "rollback 0",
+            Cause.TWIN: "twin 0 0",
+            Cause.RAN_ALONE: "kill 0; add_new_node 0; put 0 3 0",
+            Cause.OLD_COPY: "partition 1; view 1 0; put 0 1 0; advance 5000; put 1 0 0",
+        }.items():
+            simulation = play(history, settings="brisk", nodes=3).run([])
+            self.assertIs(simulation.testbed.timeline.destroyed_by, cause)
+            counts = simulation.testbed.verdicts.counts
+            self.assertEqual(counts["strict histories", cause.event], 1)
+            self.assertGreater(counts["convergence", None], 0)

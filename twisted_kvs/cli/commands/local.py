@@ -130,30 +130,32 @@ _fault_choice = click.Choice(tuple(FAULTS))
     help="Do not inject this fault.  Can be repeated.",
 )
 @click.option("--no-faults", is_flag=True, help="Run the clients without any faults.")
+@click.option("--plain", is_flag=True, help="Every history has plain values.")
 @click.option(
     "--merging",
     is_flag=True,
-    help="Run short histories of CRDTs: counters, hashes, sets and sorted sets.",
-)
-@click.option(
-    "--groups",
-    is_flag=True,
-    help="Run short histories in which machines split into groups, and replicas move.",
-)
-@click.option(
-    "--sites",
-    is_flag=True,
-    help="Run short histories of clusters at distant sites.",
+    help="Every history has CRDTs: counters, hashes, sets and sorted sets.",
 )
 @click.option(
     "--queues",
     is_flag=True,
-    help="Run short histories of job queues: producers and waiting consumers.",
+    help="Every history has job queues: producers and waiting consumers.",
 )
 @click.option(
     "--evictions",
     is_flag=True,
-    help="Run short histories in which nodes evict keys.",
+    help="Every history has a cap, and a cache that fills it.",
+)
+@click.option("--sites", is_flag=True, help="Every history has distant sites.")
+@click.option(
+    "--groups",
+    is_flag=True,
+    help="In every history machines split into groups, and replicas move.",
+)
+@click.option(
+    "--keep-going",
+    is_flag=True,
+    help="Go on after a history has broken a promise, and name its seed.",
 )
 @click.option(
     "--min-judged",
@@ -181,13 +183,13 @@ def simulate(
     Test the store: run clusters in virtual time.
 
     The nodes are real, their clocks, disks and network are simulated, with every fault.
+    Each history draws its features, unless flags name them; the flags can be combined.
     A seed decides everything: the same seed is the same history.  Ends with status 1 at
     the first history in which a promise is broken, after looking for a shorter one.
     """
     if minutes is not None and math.isnan(minutes):
         raise click.BadParameter("nan is no number", param_hint="--minutes")
-    if chosen["queues"] and chosen["merging"]:
-        raise click.UsageError("--queues and --merging cannot be combined")
+    from twisted_kvs.simulation.modes import MODES
     from twisted_kvs.simulation.report import (
         fault_lines,
         summary,
@@ -199,8 +201,6 @@ def simulate(
     if chosen["list_faults"]:
         click.echo("\n".join(fault_lines()))
         return
-    if chosen["queues"] and chosen["evictions"]:
-        raise click.UsageError("--queues cannot be combined with --evictions")
     seed = chosen["seed"]
     order = Order(
         seed=secrets.randbelow(10**9) if seed is None else cast(int, seed),
@@ -208,11 +208,8 @@ def simulate(
         seconds=None if minutes is None else 60 * minutes,
         jobs=jobs,
         faults=_allowed(chosen),
-        merging=bool(chosen["merging"]),
-        groups=bool(chosen["groups"]),
-        sites=bool(chosen["sites"]),
-        queues=bool(chosen["queues"]),
-        evictions=bool(chosen["evictions"]),
+        modes=tuple(name for name in MODES if chosen[name]),
+        keeps_going=bool(chosen["keep_going"]),
     )
     if trace_file is not None:
         # Find out now whether the file is writable, not after hours of simulation.

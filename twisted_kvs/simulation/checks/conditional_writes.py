@@ -2,8 +2,7 @@
 Checks that one primary decides all conditional writes of a key (R23).
 
 Two conditional writes of a key are never concurrent, wherever clients send them.  Only
-the faults in ``promises.TWO_WINNERS`` excuse two winners.  A node that is still to be
-added is a store of its own: its writes race with no others.
+the faults in ``promises.TWO_WINNERS`` excuse two winners.
 """
 
 from __future__ import annotations
@@ -13,7 +12,6 @@ from collections.abc import Callable, Sequence
 from twisted_kvs.core.causality import Dot
 from twisted_kvs.core.versions import Version, etag
 from twisted_kvs.node import Node
-from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import SETTLED_S, TWO_WINNERS
 from twisted_kvs.simulation.model.oracle import Write, shown_of
 
@@ -43,9 +41,6 @@ class ConditionalWriteChecks:
         conditional writes of the key.
         """
         now, find = self._cluster.clock.seconds(), self._timeline.find
-        if alone := find((Cause.NOT_ADDED,), since=now, node=node.me):
-            self._verdicts.judges(_PART, alone)
-            return
         self._verdicts.judges(_PART, find(TWO_WINNERS, since=now - SETTLED_S))
         granted = self._granted.setdefault(version.key, [])
         for at, rival in granted:

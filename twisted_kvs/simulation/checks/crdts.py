@@ -7,7 +7,7 @@ increments) of the writes that the node's version vector covers, and have the TT
 effects; ``docs/guide/guarantees.md`` names each of them.
 
 An *entry* is the ``ModelVersion`` that models one version.  A *seal* is the tombstone
-that compaction writes.  A *copy* repeats a write that was given up as lost (R28).
+that compaction writes.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from collections.abc import Iterable, Sequence
 from twisted_kvs.core.causality import (
     Actor,
     Dot,
-    Name,
     VersionVector,
     actor_name,
     both_actors,
@@ -27,7 +26,6 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.simulation.excuses.events import Event, Verdicts
-from twisted_kvs.simulation.excuses.outdated_copies import OutdatedCopies
 from twisted_kvs.simulation.model.crdt_spec import (
     NO_TTL,
     TIE_US,
@@ -52,7 +50,6 @@ from twisted_kvs.simulation.model.linearizability import Words
 from twisted_kvs.simulation.model.oracle import (
     Oracle,
     Write,
-    above,
     after,
     covered,
     joined,
@@ -90,20 +87,10 @@ class CrdtChecks:
         oracle.merging.update(KEYS, RACED_KEYS, RACED_SETS)
         self._entries: dict[Dot, ModelVersion] = {}
         self._stable: dict[Process, VersionVector] = {}
-        self._up_to_date: dict[Process, tuple[VersionVector, int, int, int]] = {}
-        """Lets the checker skip its search for outdated CRDT values at a simulated
-        process.  For each process at which it last found none, the inputs of that
-        search: the version vector, and the sizes of the checker's collections that only
-        grow."""
         self._settled: set[ModelVersion] = set()
         """The CRDT versions that any simulated node has taken for stable (confirmed by
         all members).  A CRDT may since have dropped their history, so a later write
         from a node that lacks them may not merge exactly."""
-        self._had: dict[Name, set[ModelVersion]] = {}
-        """For each simulated node, the CRDT versions that it has ever had, also before
-        a restart.  It may have confirmed these to its peers, even if it lacks them
-        now."""
-        self.outdated = OutdatedCopies(cluster)
         self._ahead: set[Actor] = set()
         """The actors (writer identities) that have written to a CRDT with more writers
         than it keeps history for.  The CRDT may have raised their timestamps to another
@@ -135,7 +122,6 @@ class CrdtChecks:
         if write.key not in KEYS:
             return
         entry = ModelVersion(write, latest_us=self._cluster.latest_us[process.name])
-        entry.started_at = self.outdated.started_at[process]
         entry.is_behind = now < self._oracle.latest_us() - TIE_US
         if write.actor in self._ahead:
             entry.latest_us = self._oracle.latest_us()
@@ -143,7 +129,7 @@ class CrdtChecks:
             entry.take(self._entry(old.dot))
         replica, had = process.node.replica, set(entry.added)
         known = self._known(write.key, replica.applied.vv, but=write)
-        bounds = self.bounds(known, replica.cuts.known, siblings)
+        bounds = self.bounds(known, siblings)
         entry.unsure |= (had & bounds.may) - bounds.must
         ttls = self._demand_ttl(siblings, known, bounds)
         if has_expired(ttls, now):
@@ -254,26 +240,17 @@ class CrdtChecks:
         return len(writers) > self._cluster.settings.writers_kept
 
     def _add(self, entry: ModelVersion) -> None:
-        entry.made_at = self._cluster.clock.seconds()
         entry.passed_us = self._oracle.latest_us()
         entry.missed |= {e for e in self._settled if e.write.key == entry.write.key}
         self._entries[entry.write.dot] = entry
 
     def _entry(self, dot: Dot) -> ModelVersion:
         """
-        Return what the checker's reference model of CRDTs holds for a version, given
-        its dot (write id).  Create that on first use if no command has made the
-        version: it is a tombstone of compaction, or rewrites a write that was declared
-        lost (R28).
+        Return the entry of a version; make it now if no command has, as for a seal.
         """
         if dot not in self._entries:
             write = self._oracle.writes[dot]
-            entry, writes = ModelVersion(write), self._oracle.by_key[write.key]
-            for old in writes[: writes.index(write)]:
-                same = (old.value, old.ts) == (write.value, write.ts)
-                if same and write.ts >= 0 and covered(old, write.past):
-                    entry.take(first := self._entry(old.dot))
-                    entry.ttls, entry.ttls_seen = first.ttls, first.ttls_seen
+            entry = ModelVersion(write)
             if write.ts < 0:
                 expired = self._expired_under(write)
                 entry.unsure |= self._excuse(expired, Event.PARTITION)
@@ -288,18 +265,16 @@ class CrdtChecks:
         wrote its tombstone (``seal``) over the key.  The checker does not report their
         disappearance as data loss.
         """
-        oracle, found = self._oracle, set[Effect]()
-        # The node of the seal may still count writes that others have given up.
-        with_all = oracle.live_under(seal.key, seal.past, [{}])
+        now_us = self._oracle.latest_us()
         known = self._known(seal.key, seal.past, but=seal)
-        for live in (oracle.live(seal.key, seal.past), *with_all):
-            sealed = [one for one in live if one is not seal]
-            ttls = self._allowed_ttls(sealed, known, self.bounds(known, {}, sealed))
-            is_over = has_expired(ttls, oracle.latest_us())
-            for entry in [self._entry(one.dot) for one in sealed]:
-                if is_over or has_expired(entry.ttls, oracle.latest_us()):
-                    found |= entry.live
-        return found
+        live = [w for w in self._oracle.live(seal.key, seal.past) if w is not seal]
+        ttls = self._allowed_ttls(live, known, self.bounds(known, live))
+        return {
+            effect
+            for entry in [self._entry(one.dot) for one in live]
+            if has_expired(ttls | entry.ttls, now_us)
+            for effect in entry.live
+        }
 
     def _known(
         self, key: str, vector: VersionVector, *, but: Write | None = None
@@ -310,44 +285,30 @@ class CrdtChecks:
         ]
 
     def bounds(
-        self,
-        known: Sequence[ModelVersion],
-        cuts: VersionVector,
-        siblings: Sequence[Version | Write] = (),
+        self, known: Sequence[ModelVersion], siblings: Sequence[Version | Write]
     ) -> Bounds:
         """
         Compute the expected value of a CRDT at a simulated node: the additions and
         increments that it must show, and those that it may show because of faults.
 
         :param known: the versions of the key that the node's version vector covers.
-        :param cuts: for each actor, the counter above which the node has declared its
-            writes lost.
         """
-        kept = [entry for entry in known if not above(entry.write.dot, cuts)]
         live, removed, unsure = set[Effect](), set[Effect](), set[Effect]()
         for entry in known:
+            live |= entry.added
+            removed |= entry.removed
             unsure |= entry.unsure
-            if entry in kept:
-                live |= entry.added
-                removed |= entry.removed
-            elif entry.write.ts < 0:
-                # A seal that was given up takes effect with a full join (R28).
-                for sealed in self._known(entry.write.key, entry.write.past):
-                    unsure |= self._excuse(sealed.added, Event.LOST_WRITE)
-            elif any(s.write.ts < 0 and after(s.write, entry.write) for s in kept):
-                # A removal that was compacted on its side returns without a copy.
-                unsure |= self._excuse(entry.removed, Event.LOST_WRITE)
         # A version may come after a compacted removal that has not arrived yet.
-        past = joined(*[entry.write.past for entry in kept])
-        named = self._known(kept[0].write.key, past) if kept else []
+        past = joined(*[entry.write.past for entry in known])
+        named = self._known(known[0].write.key, past) if known else []
         missing = [other for other in named if other not in known]
-        live -= evicted_for_good([*kept, *[seal for seal in missing if seal.evicted]])
+        live -= evicted_for_good([*known, *[seal for seal in missing if seal.evicted]])
         for other in missing:
             unsure |= self._excuse(other.removed | other.unsure, Event.PARTITION)
         for event, (lost, back) in (
-            (Event.CLOCK_ERROR, self._outranked(kept)),
-            (Event.STALE_NODE, self._too_late(kept, [*known, *missing])),
-            (Event.PARTITION, (self._ended(siblings), self._undone(kept, siblings))),
+            (Event.CLOCK_ERROR, self._outranked(known)),
+            (Event.CLOCK_ERROR, self._too_late(known, [*known, *missing])),
+            (Event.PARTITION, (self._ended(siblings), self._undone(known, siblings))),
         ):
             unsure |= self._excuse(lost | back, event)
             removed -= back
@@ -394,7 +355,6 @@ class CrdtChecks:
         """
         lost, back = set[Effect](), set[Effect]()
         plain = [entry for entry in known if is_plain(entry.write)]
-        # A copy (R28) may be all that is left of a plain value.
         values = {e for entry in known for e in entry.added if is_plain(e.origin)}
         for entry in plain:
             for effect in values - entry.live:
@@ -413,25 +373,15 @@ class CrdtChecks:
         self, known: Sequence[ModelVersion], named: Sequence[ModelVersion]
     ) -> tuple[set[Effect], set[Effect]]:
         """
-        Return the additions and increments that a merge may ignore, and the removed
-        ones that may come back, because a CRDT dropped its history before a stale
-        node's write arrived (R34).
+        Return the effects that a merge may ignore, and those whose removal it may
+        ignore, because a clock has dated a write before the history that is kept (R34).
 
-        :param named: the versions in ``known``, those in their causal pasts, and those
-            that were declared lost, whose writers live on in their rewritten copies
-            (R28).
+        :param named: the versions in ``known``, and those in their pasts.
         """
         lost, back = set[Effect](), set[Effect]()
-        # It takes a seal or another write to drop history.
-        last = max([entry.made_at for entry in known], default=0.0)
-        revivable = {e for e, at in self.outdated.revivable.items() if at <= last}
         for entry in known:
-            for other in entry.missed.intersection(named) if revivable else ():
-                back |= entry.live & other.removed & revivable
             if self._may_be_ignored(entry, named):
-                # A copy (R28) also stands for the writes that were given up.
-                others = {one.write for one in known if one is not entry}
-                lost |= {e for e in entry.added if e.origin not in others}
+                lost |= {e for e in entry.added if e.origin is entry.write}
                 missed = entry.missed.intersection(known)
                 back |= {e for o in missed for e in o.live & entry.removed}
         return lost, back
@@ -439,26 +389,14 @@ class CrdtChecks:
     def _may_be_ignored(
         self, entry: ModelVersion, named: Sequence[ModelVersion]
     ) -> bool:
-        """
-        Return whether the checker must accept that a CRDT ignores a write as older than
-        the history that it still keeps.  That takes many writers, and a node whose
-        clock was set back or that the others did not wait for (R34).
-        """
-        name, strayed = actor_name(entry.write.actor), self.outdated.has_strayed
-        is_set_back = entry.is_behind and name in self._cluster.set_back
-        if not (is_set_back or strayed(name)):
+        """That takes many writers, and a node whose clock was set back (R34)."""
+        name = actor_name(entry.write.actor)
+        if not (entry.is_behind and name in self._cluster.set_back):
             return False
-        before = [other.write for other in entry.missed.intersection(named)]
-        return self._has_many_writers(before) and (
-            is_set_back
-            or strayed(name, since=entry.started_at)
-            # A later process of the node has not caught up.
-            or not all(covered(other, entry.write.past) for other in before)
-        )
+        return self._has_many_writers(o.write for o in entry.missed.intersection(named))
 
     def look(self, changed: Iterable[Replica]) -> None:
         """Check the CRDTs of the replicas that have changed in this simulation step."""
-        self.outdated.look()
         if not self._entries:
             return
         for process in self._cluster.processes:
@@ -466,9 +404,6 @@ class CrdtChecks:
             if stable != self._stable.get(process):
                 self._stable[process] = stable
                 self._settle(process, stable)
-        for process in self._cluster.processes:
-            if self.outdated.concerns(process.name):
-                self._note_copies(process)
         with checking("merging"):
             for replica in changed:
                 for key in KEYS:
@@ -485,39 +420,17 @@ class CrdtChecks:
             settled = self._known(key, stable)
             self._settled.update(settled)
             for write in self._oracle.by_key.get(key, ()):
-                if not covered(write, state.vv) or above(write.dot, state.cuts):
+                if not covered(write, state.vv):
                     self._entry(write.dot).missed.update(settled)
-
-    def _note_copies(self, process: Process) -> None:
-        """
-        Find the CRDT versions that a possibly stale simulated node lacks although they
-        are stable or it once had them, and report them to ``OutdatedCopies``: that node
-        may bring removed elements back.
-        """
-        vv = process.node.replica.applied.vv
-        # The report of an earlier process may still make a write stable.
-        had = self._had.get(process.name, ())
-        looked_at = vv, len(self._settled), len(had), len(self._oracle.writes)
-        if self._up_to_date.get(process) == looked_at:
-            return
-        self._up_to_date[process] = looked_at
-        due = self._settled.union(had)
-        for key in KEYS:
-            held = self._known(key, vv)
-            lacked = [e for e in due.difference(held) if e.write.key == key]
-            if held and lacked:
-                self._up_to_date.pop(process, None)
-                self.outdated.note(process.name, held, lacked)
 
     def _judge(self, replica: Replica, key: str) -> None:
         state, siblings = replica.applied, replica.antichains.applied(key)
         known = self._known(key, state.vv)
-        self._had.setdefault(replica.name, set()).update(known)
-        seen = (*[v.dot for v in siblings], frozenset(state.cuts.items()), *known)
+        seen = (*[v.dot for v in siblings], *known)
         if not known or seen in self._judged:
             return
         self._judged.add(seen)
-        shown, bounds = visible(siblings), self.bounds(known, state.cuts, siblings)
+        shown, bounds = visible(siblings), self.bounds(known, siblings)
         # The bounds hold also if they leave some effects open.
         self._verdicts.judges("merging", self._excuse_of(bounds))
         try:
@@ -527,9 +440,7 @@ class CrdtChecks:
             raise AssertionError(f"{key} at {replica.name}: {error}") from None
         self._events["joins judged"] += len(siblings) > 1
 
-    def hidden_by(
-        self, seal: Version, live: list[Write], cuts: VersionVector, passed_us: int
-    ) -> list[Dot]:
+    def hidden_by(self, seal: Version, live: list[Write], passed_us: int) -> list[Dot]:
         """
         Return the CRDT writes that should still show, and that would be lost if
         compaction wrote its tombstone (``seal``) over the key.
@@ -539,7 +450,7 @@ class CrdtChecks:
         if seal.key not in KEYS:
             return []
         known = self._known(seal.key, seal.past)
-        bounds = self.bounds(known, cuts, live)
+        bounds = self.bounds(known, live)
         if has_expired(self._allowed_ttls(live, known, bounds), passed_us):
             return []
         return sorted(effect.origin.dot for effect in bounds.must)

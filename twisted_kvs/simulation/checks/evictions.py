@@ -9,72 +9,130 @@ Checks that an eviction removes the value that its node showed, and nothing else
 
 from __future__ import annotations
 
+import math
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+
 from twisted_kvs.core.causality import VersionVector
-from twisted_kvs.core.versions import Antichain, visible
-from twisted_kvs.simulation.excuses.events import Cause, Event
-from twisted_kvs.simulation.model.oracle import Oracle, Write, after, covered
-from twisted_kvs.simulation.violation import checking
+from twisted_kvs.core.versions import Antichain, Version, visible
+from twisted_kvs.simulation.excuses.events import Cause
+from twisted_kvs.simulation.excuses.promises import CONVERGE_S
+from twisted_kvs.simulation.model.oracle import after, covered
+from twisted_kvs.simulation.violation import Violation, checking
+from twisted_kvs.simulation.world.cluster import Process
 
-from .monitor import Monitor
+from .crdts import KEYS, CrdtChecks
+from .facts import Facts
 
-
-def check_replaced(oracle: Oracle, eviction: Write, vv: VersionVector) -> None:
-    """
-    Check that a new eviction replaces only writes that its node had received or
-    replaced.  ``vv`` is the node's version vector before the eviction.
-    """
-    writes = oracle.by_key[eviction.key]
-    had = oracle.upto([write.dot for write in writes if covered(write, vv)])
-    with checking("eviction"):
-        for write in writes:
-            assert covered(write, had) or not after(eviction, write), (
-                f"the eviction {eviction} replaces {write}, which its node lacks"
-            )
+_Evict = Callable[[Mapping[str, float]], list[Version]]
 
 
-def check_no_loss(monitor: Monitor, siblings: Antichain) -> None:
-    """
-    Check that a simulated eviction does not hide a newer value of its key.
+class EvictionChecks:
+    """Sees each eviction, whether a cap or an operation has caused it."""
 
-    This applies if the key has one sibling besides evictions, and that is a value which
-    has replaced all the evicted writes: reads must then show a value.
-    """
-    oracle = monitor.oracle
-    live = [oracle.writes[one.dot] for one in siblings if not one.is_seal]
-    evictions = [write for write in live if write.dot in oracle.evictions]
-    others = [write for write in live if write.dot not in oracle.evictions]
-    if len(others) != 1 or (value := others[0]).value is None:
-        return
-    removed = [
-        write
-        for write in oracle.by_key[value.key]
-        if write.ts >= 0 and write.dot not in oracle.evictions
-        if any(after(one, write) for one in evictions)
-    ]
-    if not (evictions and all(after(value, write) for write in removed)):
-        return
-    excuses = [monitor.late.excuse(one.dot) for one in evictions]
-    if monitor.verdicts.judges("eviction", next(filter(None, excuses), None)):
+    def __init__(
+        self,
+        facts: Facts,
+        note: Callable[[], None],
+        *,
+        merges: CrdtChecks,
+    ) -> None:
+        """:param note: tells the oracle of the writes that nodes have made."""
+        self._cluster, self._oracle = facts.cluster, facts.oracle
+        self._timeline, self._verdicts = facts.timeline, facts.verdicts
+        self._events, self._note = facts.events, note
+        self._merges = merges
+        self.last_at: dict[str, float] = {}
+        """When each key was last evicted."""
+
+    def watch(self, process: Process) -> None:
+        """Begin to see the evictions of a new process."""
+        evictor = process.node.evictor
+        # A version does not say whether it is an eviction.
+        vars(evictor)["evict"] = partial(self._evict, process, evictor.evict)
+
+    def any_since(self, since: float, keys: Iterable[str]) -> bool:
+        """Return whether an eviction of a key may have reached a node since then."""
+        earliest = since - CONVERGE_S
+        return any(self.last_at.get(key, -math.inf) >= earliest for key in keys)
+
+    def _evict(
+        self, process: Process, evict: _Evict, keys: Mapping[str, float]
+    ) -> list[Version]:
+        # The timers of a killed process still fire, but nothing leaves it.
+        if process not in self._cluster.processes:
+            return evict(keys)
+        replica, made = process.node.replica, list[Version]()
+        before = {key: replica.antichains.applied(key) for key in keys}
+        vv = replica.applied.vv
+        try:
+            self._note()
+            made = evict(keys)
+            self._oracle.evictions.update(version.dot for version in made)
+            self._note()
+            for version in made:
+                self._evicted(process, version, before[version.key], vv)
+        except Violation as violation:
+            # Not raised here: the node would take it for an error of its own.
+            self._cluster.deaths.append(violation)
+        return made
+
+    def _evicted(
+        self, process: Process, version: Version, before: Antichain, vv: VersionVector
+    ) -> None:
+        self.last_at[version.key] = self._timeline.now
+        self._events["evicted"] += 1
+        self._events["deleted"] += 1
+        if not self._verdicts.judges("eviction"):
+            return
+        eviction, writes = (
+            self._oracle.writes[version.dot],
+            self._oracle.by_key[version.key],
+        )
+        had = self._oracle.upto([write.dot for write in writes if covered(write, vv)])
         with checking("eviction"):
-            assert visible(siblings), f"the evictions {evictions} hide {value}"
+            for write in writes:
+                assert covered(write, had) or not after(eviction, write), (
+                    f"the eviction {eviction} replaces {write}, which its node lacks"
+                )
+        with checking("merging"):
+            if version.key in KEYS and version.is_seal:
+                self._merges.evicted(version.dot, before)
+            elif version.key in KEYS:
+                self._merges.made(process, version.dot, before, [("DEL", version.key)])
 
+    def check_no_loss(self, siblings: Antichain) -> None:
+        """Check that evictions hide no value that has replaced all they removed."""
+        oracle = self._oracle
+        live = [oracle.writes[one.dot] for one in siblings if not one.is_seal]
+        evictions = [write for write in live if write.dot in oracle.evictions]
+        others = [write for write in live if write.dot not in oracle.evictions]
+        if len(others) != 1 or (value := others[0]).value is None:
+            return
+        removed = [
+            write
+            for write in oracle.by_key[value.key]
+            if write.ts >= 0 and write.dot not in oracle.evictions
+            if any(after(one, write) for one in evictions)
+        ]
+        is_newer = evictions and all(after(value, write) for write in removed)
+        if is_newer and self._verdicts.judges("eviction"):
+            with checking("eviction"):
+                assert visible(siblings), f"the evictions {evictions} hide {value}"
 
-def check_outcome(monitor: Monitor, key: str, known: VersionVector) -> bool:
-    """
-    Check that, in a simulation, evictions have hidden only the evicted values of a key,
-    and brought no older value back.  Return whether the key was ever evicted.
-
-    :param known: the version vector of the writes to take into account.
-    """
-    oracle = monitor.oracle
-    evictions = [w for w in oracle.by_key.get(key, ()) if w.dot in oracle.evictions]
-    if not evictions:
-        return False
-    excuse = monitor.late.excuse_of_key(key, known)
-    if monitor.timeline.find((Cause.WRONG_CLOCK,), since=0.0):
-        excuse = Event.CLOCK_ERROR
-    shown, wanted = oracle.winner(key, known), oracle.winner(key, known, seals=False)
-    if monitor.verdicts.judges("eviction", excuse) and shown is not wanted:
+    def check_outcome(self, key: str, known: VersionVector) -> None:
+        """Check that evictions have hidden only evicted values, and revived none."""
+        oracle = self._oracle
+        evictions = [w for w in oracle.by_key.get(key, ()) if w.dot in oracle.evictions]
+        excuse = self._timeline.find((Cause.WRONG_CLOCK,), since=0.0)
+        if not (evictions and self._verdicts.judges("eviction", excuse)):
+            return
+        shown, wanted = (
+            oracle.winner(key, known),
+            oracle.winner(key, known, seals=False),
+        )
+        if shown is wanted:
+            return
         with checking("eviction"):
             assert wanted is not None, f"an eviction has brought {shown} back"
             is_evicted = any(after(one, wanted) for one in evictions)
@@ -83,4 +141,3 @@ def check_outcome(monitor: Monitor, key: str, known: VersionVector) -> bool:
             assert shown is None or shown.ts >= wanted.ts - 1, (
                 f"the eviction of {wanted} has brought {shown} back"
             )
-    return True

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 
 from twisted_kvs.commands.replies import unpack_reply
 from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.rows import is_internal
 from twisted_kvs.core.versions import Antichain, Version
 from twisted_kvs.requests.write.batch import Accepted, OpenBatch
 from twisted_kvs.simulation.model.linearizability import Words
@@ -30,12 +31,13 @@ class Executions:
         self,
         cluster: SimulatedCluster,
         mint: Callable[[Version], None],
+        is_strict: Callable[[], bool],
         *,
         merges: CrdtChecks,
         renewals: RenewalChecks,
     ) -> None:
         """:param mint: records a new version in the oracle, the model of all writes."""
-        self._cluster, self._mint = cluster, mint
+        self._cluster, self._mint, self._is_strict = cluster, mint, is_strict
         self._merges, self._renewals = merges, renewals
 
     def minted(
@@ -52,6 +54,7 @@ class Executions:
             for one in batch.accepted
             for key, _, _ in one.values
             if one.request.options.steps or key in KEYS or key in RACED_KEYS
+            if not is_internal(key)
         ]
         # The timers of a killed process still fire, but nothing leaves it.
         if not written or self._cluster.process(process.node) is None:
@@ -59,7 +62,7 @@ class Executions:
         try:
             for version in process.node.replica.uncommitted():
                 self._mint(version)
-            for key, accepted in written:
+            for key, accepted in written if self._is_strict() else ():
                 self._check(process, key, before[key], _commands(accepted, key))
         except Violation as violation:
             # Not raised here: the node would answer its client with it.

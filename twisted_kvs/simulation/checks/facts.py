@@ -6,7 +6,6 @@ from collections import Counter
 from dataclasses import dataclass
 
 from twisted_kvs.simulation.excuses.events import Timeline, Verdicts
-from twisted_kvs.simulation.excuses.late_writes import LateWrites
 from twisted_kvs.simulation.model.oracle import Oracle
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
@@ -21,6 +20,5 @@ class Facts:
     cluster: SimulatedCluster
     oracle: Oracle
     timeline: Timeline
-    late: LateWrites
     events: Counter[str]
     verdicts: Verdicts

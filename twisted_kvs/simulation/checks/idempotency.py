@@ -2,8 +2,7 @@
 Checks idempotency: no node executes a request that it knows was executed (R22).
 
 A node knows that if it has the request's versions, and got them before any node started
-with them on its disk: the ids of executed requests are not stored.  A version vector
-also covers writes that were given up as lost (R28), which the node may never have had.
+with them on its disk: the ids of executed requests are not stored.
 All values that simulated clients send are unique, so a value that was written twice
 belongs to a repeated request.
 """
@@ -128,7 +127,7 @@ class IdempotencyChecks:
             execution = _Execution(version.dot, now)
             first = self._first.setdefault(value, execution)
             stamps = self._stamps.setdefault(value, set())
-            # The same timestamp means a copy of a lost write (R28) or a new TTL (R31).
+            # The same timestamp means a new TTL (R31).
             renews = version.dot in self._renewals
             is_new = version.ts not in stamps and not renews
             if stamps and is_new:
@@ -177,8 +176,7 @@ class IdempotencyChecks:
         # Its source may be a process that has the write only from its disk.
         starts = (grown[0] for grown in self._grown.values())
         forgetful = any(at <= got_at and covers(vv, first.dot) for at, vv in starts)
-        given_up = process.node.replica.cuts.above(first.dot)
-        return got_at < math.inf and not forgetful and not given_up
+        return got_at < math.inf and not forgetful
 
     def not_executed_again(self, process: Process, name: str) -> None:
         """

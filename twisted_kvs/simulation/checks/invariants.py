@@ -84,24 +84,6 @@ class Invariants:
         same versions: the versions first seen with each combination of version vector,
         writes declared lost, and keys of other groups (shards)."""
         self._closed: set[tuple[frozenset[Dot], frozenset[str]]] = set()
-        self._forgotten_among: dict[Dot, set[Dot]] = {}
-        """For each version whose causal history compaction has dropped, the siblings
-        that it had when this checker first noticed.  The checker uses it to recognize
-        siblings that were compacted at different replicas, before any had both."""
-
-    def forgot_apart(self, siblings: Antichain) -> bool:
-        """
-        Return whether the siblings of a key were compacted separately, as on two sides
-        of a divided cluster: each lost its causal history before any replica had all of
-        them.  The simulator may then accept that compaction leaves them behind.
-        """
-        dots = {version.dot for version in siblings}
-        return not any(
-            version.past
-            or version.value is None
-            or dots <= self._forgotten_among.get(version.dot, dots)
-            for version in siblings
-        )
 
     def check(self, replica: Replica, foreign: frozenset[str] = NO_KEYS) -> bool:
         """
@@ -199,9 +181,6 @@ class Invariants:
             )
         dots = {write.dot for write in siblings}
         assert len(dots) == len(siblings), f"duplicate versions: {siblings}"
-        for version, write in zip(versions, siblings, strict=True):
-            if write.past and not version.past:
-                self._forgotten_among.setdefault(write.dot, dots)
         for write in writes:
             if write.counter > state.cuts.get(write.actor, write.counter):
                 assert write.dot not in dots, f"{write} is above a cut: {state.cuts}"

@@ -1,43 +1,9 @@
 """
 The monitor of a simulated cluster: it sees all nodes, and runs every checker on them.
 
-A checker excuses only what ``excuses/events.py`` has recorded, and counts its cases
-there.  Each has a name, which a violation carries:
-
-* ``identity``: no two writes get one dot; pasts are closed; a timestamp is the wall
-  clock of its node.
-* ``invariants``: those of ``invariants.py``, after every step.
-* ``stability``: what is stable at one node is before every write that it lacks; seals
-  hide no value; a node that begins to serve has all that the serving replicas had.
-* ``durability``: what is answered or shown is on a disk.  No acknowledged write is
-  lost, unless every disk that had it is lost.
-* ``sessions``: payloads grow; every answer without the stale mark shows what its client
-  has written and read, or something later; a write comes after what its client knows.
-* ``unseen``: what a write replaces; see ``unseen.py``.
-* ``hidden``: restored siblings lose against their winner; see ``hidden_siblings.py``.
-* ``repeats``: no node executes a request again that it knows was executed.
-* ``conditions``: a condition held at the node of its write, and one primary decides.
-* ``order``: Redis commands are linearizable; see ``workloads/redis_races.py``.
-* ``renewals``: a new TTL takes effect and undoes nothing; see ``renewals.py``.
-* ``eviction``: an eviction removes only its value; see ``evictions.py``.
-* ``merging``: CRDTs show what their commands add up to; see ``crdts.py``.
-* ``messages``: subscribers get each message once and in order; see
-  ``workloads/pubsub.py``.
-* ``feed``: a reader has what its node shows; see ``workloads/feed_readers.py``.
-* ``answers``: every live node answers within a second.
-* ``staleness``: no stale mark while nothing is cut and gossip had its time; always a
-  stale mark at a node that has heard of no other node since its start; no answer is
-  more stale than it says.
-* ``queues``: every queue is within its limit.
-* ``versions``: no member gets a message of a protocol version that its program refuses,
-  unless it was put back to an older one.
-* ``membership``: a node with seeds writes only after it has joined; no move or restart
-  undoes a removal; load lets no node be believed dead.
-* ``groups``: groups stay apart; see ``groups.py``.
-* ``sites``: no Redis command waits for another site; see ``sites.py``.
-* ``convergence``: ten seconds after the end of all faults all replicas know the same
-  and show the right winner; nothing is left over.
-* ``errors``: no node has logged a critical error.
+A violation carries the name of its checker; ``docs/internals/testing.md`` says what
+each one demands.  A checker excuses only what ``excuses/events.py`` has recorded, and
+counts its cases there.  Most checkers end when a history stops being strict.
 """
 
 from __future__ import annotations
@@ -53,6 +19,7 @@ from twisted_kvs.core.causality import (
     Name,
     actor_name,
     both_actors,
+    covers,
     leq,
     meet,
 )
@@ -61,29 +28,31 @@ from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.core.payload import Payload, PayloadCodec, before
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.rows import is_internal
-from twisted_kvs.core.versions import Version
+from twisted_kvs.core.versions import Antichain, Version
 from twisted_kvs.node import Node
-from twisted_kvs.simulation.excuses.events import Cause, Event, Timeline, Verdicts
+from twisted_kvs.requests.write.batch import OpenBatch
+from twisted_kvs.simulation.excuses.destruction import Destruction, vv_on
+from twisted_kvs.simulation.excuses.events import Cause, Timeline, Verdicts
+from twisted_kvs.simulation.excuses.fault_log import FaultLog
 from twisted_kvs.simulation.excuses.feed_resets import LostGraves
-from twisted_kvs.simulation.excuses.late_writes import LateWrites
 from twisted_kvs.simulation.excuses.promises import NO_COPY, SETTLED_S
 from twisted_kvs.simulation.model.oracle import Oracle, Write, covered, joined
 from twisted_kvs.simulation.violation import Violation, checking
 from twisted_kvs.simulation.world.cluster import Process, SimulatedCluster
-from twisted_kvs.simulation.world.disk import SimulatedDisk
 from twisted_kvs.simulation.world.network import Link
 from twisted_kvs.web.api import Answer
 
+from .buffers import check_buffers
 from .conditional_writes import ConditionalWriteChecks, etags_of
 from .crdts import CrdtChecks
+from .evictions import EvictionChecks
 from .executions import Executions
 from .facts import Facts
 from .groups import GroupChecks
 from .hidden_siblings import check_hidden, is_hidden
 from .idempotency import IdempotencyChecks
 from .invariants import Invariants, minted
-from .lost_writes import LostWriteChecks
-from .queues import check_queues
+from .job_log import JobLog
 from .refusals import RefusalChecks
 from .renewals import RenewalChecks
 from .seed_joins import SeedJoinChecks
@@ -111,6 +80,7 @@ CHECKERS = (
     "answers",
     "staleness",
     "queues",
+    "buffers",
     "versions",
     "membership",
     "groups",
@@ -125,8 +95,8 @@ millisecond."""
 PUSHES = 100
 """The simulator checks that acknowledged writes are on two disks only if a node's
 replication queue for a peer holds this many writes; a shorter one may overflow."""
-QUEUES_EVERY = 16
-"""The number of simulation steps between two checks of all queue limits."""
+BUFFERS_EVERY = 16
+"""The number of simulation steps between two checks of all buffers."""
 
 
 class Monitor:
@@ -140,26 +110,25 @@ class Monitor:
         """
         self.cluster = cluster
         self.events = events
-        self.timeline, self.verdicts = Timeline(cluster), Verdicts()
+        self.timeline = Timeline(cluster)
+        self.verdicts, self.faults = Verdicts(self.timeline), FaultLog(self.timeline)
+        self.destruction = Destruction(cluster, self.timeline)
         self.oracle = Oracle()
         self.oracle.latest_us = lambda: max(cluster.latest_us.values(), default=0)
         self.invariants = Invariants(self.oracle)
         self.refusals = RefusalChecks(self.timeline, self.verdicts)
-        self.late = LateWrites(cluster, self.oracle, self.timeline)
         facts = Facts(
             cluster=cluster,
             oracle=self.oracle,
             timeline=self.timeline,
-            late=self.late,
             events=events,
             verdicts=self.verdicts,
         )
         self.lost_graves = LostGraves(self.oracle, cluster.settings.graves_min)
-        self.given_up = LostWriteChecks(facts)
         self.merges = CrdtChecks(cluster, self.oracle, events, self.verdicts)
-        self.stability = StabilityChecks(
-            facts, self._exists, given_up=self.given_up, merges=self.merges
-        )
+        self.stability = StabilityChecks(facts, self._exists, merges=self.merges)
+        self.evictions = EvictionChecks(facts, self.note, merges=self.merges)
+        self.jobs = JobLog()
         self.skewed: set[Name] = set()
         """The nodes whose wall clock the simulator has changed."""
         self.slowest_s = 0.0
@@ -177,43 +146,54 @@ class Monitor:
         self.renewals = RenewalChecks(self.oracle, events, self.verdicts)
         self.repeats = IdempotencyChecks(facts)
         self.unseen = UnseenChecks(self.oracle, events)
-        self.reads = ReadChecks(facts, on_disk=self.on_disk, given_up=self.given_up)
+        self.reads = ReadChecks(facts, self.on_disk)
         self.conditional_writes = ConditionalWriteChecks(facts, self._exists)
         self.conditions: dict[bytes, tuple[str, ...]] = {}
         """For each simulated conditional write, identified by its unique value, the
         ETags that its condition expects; used to check that the condition held."""
-        self.beyond_return: set[Dot] = set()
-        """Writes that no simulated disk has any more, though one has a later write that
-        overwrote them.  The durability check accepts that nodes declare them lost."""
         self.seed_joins = SeedJoinChecks(cluster)
-        self.separation, self.sites = GroupChecks(), SiteChecks(facts, self.given_up)
+        self.separation, self.sites = GroupChecks(), SiteChecks(facts)
         self._looked_at = 0.0
         self._steps = 0
         cluster.committing, cluster.started = self._committing, self._started
-        cluster.ends = self.timeline.ends
-        cluster.minted = Executions(
-            cluster, self._mint, merges=self.merges, renewals=self.renewals
-        ).minted
+        cluster.ends, cluster.minted = self.ends, self._batch_made
+        self._executions = Executions(
+            cluster,
+            self._mint,
+            lambda: self.is_strict,
+            merges=self.merges,
+            renewals=self.renewals,
+        )
         cluster.network.reaches_older = self._reaches_older
+
+    @property
+    def is_strict(self) -> bool:
+        """Whether all checkers still apply; see ``excuses/destruction.py``."""
+        return self.timeline.destroyed_by is None
 
     def _started(self, process: Process) -> None:
         self.timeline.started(process)
-        self.merges.outdated.started(process)
-        # The 30 s of a removal on an old disk begin now, not at the next step (R12).
-        self.timeline.look()
-        self.late.look()
+        self.evictions.watch(process)
 
-    @property
-    def lost(self) -> set[Dot]:
-        """The writes that no simulated disk has any more; their loss is excused."""
-        return self.reads.lost
+    def ends(self, process: Process, keep_disk: bool) -> None:
+        """Take note of a process that is about to end."""
+        self.timeline.ends(process, keep_disk)
+        if not keep_disk and self.destruction.has_only_copy(process.name):
+            self.timeline.destroy(Cause.ONLY_COPY)
+
+    def _batch_made(
+        self, process: Process, batch: OpenBatch, before: Mapping[str, Antichain]
+    ) -> None:
+        if self.is_strict:
+            self.jobs.minted(process, batch, before, self.timeline.now)
+            self._executions.minted(process, batch, before)
 
     def _committing(self, name: Name, commit: Commit) -> None:
         try:
             for version in commit.minted:
                 self._mint(version)
                 # Rows and receipts are removed by seals without a tombstone (R42).
-                if version.is_seal and not is_internal(version.key):
+                if version.is_seal and self.is_strict and not is_internal(version.key):
                     self.verdicts.judges("stability: seals")
                     with checking("stability"):
                         self.stability.sealed(name, version)
@@ -232,43 +212,50 @@ class Monitor:
         known = self._versions.get(version.dot)
         if known is version:
             return
-        for process in self.cluster.processes:
-            if _writes_as(process.node, version.actor):
-                retired = self._known_retired.get(process.boot_id, NOBODY)
-                self._could_read[version.dot] = retired
-                if process.name in self.cluster.seeds:
-                    self.verdicts.judges("membership")
-                self.seed_joins.minted(process.name)
+        processes = self.cluster.processes
+        for process in [p for p in processes if _writes_as(p.node, version.actor)]:
+            retired = self._known_retired.get(process.boot_id, NOBODY)
+            self._could_read[version.dot] = retired
+            if process.name in self.cluster.seeds:
+                self.verdicts.count("membership")
+            self.seed_joins.minted(process.name)
+            self.destruction.minted(process, version)
+            if self.is_strict and not is_internal(version.key):
                 self.unseen.minted(process.node, version)
                 self.repeats.minted(process, version)
-                self.given_up.minted(process.node, version)
-                if not self.given_up.is_copy(version):
-                    vv = process.node.replica.applied.vv
-                    cuts = self.given_up.cuts_at(process)
-                    now_us = self.cluster.wall_us(process.name)
-                    with checking("renewals"):
-                        self.renewals.minted(minted(version), vv, cuts, now_us)
+                vv = process.node.replica.applied.vv
+                now_us = self.cluster.wall_us(process.name)
+                with checking("renewals"):
+                    self.renewals.minted(minted(version), vv, now_us)
         with checking("identity"):
             assert known is None, f"{version.dot} was minted twice"
             self._versions[version.dot] = version
             groups = self.cluster.groups.get(version.origin, 1)
             self.oracle.mint(minted(version), self.cluster.placement.foreign(groups))
-            self.verdicts.judges("identity")
-            is_copy = self.given_up.is_copy(version)
-            self.late.minted(self.oracle.writes[version.dot], is_copy=is_copy)
+            self.verdicts.count("identity")
+            self.stability.minted(self.oracle.writes[version.dot])
             if version.value is not None:
                 self.reads.values.setdefault(version.value, []).append(version.dot)
             self.events["sealed"] += version.is_seal
-            again = is_copy or version.dot in self.oracle.renewals
-            # Only the commands tell whether a CRDT got a new TTL: see ``crdts``.
-            old = version.is_seal or again or version.key in self.oracle.merging
-            old = old or version.dot in self.renewals.raised | self.oracle.evictions
-            old = old or version.dot in self.renewals.unchanged
-            if not (old or is_hidden(self.oracle, version)):
+            if self._has_own_stamp(version):
                 self._check_stamp(version)
-        if version.value in self.conditions and not again:
+        is_renewal = version.dot in self.oracle.renewals
+        if version.value in self.conditions and self.is_strict and not is_renewal:
             with checking("conditions"):
                 self._check_condition(version)
+
+    def _has_own_stamp(self, version: Version) -> bool:
+        """Whether a version is a plain write, and no repetition of an earlier one."""
+        oracle, renewals = self.oracle, self.renewals
+        dated = oracle.renewals, oracle.evictions, renewals.raised, renewals.unchanged
+        return not (
+            version.is_seal
+            # Only the commands tell whether a CRDT got a new TTL: see ``crdts``.
+            or version.key in oracle.merging
+            or is_internal(version.key)
+            or any(version.dot in dots for dots in dated)
+            or is_hidden(oracle, version)
+        )
 
     def _check_condition(self, version: Version) -> None:
         """Check that the condition of a write held at the node that made it (R23)."""
@@ -290,12 +277,7 @@ class Monitor:
                 # The write replaces those new versions that had arrived before it.
                 own = {version.actor: version.counter - 1}
                 states.append(meet(now, {**version.past, **own}))
-            cuts = self.given_up.cuts_at(process)
-            found = [
-                etags_of(live, version.ts)
-                for state in states
-                for live in self.oracle.live_under(key, state, cuts)
-            ]
+            found = [etags_of(self.oracle.live(key, one), version.ts) for one in states]
             self.verdicts.judges("conditions")
             assert expects in found, f"{version.dot} expected {expects}, not {found}"
             self.events["condition held"] += 1
@@ -308,7 +290,8 @@ class Monitor:
     def _check_stamp(self, version: Version) -> None:
         now = self.cluster.wall_us(version.origin)
         passed = (self.cluster.clock.seconds() - self._looked_at) * 1_000_000
-        assert now - passed - 2 <= version.ts <= now, (
+        # A write that returns after it was given up keeps its timestamp (R28).
+        assert now - passed - 2 <= version.ts <= now or not self.is_strict, (
             f"{version.dot} has timestamp {version.ts}, its node's wall clock is {now}"
         )
         self.events["written with a wrong clock"] += version.origin in self.skewed
@@ -325,35 +308,45 @@ class Monitor:
             replica = process.node.replica
             for version in replica.uncommitted():
                 self._mint(version)
-            with checking("repeats"):
-                self.repeats.look(process)
+            if self.is_strict:
+                with checking("repeats"):
+                    self.repeats.look(process)
             self._known_retired[process.boot_id] = replica.durable.retired
-        self.late.look()
-        self.given_up.look()
+        if self.is_strict:
+            self.destruction.look()
         self._looked_at = self.cluster.clock.seconds()
 
     def look(self) -> None:
         """Run the checks that must hold after every simulation step."""
         self.timeline.stepped()
+        self.faults.look()
         self.note()
         self.seed_joins.look()
         check, processes = self.invariants.check, self.cluster.processes
         with checking("invariants"):
             changed = [one for one in processes if check(one.node.replica, one.foreign)]
         for process in changed:
-            self.verdicts.judges("invariants")
+            self.verdicts.count("invariants")
             self.separation.check(process)
             if self.cluster.groups:
-                self.verdicts.judges("groups")
+                self.verdicts.count("groups")
+        if self.is_strict:
+            self._look_strictly(changed)
+        self._steps += 1
+        if self._steps % BUFFERS_EVERY == 0:
+            for process in self.cluster.processes:
+                self.verdicts.count("buffers")
+                check_buffers(process.node, self.cluster.settings)
+
+    def _look_strictly(self, changed: Sequence[Process]) -> None:
+        for process in changed:
+            if cuts := process.node.replica.cuts.known:
+                what = f"{process.name} gives up the writes above {cuts}; none is lost"
+                raise Violation("durability", what)
         self.merges.look([process.node.replica for process in changed])
         with checking("stability"):
             self.stability.look()
             self.stability.look_who_serves()
-        self._steps += 1
-        if self._steps % QUEUES_EVERY == 0:
-            for process in self.cluster.processes:
-                self.verdicts.judges("queues")
-                check_queues(process.node, self.cluster.settings)
 
     def _reaches_older(self, link: Link, is_refused: bool) -> None:
         """
@@ -362,10 +355,8 @@ class Monitor:
         sender, receiver = link
         has_happened = self.timeline.has_happened
         # The others may have agreed on the new version before, or without this node.
-        causes = Cause.ROLLBACK, Cause.TWIN, Cause.REMOVED
+        causes = Cause.ROLLBACK, Cause.REMOVED
         excuse = next((c for c in causes if has_happened(c, receiver)), None)
-        if excuse is None and has_happened(Cause.RAN_ALONE, sender):
-            excuse = Cause.RAN_ALONE
         if self.verdicts.judges("versions", excuse) and is_refused:
             what = f"{receiver} speaks an older protocol version than {sender} uses"
             self.cluster.deaths.append(Violation("versions", what))
@@ -380,38 +371,12 @@ class Monitor:
                 "answers", f"no answer from {asking.node.me} in {waited:.3f} s"
             )
 
-    # Disks.
-
     def on_disk(self, dot: Dot) -> bool:
-        """Return whether any simulated disk has a write, or one that overwrote it."""
-        return any(self.given_up.has(disk, dot) for disk in self._disks())
+        """Return whether any disk has a write, or one that replaced it."""
+        return self._copies(dot) > 0
 
-    def _disks(self) -> list[SimulatedDisk]:
-        twins = [twin.disk for twin in self.cluster.twins.values()]
-        return [*self.cluster.disks.values(), *twins]
-
-    def disk_lost(self) -> None:
-        """
-        After the simulator has destroyed a disk, record which writes are now lost.
-        """
-        # A node that is just dropping its data finishes that, so its disk is no copy.
-        dropping = [
-            process.disk
-            for process in self.cluster.processes
-            if not leq(process.node.replica.durable.vv, process.node.replica.applied.vv)
-        ]
-        disks = [disk for disk in self._disks() if disk not in dropping]
-        for dot in self.oracle.writes.keys() - self.lost:
-            if not any(self.given_up.has(disk, dot) for disk in disks):
-                self.lost.add(dot)
-            elif not any(self.given_up.has(disk, dot, itself=True) for disk in disks):
-                self.beyond_return.add(dot)
-        self.given_up.lost(self.lost)
-        self.late.lost(self.lost)
-        for dot in self.reads.acknowledged:
-            own = self.cluster.disks.get(actor_name(dot[0]))
-            if own is None or not self.given_up.has(own, dot):
-                self.reads.forgotten.add(dot)
+    def _copies(self, dot: Dot) -> int:
+        return sum(covers(vv_on(disk), dot) for disk in self.cluster.disks.values())
 
     # Clients.
 
@@ -454,12 +419,16 @@ class Monitor:
         elif asking.operation is Operation.BATCH:
             self.events["batch without a write"] += 1
         else:
-            if asking.operation is Operation.DELETE and not stale:
-                with checking("repeats"):
-                    self.repeats.check_nothing_deleted(asking.options.id)
             session.etags[asking.key] = headers.get("ETag", "").strip('"')
-            self.reads.check(asking, answer, stale=stale)
-        check_queues(asking.node, self.cluster.settings)
+            if self.is_strict:
+                self._read(asking, answer, stale=stale)
+        check_buffers(asking.node, self.cluster.settings)
+
+    def _read(self, asking: Asking, answer: Answer, *, stale: bool) -> None:
+        if asking.operation is Operation.DELETE and not stale:
+            with checking("repeats"):
+                self.repeats.check_nothing_deleted(asking.options.id)
+        self.reads.check(asking, answer, stale=stale)
 
     def _payload(self, payloads: PayloadCodec, token: str) -> Payload:
         """
@@ -503,9 +472,8 @@ class Monitor:
         excuse = self.timeline.find(NO_COPY, since=asking.sent - SETTLED_S)
         if not self.verdicts.judges("durability: second copy", excuse):
             return
-        copies = sum(self.given_up.has(disk, dot) for disk in self._disks())
         with checking("durability"):
-            assert copies > 1 or waited >= settings.push_ack_s, (
+            assert self._copies(dot) > 1 or waited >= settings.push_ack_s, (
                 f"{dot} was acknowledged but is on one disk only"
             )
 
@@ -535,15 +503,11 @@ class Monitor:
         with checking("hidden"):
             hidden = check_hidden(self.oracle, asking, dots)
         if hidden:
-            self.verdicts.judges("hidden")
+            self.verdicts.count("hidden")
         with checking("durability"):
             for one in (*dots, *hidden):
-                self.verdicts.judges(
-                    "durability", Event.LOST_WRITE if one in self.lost else None
-                )
-                assert self.on_disk(one) or one in self.lost, (
-                    f"{one} was acknowledged but is on no disk"
-                )
+                if self.verdicts.judges("durability"):
+                    assert self.on_disk(one), f"{one} is acknowledged, and on no disk"
         with checking("invariants"):
             for one in dots:
                 assert leq(dict([dot]), self.oracle.upto([one])), (
@@ -559,8 +523,7 @@ class Monitor:
             else:
                 stale = "KVS-Stale" in headers
                 self._check_write(asking, [dot, *hidden], payload, stale=stale)
-        if "KVS-Repeated" not in headers:
-            self.verdicts.judges("unseen")
+        if "KVS-Repeated" not in headers and self.verdicts.judges("unseen"):
             with checking("unseen"):
                 self.unseen.check(asking, dots)
             self._check_copies(asking, dot)

@@ -1,81 +1,364 @@
-"""Checks that the queues of a node stay within their limits."""
+"""
+Checks the guarantees of job queues against the recorded calls of their producers and
+consumers (R42 to R44).
+
+Every element is unique, and a run ends by popping all that is left.  A fault excuses
+only the elements whose push or pop was near it in time.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import combinations, pairwise
 
-from twisted_kvs.core.settings import Settings
-from twisted_kvs.node import Node
-from twisted_kvs.requests.causal_fetch import LOST_ACTORS_MAX
+from twisted_kvs.core.causality import Name
+from twisted_kvs.simulation.excuses.events import Cause, Verdicts
+from twisted_kvs.simulation.excuses.fault_log import PERIOD_S, FaultLog
+from twisted_kvs.simulation.excuses.promises import (
+    CONFIRMED_S,
+    CONVERGE_S,
+    DELAYS,
+    HANDOVER,
+    NO_ANSWER,
+    NO_ORDER,
+    NO_TURN,
+    POPPED_TWICE,
+    REQUEUED_S,
+    SETTLED_S,
+    SILENT_S,
+)
+from twisted_kvs.simulation.model.jobs import MOVED, Act, QueueCall
 from twisted_kvs.simulation.violation import Violation
 
-MEMBERS_MAX = 16
-"""The greatest number of members that a cluster is designed for."""
+from .job_log import JobLog
+
+QUEUED_S, QUEUED_TRIPS = 0.1, 3
+"""Seconds, plus a number of round trips, within which a simulated BLPOP or the like
+must be registered as waiting.  The fairness check lets no client that blocks after that
+time overtake it."""
+SERVED_S, SERVED_TRIPS = 0.3, 5
+"""Seconds, plus a number of round trips, within which a command such as BLPOP must get
+its reply once an element is there or its timeout has passed."""
+_REPEATS = (*NO_ANSWER, *POPPED_TWICE, Cause.DUPLICATE)
+_UNDOES = (*NO_TURN, *DELAYS, *HANDOVER, *_REPEATS)
+_REFUSES = (*POPPED_TWICE, Cause.KILL, Cause.FULL_DISK, Cause.NEW_REPLICAS)
+_ABSENT = Cause.DOWN, Cause.REMOVED
+_TAKES_COPIES = Cause.DEATH, Cause.LOST_DISK
+"""The simulated faults that may wipe the record of a pop from all running nodes, before
+a node that is down or removed has got it.  They excuse a queue element that is popped
+twice."""
+_OUTSIDE = Cause.REMOVED, Cause.NOT_ADDED
 
 
-@dataclass(frozen=True, slots=True)
-class Queue:
-    """A bounded queue of a node: its name, and how to get its length and its limit."""
-
-    name: str
-    length: Callable[[Node], int]
-    bound: Callable[[Settings], int]
-
-
-QUEUES = (
-    Queue(
-        "versions to be pushed to a peer",
-        lambda n: max((len(q.versions) for q in n.pushes._queues.values()), default=0),
-        lambda s: s.push_queue_versions_max,
-    ),
-    Queue(
-        "bytes to be pushed to a peer",
-        lambda n: max((q.size_bytes for q in n.pushes._queues.values()), default=0),
-        lambda s: s.push_queue_bytes_max,
-    ),
-    Queue(
-        "bytes waiting for the disk",
-        lambda n: n.committer.waiting_bytes,
-        lambda s: s.commit_bytes_max,
-    ),
-    Queue(
-        "deltas in parts being sent",
-        lambda n: n.sender.sending,
-        lambda s: s.delta_sessions_max,
-    ),
-    Queue(
-        "open snapshots",
-        lambda n: len(getattr(n.replica_set.storage, "_snapshots", ())),
-        lambda s: s.delta_sessions_max,
-    ),
-    Queue(
-        "writes remembered as unavailable",
-        lambda n: len(n.fetch._lost),
-        lambda s: LOST_ACTORS_MAX,
-    ),
-    Queue(
-        "requests in progress",
-        lambda n: n.in_flight.count,
-        lambda s: s.requests_in_flight_max,
-    ),
-    Queue(
-        "pulls under way",
-        lambda n: len(n.pulls._running),
-        lambda s: MEMBERS_MAX,
-    ),
-)
-
-
-def check_queues(node: Node, settings: Settings) -> None:
+class QueueChecks:
     """
-    Check that every queue of a node is within its limit.
-
-    :raises Violation: if one is not; it names the queue.
+    Checks the guarantees of job queues at the end of a simulation run, on all recorded
+    calls of producers and consumers.
     """
-    for queue in QUEUES:
-        length, bound = queue.length(node), queue.bound(settings)
-        if length > bound:
-            raise Violation(
-                "queues", f"{length} {queue.name} at {node.me}, at most {bound} allowed"
+
+    def __init__(
+        self,
+        calls: Sequence[QueueCall],
+        verdicts: Verdicts,
+        *,
+        faults: FaultLog,
+        log: JobLog,
+        evicted_at: Mapping[str, float],
+        round_trip_s: float,
+    ) -> None:
+        self._calls, self._verdicts = calls, verdicts
+        self._faults, self._log, self._evicted_at = faults, log, evicted_at
+        self._queued_s = QUEUED_S + QUEUED_TRIPS * round_trip_s
+        self._served_s = SERVED_S + SERVED_TRIPS * round_trip_s
+        self._confirmed_s = CONFIRMED_S + SERVED_TRIPS * round_trip_s
+        self._handover_s = REQUEUED_S + 2 * SERVED_TRIPS * round_trip_s
+        self._pushes = {n: call for call in self._of(Act.PUSH) for n in call.jobs}
+        self._pops: dict[int, list[QueueCall]] = {}
+        """For each element of a job queue, the calls that have popped it, in the order
+        of their replies."""
+        busy = {n for c in calls if c.commands[0][0] == b"BLMOVE" for n in c.jobs}
+        busy -= {c.jobs[0] for c in self._of(Act.FINISH) if self._has_removed(c)}
+        for call in sorted(self._of(Act.POP, Act.TAKE), key=lambda one: one.ended):
+            for number in call.jobs:
+                # A moved element rightly stays until its client has removed it.  One
+                # that no client knows of is lost.
+                if call.key != MOVED or (number in self._pops and number not in busy):
+                    self._pops.setdefault(number, []).append(call)
+
+    def check(self) -> None:
+        """
+        Raise ``Violation`` for the first guarantee of job queues that was broken
+        without a fault that excuses it.
+        """
+        self._check_kept()
+        self._check_once()
+        self._check_put_back()
+        self._check_listed_order()
+        self._check_popped_order()
+        blocking = [call for call in self._calls if call.timeout_s]
+        self._check_turns(blocking)
+        for call in blocking:
+            self._check_not_stuck(call)
+            self._check_timeout(call)
+        for call in self._of(Act.PUSH, Act.POP, Act.TAKE):
+            self._check_no_error(call)
+
+    def _of(self, *acts: Act) -> list[QueueCall]:
+        return [call for call in self._calls if call.act in acts]
+
+    def _demand(
+        self, part: str, holds: object, excuse: Cause | None, *told: object
+    ) -> None:
+        if self._verdicts.judges(f"queues: {part}", excuse) and not holds:
+            raise Violation("queues", f"{part}: " + "\n  ".join(map(str, told)))
+
+    def _has_removed(self, call: QueueCall) -> bool:
+        """
+        Return whether a simulated queue consumer has certainly finished a job: its LREM
+        has removed the element from the list to which BLMOVE had moved it.
+        """
+        unordered = self._faults.find(NO_ORDER, call.sent - SETTLED_S, call.ended)
+        return call.answered and not (call.missed and unordered)
+
+    def _repeated(self, call: QueueCall) -> Cause | None:
+        """
+        Return the simulated fault, if any, that may have made a client's command on a
+        job queue run twice, or late.
+        """
+        return self._faults.find(_REPEATS, call.sent - SETTLED_S, call.ended)
+
+    def _disturbed(self, start: float, end: float, *calls: QueueCall) -> Cause | None:
+        """
+        Return the fault, if any, that excuses blocking pops between ``start`` and
+        ``end`` for being slow, or for losing their place among the waiting clients.
+        """
+        delay = self._faults.find(DELAYS, start - self._handover_s, end)
+        return self._requeued(start, end, *calls) or delay
+
+    def _requeued(self, start: float, end: float, *calls: QueueCall) -> Cause | None:
+        """
+        Return the simulated fault, if any, that may have cost clients blocked in BLPOP
+        or the like their place in the primary's waiting line, such as a change of the
+        primary.
+        """
+        find, lately = self._faults.find, start - self._handover_s
+        found = [find(NO_TURN, start - SETTLED_S, end), find(HANDOVER, lately, end)]
+        found += [find(_OUTSIDE, lately, end, call.node) for call in calls]
+        return next(filter(None, found), None)
+
+    def _check_kept(self) -> None:
+        """
+        Check that each acknowledged element was popped, deleted or evicted.
+        """
+        cleared = dict(self._evicted_at)
+        for call in self._of(Act.CLEAR, Act.TAKE):
+            unsure = not call.answered or self._repeated(call)
+            if unsure or call.act is Act.CLEAR:
+                until = call.ended + (SETTLED_S if unsure else 0)
+                cleared[call.key] = max(until, cleared.get(call.key, 0))
+        for number, push in self._pushes.items():
+            if push.answered and push.sent > cleared.get(push.key, 0):
+                told = f"element {number} is lost", push
+                self._demand("none lost", number in self._pops, None, *told)
+
+    def _check_once(self) -> None:
+        """Check that no element was popped twice, or although its push was refused."""
+        for number, pops in self._pops.items():
+            push = self._pushes[number]
+            is_refused = push.error and not push.error.startswith("UNKNOWN")
+            holds = len(pops) == 1 and not is_refused
+            told = f"element {number} was handed out too often", push, *pops
+            self._demand("once", holds, self._doubled(number), *told)
+
+    def _doubled(self, number: int) -> Cause | None:
+        """
+        Return the simulated fault, if any, because of which the checker accepts that an
+        element of a job queue was popped twice.
+        """
+        return next(filter(None, self._faults_of(number)), None)
+
+    def _faults_of(self, number: int) -> Iterator[Cause | None]:
+        find, pops = self._faults.find, self._pops.get(number, [])
+        if self._log.pushed[number] > 1:
+            yield self._repeated(self._pushes[number])
+        primaries = self._log.primaries.get(number, [])
+        nodes = {*primaries, *[pop.node for pop in pops[:1]]}
+        for pop in pops[:1]:
+            yield from self._splits(pop.ended, nodes, primaries[1:])
+            until = self._stored_by(pop.ended, nodes)
+            yield find((Cause.KILL,), pop.ended, until, pop.node)
+        # Both sides of a partition may undo a pop that no client has got.
+        for at in self._log.put_back.get(number, ()):
+            if not pops or at < pops[0].ended:
+                yield from self._splits(at, nodes, primaries[1:])
+
+    def _splits(
+        self, at: float, nodes: set[Name | None], later: list[Name]
+    ) -> Iterator[Cause | None]:
+        """
+        Yield the simulated faults that may keep a later primary from learning that a
+        queue element was popped, or put back, at the time ``at``.  Each excuses a
+        second pop of the element; None stands for no fault.
+
+        :param nodes: the client's node, and all that have popped or put back the job.
+        :param later: those that have done so after the first pop.  If one of them was
+            absent, it gets the writes when it returns, so a fault counts then, too.
+        """
+        faults = self._faults
+        yield faults.find(POPPED_TWICE, at - SETTLED_S, self._stored_by(at, nodes))
+        for node in later:
+            since, until = at, self._stored_by(at, nodes)
+            while (back := faults.end_of(_ABSENT, since, until, node)) > since:
+                yield faults.find(_TAKES_COPIES, since, back)
+                since, until = back + PERIOD_S, self._stored_by(back, nodes)
+                yield faults.find(POPPED_TWICE, back - SETTLED_S, until)
+
+    def _stored_by(self, at: float, nodes: set[Name | None]) -> float:
+        """
+        Return the simulated time until which a fault can still make a queue element
+        that was popped at the time ``at`` be popped again.  By then the running
+        ``nodes`` must have stored the pop, and the confirmation that its reply was
+        delivered.
+
+        Faults that slow these nodes down extend that time by at most ``CONVERGE_S``; a
+        full disk extends it for as long as it lasts.
+        """
+        faults = self._faults
+        until = min(faults.after(DELAYS, at, self._confirmed_s, nodes), at + CONVERGE_S)
+        freed = max(faults.end_of([Cause.FULL_DISK], at, until, n) for n in nodes)
+        return self._stored_by(freed + PERIOD_S, nodes) if freed > at else until
+
+    def _check_put_back(self) -> None:
+        """
+        Check that a popped element is put back into its list, and so may be out of
+        order, only if a pop got no reply.
+        """
+        unanswered = [call for call in self._of(Act.POP) if not call.answered]
+        for number, (at, *_) in self._log.put_back.items():
+            push = self._pushes[number]
+            holds = any(
+                one.key == push.key
+                and one.sent < at
+                and push.sent < one.ended + self._served_s
+                for one in unanswered
             )
+            excuse = self._faults.find(_UNDOES, push.sent - SETTLED_S, at)
+            told = f"element {number} was put back at {at:.3f} s", push
+            self._demand("order", holds, excuse, *told)
+
+    def _by_producer(self, jobs: Sequence[int]) -> list[list[int]]:
+        """
+        Group elements of job queues by the connection that pushed them.  Leave out
+        those whose push was not acknowledged, or that were put back after a pop.
+        """
+        groups: dict[int, list[int]] = {}
+        for number in jobs:
+            push = self._pushes[number]
+            if push.answered and number not in self._log.put_back:
+                groups.setdefault(push.connection, []).append(number)
+        return list(groups.values())
+
+    def _check_listed_order(self) -> None:
+        """
+        Check that each reply lists the queue elements of one producer in the order that
+        its pushes give.
+        """
+        for call in self._of(Act.READ, Act.POP, Act.TAKE):
+            listed = call.jobs if call.left else call.jobs[::-1]
+            for own in self._by_producer(listed if call.key != MOVED else ()):
+                for one, other in pairwise(own):
+                    first, last = (self._pushes[n] for n in sorted((one, other)))
+                    excuse = self._misplaced(first) or self._misplaced(last)
+                    holds = one > other if last.left else one < other
+                    told = f"element {one} is left of {other}", first, last, call
+                    self._demand("order", holds, excuse, *told)
+
+    def _misplaced(self, push: QueueCall) -> Cause | None:
+        """
+        Return the simulated fault, if any, that excuses pushed elements for being out
+        of order in their list: one that may have repeated or delayed the push.  It
+        counts only if the push did run twice, or a wall clock was wrong.
+        """
+        has_skew = self._faults.find((Cause.WRONG_CLOCK,), 0, push.ended)
+        ran_again = self._log.pushed[push.jobs[0]] > 1
+        return self._repeated(push) if has_skew or ran_again else None
+
+    def _check_popped_order(self) -> None:
+        """
+        Check that no queue element is popped before the one that its producer pushed
+        just before it.
+        """
+        for own in self._by_producer(sorted(self._pops)):
+            for one, other in pairwise(own):
+                first, last = self._pushes[one], self._pushes[other]
+                early, late = self._pops[one][0], self._pops[other][0]
+                if late.left != last.left:
+                    since = first.sent - SETTLED_S
+                    excuse = self._faults.find(NO_ORDER, since, last.ended)
+                    excuse = excuse or self._doubled(one)
+                    told = f"element {other} overtook {one}", first, last, late, early
+                    self._demand("order", early.sent <= late.ended, excuse, *told)
+
+    def _check_turns(self, blocking: list[QueueCall]) -> None:
+        """
+        Check that no client blocked in BLPOP or the like gets an element while a client
+        that blocked earlier on the same key still waits.
+        """
+        queued = {one: self._done_by(one.sent, self._queued_s) for one in blocking}
+        for one, other in combinations(blocking, 2):
+            is_behind = queued[one] < other.sent < one.ended
+            if is_behind and one.key == other.key and other.jobs:
+                until = self._done_by(other.ended, self._served_s)
+                excuse = self._requeued(other.ended, until, one)
+                told = "a blocked client was overtaken", one, other
+                self._demand("waiting", one.ended <= until, excuse, *told)
+
+    def _done_by(self, start: float, seconds: float) -> float:
+        """
+        Return the latest time at which work may end that begins at ``start`` and takes
+        ``seconds``, allowing for the faults that slow nodes down.
+        """
+        lately = start - self._handover_s
+        if self._faults.find(DELAYS, lately, start + seconds):
+            return self._faults.after(DELAYS, start, self._handover_s)
+        return start + seconds
+
+    def _check_not_stuck(self, call: QueueCall) -> None:
+        """
+        Check that a client did not stay blocked in BLPOP or the like while its list had
+        an element.
+        """
+        excuse = self._disturbed(call.ended, call.ended, call)
+        self._verdicts.judges("queues: waiting", excuse)
+        for number, (pop, *_) in self._pops.items():
+            push = self._pushes[number]
+            start = max(call.sent, push.ended, *self._log.put_back.get(number, ()))
+            end = min(call.ended, pop.ended)
+            since = end - self._served_s
+            waited = push.answered and push.key == call.key and start < since
+            if waited and not self._disturbed(since, end, call, push, pop):
+                told = f"a client waited beside element {number}", call, push, pop
+                self._demand("waiting", False, None, *told)
+
+    def _check_timeout(self, call: QueueCall) -> None:
+        """Check that a blocking command timed out neither early nor late."""
+        due = call.sent + (call.timeout_s or 0)
+        if call.answered and not call.jobs and call.ended < due - 1e-3:
+            raise Violation("queues", f"waiting: the timeout came early: {call}")
+        if call.ended >= due:
+            holds = call.ended < due + 2 * self._served_s
+            excuse = self._disturbed(due, call.ended, call)
+            self._demand("waiting", holds, excuse, "the timeout came late", call)
+
+    def _check_no_error(self, call: QueueCall) -> None:
+        """
+        Check that a push or pop got no error, unless a fault excuses it.  A graceful
+        stop or a removal excuses only the calls at the affected node.
+        """
+        find, end = self._faults.find, call.ended
+        excuse = find(_REFUSES, call.sent - SILENT_S, end)
+        excuse = excuse or find((*_OUTSIDE, Cause.STOP), call.sent, end, call.node)
+        if call.error.startswith("UNKNOWN"):
+            # A replica keeps no long reply for the second copy of a request (R30).
+            excuse = excuse or find((Cause.DUPLICATE,), call.sent, end)
+        self._demand("no error", not call.error, excuse, call)

@@ -108,6 +108,7 @@ class RefusalChecks:
         :returns: the cause that excuses the error; None if the result is no error.
         :raises Violation: if nothing excuses it.
         """
+        destroyed_by = self._timeline.destroyed_by
         if isinstance(result, RefusedCommand) and "has not caught up" in str(result):
             needs |= Requires.REPLICA  # Its node has waited in vain for the data (R15).
         allowed = self._allowed(node, sent, needs)
@@ -121,8 +122,8 @@ class RefusalChecks:
         )
         if not isinstance(result, BaseException):
             return None
-        cause = allowed.get(kind_of(result))
-        if cause is None:
+        cause = allowed.get(kind := kind_of(result)) or destroyed_by
+        if cause is None or kind not in allowed:
             raise Violation("answers", f"{node} refused {what}: {result}")
         return cause
 

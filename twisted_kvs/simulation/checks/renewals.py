@@ -29,7 +29,6 @@ from twisted_kvs.simulation.model.oracle import (
     Write,
     covered,
     joined,
-    shown_of,
     twins,
 )
 from twisted_kvs.simulation.violation import Violation
@@ -115,20 +114,13 @@ class RenewalChecks:
             if renews(words) and one == 1 and words not in self._executed:
                 raise Violation("renewals", f"{words} got 1, and has written nothing")
 
-    def minted(
-        self,
-        write: Write,
-        vv: VersionVector,
-        cuts: Sequence[VersionVector],
-        now_us: int,
-    ) -> None:
+    def minted(self, write: Write, vv: VersionVector, now_us: int) -> None:
         """
         Check that a new write which only changes a TTL keeps the value that its node
         showed, and replaces nothing that the node lacks.  Call this before the oracle
         has the write.
 
         :param vv: the version vector of the write's node.
-        :param cuts: the node has given up the lost writes above one of these vectors.
         :param now_us: the wall clock of the write's node.
         """
         oracle = self._oracle
@@ -139,7 +131,7 @@ class RenewalChecks:
             self.raised.add(write.dot)
             renewal = replace(write, ts=write.ts - 1)
         had = [one for one in here if twins(one, renewal)]
-        # A write that is sent again, or copied back, may get the same microsecond.
+        # A write that is sent again may get the same microsecond.
         is_new = abs(now_us - write.ts) <= STEP_S * 1e6
         is_same = all(one.expires == write.expires for one in had)
         if had and is_new and is_same:
@@ -153,13 +145,8 @@ class RenewalChecks:
             assert covered(one, vv) or not covered(one, write.past), (
                 f"the renewal {write} replaces {one}, which its node lacks"
             )
-        shown = [
-            shown_of(live)
-            for one in had
-            for live in oracle.live_under(
-                write.key, joined(write.past, oracle.upto([one.dot])), cuts
-            )
-        ]
+        pasts = [joined(write.past, oracle.upto([one.dot])) for one in had]
+        shown = [oracle.winner(write.key, past) for past in pasts]
         assert any(one and twins(one, renewal) for one in shown), (
             f"the renewal {write} replaces {shown[-1] or 'a delete'}"
         )

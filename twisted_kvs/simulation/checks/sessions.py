@@ -17,17 +17,17 @@ from twisted_kvs.core.causality import Dot, VersionVector, actor_name, leq, meet
 from twisted_kvs.core.messages.requests import Operation, RequestOptions
 from twisted_kvs.core.messages.requests import Write as RequestedWrite
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, before
+from twisted_kvs.core.rows import is_internal
 from twisted_kvs.core.versions import Version, visible
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.excuses.events import Cause, Event
-from twisted_kvs.simulation.model.oracle import Write, covered, joined, shown_of
+from twisted_kvs.simulation.model.oracle import Write, covered, joined
 from twisted_kvs.simulation.violation import Violation, checking
 from twisted_kvs.simulation.world.cluster import Process
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.kinds import show
 
 from .facts import Facts
-from .lost_writes import LostWriteChecks
 
 Fields: TypeAlias = dict[str, msgspec.Raw]
 """The JSON fields, such as value and timestamp, that the answer to an HTTP read has for
@@ -84,7 +84,7 @@ class Asking:
     had: VersionVector
     """The version vector of the writes that the asked node had on disk when this HTTP
     request arrived."""
-    may_be_stale: Cause | Event | None
+    may_be_stale: Cause | None
     """The injected fault that allows the answer to this HTTP request to be marked
     ``KVS-Stale``; None if it must be fresh."""
     forwards: int | None
@@ -110,28 +110,11 @@ class ReadChecks:
     Checks that reads and lists keep the session guarantees and their staleness limits.
     """
 
-    def __init__(
-        self,
-        facts: Facts,
-        *,
-        on_disk: Callable[[Dot], bool],
-        given_up: LostWriteChecks,
-    ) -> None:
-        """
-        Set up the checks of HTTP reads, which compare each answer with the record of
-        all writes of the simulation (the oracle).
-
-        :param on_disk: returns whether a write is durable.
-        """
+    def __init__(self, facts: Facts, on_disk: Callable[[Dot], bool]) -> None:
         self._cluster, self._oracle = facts.cluster, facts.oracle
         self._events = facts.events
         self._timeline, self._verdicts = facts.timeline, facts.verdicts
         self._on_disk = on_disk
-        self._given_up = given_up
-        self.lost: set[Dot] = set()
-        """Writes that were only on disks that are gone."""
-        self.forgotten: set[Dot] = set()
-        """Acknowledged writes that were once missing at the node that had made them."""
         self.values: dict[bytes, list[Dot]] = {}
         """For each value written in the simulation, the ids (dots) of the writes that
         have it, to trace a read back to its write.  Several after a retry or a TTL
@@ -224,13 +207,9 @@ class ReadChecks:
         Check that an HTTP delete which was answered with "no such key" is right: the
         writes that its causal payload covers leave the key without a value (R9).
         """
-        # Any replica may have answered, and each has its own cuts (R28).
-        cuts = self._given_up.cuts_since(asking.sent)
-        found = self._oracle.live_under(asking.key, asking.session.payload.vector, cuts)
-        left = [shown_of(live) for live in found]
-        if all(left):
+        if left := self._oracle.winner(asking.key, asking.session.payload.vector):
             raise Violation(
-                "sessions", f"a delete has found nothing, and leaves {left[0]}"
+                "sessions", f"a delete has found nothing, and leaves {left}"
             )
 
     def _check_siblings(self, asking: Asking, keys: Mapping[str, object]) -> None:
@@ -244,9 +223,7 @@ class ReadChecks:
             known = asking.had
         with checking("sessions"):
             for write in (w for key in keys for w in self._oracle.live(key, known)):
-                # The node may lack the copy of a write that was given up (R28).
-                copied = write.dot in self._oracle.given_up
-                assert copied or covered(write, payload.vector), (
+                assert covered(write, payload.vector), (
                     f"the payload of a read at {asking.node.me} lacks {write}"
                 )
 
@@ -256,9 +233,7 @@ class ReadChecks:
         """
         Check that an answer is not more stale than its ``KVS-Staleness`` says (R25).
 
-        Only writes of members count, unless these have lost them with their disks.  Nor
-        does any write count of two processes under one name: a node that asks one of
-        them has not asked the other.
+        Only writes of members count, unless the disk of their node was lost since.
         """
         self._events["read with a limit"] += 1
         until = self._earliest(asking, self._cluster.clock.seconds() - late_s)
@@ -281,20 +256,13 @@ class ReadChecks:
             for key, dots in shown.items():
                 self._demand_one(key, joined(*due), dots)
 
-    def _unasked(self, dot: Dot, until: float) -> Cause | Event | None:
+    def _unasked(self, dot: Dot, until: float) -> Cause | None:
         """
-        Return the fault that excuses a read with a staleness limit for missing the
-        write ``dot``, although its node has asked all members for their writes since
-        the time ``until``; None if there is none.
+        Return why a node may lack a write although it has asked all members since
+        ``until``: the write's node may have passed it on only after that.
         """
-        if dot in self.forgotten or not self._on_disk(dot):
-            return Event.LOST_WRITE
-        name = actor_name(dot[0])
-        if self._timeline.has_happened(Cause.NOT_ADDED, name):
-            views = (process.node.members.view for process in self._cluster.processes)
-            if not all(name in view.members for view in views):
-                return Cause.NOT_ADDED
-        return self._timeline.find((Cause.TWIN, Cause.REMOVED), since=until, node=name)
+        causes = Cause.LOST_DISK, Cause.REMOVED
+        return self._timeline.find(causes, since=until, node=actor_name(dot[0]))
 
     def _earliest(self, asking: Asking, said: float) -> float:
         """
@@ -340,7 +308,7 @@ class ReadChecks:
         }
         first = asking.options.selection.after
         own = filterfalse(asking.process.foreign.__contains__, self._oracle.by_key)
-        keys = [key for key in own if key > first]
+        keys = [key for key in own if key > first and not is_internal(key)]
         if msgspec.json.decode(fields["next"]) is not None:
             assert len(found) == asking.options.selection.limit, answer
             keys = [key for key in keys if key <= max(found)]
@@ -364,16 +332,12 @@ class ReadChecks:
             self._check_named(self._oracle.by_key[key], fields, asking.session.payload)
         if stale:
             return {}
-        # Any replica may have answered, and each has its own cuts (R28).
-        cuts = self._given_up.cuts_since(asking.sent)
-        lives = list(self._oracle.live_under(key, named, cuts))
-        fitting = [live for live in lives if self._is_join(fields, live)]
-        if not fitting:
+        live = self._oracle.live(key, named)
+        if not self._is_join(fields, live):
             shown = bytes(fields["value"]).decode() if fields else "no value"
-            raise Violation("sessions", f"{key} shows {shown}, not that of {lives[0]}")
-        self._events["join listed"] += len(fitting[0]) > 1
-        pasts = [self._oracle.upto(write.dot for write in live) for live in fitting]
-        return reduce(meet, pasts) if fields else {}
+            raise Violation("sessions", f"{key} shows {shown}, not that of {live}")
+        self._events["join listed"] += len(live) > 1
+        return self._oracle.upto(write.dot for write in live) if fields else {}
 
     def _is_join(self, fields: Fields, live: Sequence[Write]) -> bool:
         """
@@ -406,7 +370,7 @@ class ReadChecks:
         """
         Trace the value that a read has returned back to its writes: return the dots of
         those that have its timestamp and that the read's causal payload covers.  Check
-        that one of them is on a disk, or was lost with one.
+        that one of them is on a disk.
         """
         stamp = msgspec.json.decode(fields["timestamp"], type=str)
         dots = [write.dot for write in writes if stamp_of(write.ts) == stamp]
@@ -415,9 +379,7 @@ class ReadChecks:
             named = [d for d in dots if leq(self._oracle.upto([d]), payload.vector)]
             assert named, "a payload must name what was shown"
         with checking("durability"):
-            assert any(self._on_disk(d) or d in self.lost for d in named), (
-                f"{named} is shown but on no disk"
-            )
+            assert any(map(self._on_disk, named)), f"{named} is shown but on no disk"
         return named
 
 

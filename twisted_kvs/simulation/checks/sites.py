@@ -14,15 +14,12 @@ from collections.abc import Iterable, Sequence
 from twisted_kvs.core.causality import Name
 from twisted_kvs.simulation.excuses.events import Cause, Event
 from twisted_kvs.simulation.excuses.promises import CONVERGE_S, SETTLED_S, STALE
-from twisted_kvs.simulation.model.oracle import covered, joined
+from twisted_kvs.simulation.model.oracle import covered
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.simulation.world.network import LATE_S
 from twisted_kvs.simulation.world.sites import FAR_S
 
 from .facts import Facts
-from .lost_writes import LostWriteChecks
-
-_LOSSES = Cause.LOST_DISK, Cause.OLD_DISK
 
 
 class SiteChecks:
@@ -31,10 +28,9 @@ class SiteChecks:
     which are replicas, and checks that no Redis reply waits for another site.
     """
 
-    def __init__(self, facts: Facts, given_up: LostWriteChecks) -> None:
+    def __init__(self, facts: Facts) -> None:
         self._cluster, self._oracle = facts.cluster, facts.oracle
         self._timeline, self._verdicts = facts.timeline, facts.verdicts
-        self._given_up = given_up
         self._slow_at = -math.inf
         """The last time at which a disk or the network was so slow that nodes may take
         a near peer for a distant one.  Slow Redis replies are excused for a while after
@@ -129,20 +125,6 @@ class SiteChecks:
         slow = Event.OVERLOAD if self._slow_at >= since else None
         excuse = self._timeline.find(STALE, since=since) or slow
         excuse = excuse or self._timeline.find([Cause.BUSY], since=sent)
-        excuse = excuse or self._lost_write(sent)
         waited = self._timeline.now - sent
         if self._verdicts.judges("sites", excuse) and waited > FAR_S:
             raise Violation("sites", f"{node} took {waited:.3f} s: {what}")
-
-    def _lost_write(self, since: float) -> Cause | None:
-        """
-        If some write is on no running node, or was given up after ``since``, return the
-        disk fault that may have lost it; else None.  Nodes search all sites for such a
-        write, which excuses a slow Redis reply.
-        """
-        loss = self._timeline.find(_LOSSES, since=0.0)
-        if loss is None or self._given_up.last_at >= since:
-            return loss
-        known = joined(*(p.node.replica.applied.vv for p in self._cluster.processes))
-        writes = self._oracle.writes.values()
-        return None if all(covered(write, known) for write in writes) else loss

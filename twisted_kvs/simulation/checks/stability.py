@@ -8,12 +8,12 @@ which compaction replaces a deleted or expired key.
   replica lacks.  This is what makes it safe to forget history.  It is checked when it
   is claimed, so that a report which promises too much is found at once, and not only if
   it leads to a wrong winner.
-* A seal comes after what its node has and nothing else, and hides no value.  It
-  replaces no delete that still has to hide a write that was given up (R28).
+* A seal comes after what its node has and nothing else, and hides no value.
 * A node that begins to serve has everything that all replicas had when it became one.
   A replica that restarts and reaches no other still has its own part of that.
 
-A write that compaction need not wait for is excused: see ``excuses/late_writes.py``.
+Compaction need not wait for a write that a wrong clock has dated before an earlier
+delete of its key.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from collections.abc import Callable
 from functools import reduce
 from operator import is_
 
-from twisted_kvs.core.causality import Dot, Name, VersionVector, leq, meet
+from twisted_kvs.core.causality import Dot, Name, VersionVector, actor_name, leq, meet
 from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.versions import Version
@@ -34,13 +34,11 @@ from twisted_kvs.simulation.world.disk import SimulatedDisk
 
 from .crdts import CrdtChecks
 from .facts import Facts
-from .lost_writes import LostWriteChecks
 
 _APART = (Cause.REMOVED, Cause.NOT_ADDED)
 """The faults that excuse a new replica for serving without all writes because it is not
 a member, so that the other nodes do not wait for it."""
-_LOSSES = (Cause.LOST_DISK, Cause.OLD_DISK)
-_GONE = (*_LOSSES, Cause.DOWN, Cause.REMOVED)
+_GONE = (Cause.LOST_DISK, Cause.DOWN, Cause.REMOVED)
 """The faults after which the replicas that had a write may be gone, which can excuse a
 new replica for serving without that write."""
 _UNREACHED = (Cause.CUT, Cause.LOST_MESSAGE, Cause.STALL, Cause.PAUSE, Cause.SPLIT)
@@ -59,7 +57,6 @@ class StabilityChecks:
         facts: Facts,
         exists: Callable[[Dot], bool],
         *,
-        given_up: LostWriteChecks,
         merges: CrdtChecks,
     ) -> None:
         """
@@ -67,15 +64,11 @@ class StabilityChecks:
 
         :param exists: whether a write is still on a disk or in a running process.
         """
-        self._cluster, self._oracle, self._late = (
-            facts.cluster,
-            facts.oracle,
-            facts.late,
-        )
+        self._cluster, self._oracle = facts.cluster, facts.oracle
         self._timeline, self._verdicts = facts.timeline, facts.verdicts
         self._exists = exists
-        self._given_up = given_up
         self._merges = merges
+        self._backdated: set[Dot] = set()
         self._stable_at: dict[int, VersionVector] = {}
         """For each simulated process, by boot id: the writes that it took for confirmed
         by all members (stable) at the last check, so that only new ones are checked."""
@@ -109,6 +102,22 @@ class StabilityChecks:
         """For each view (list of members), the writes that all replicas had when it was
         made.  A node that becomes a replica by that view must catch up with them."""
 
+    def minted(self, write: Write) -> None:
+        """Note whether a wrong clock has dated a new write before an earlier delete."""
+        for other in self._oracle.by_key[write.key]:
+            is_later = other.value is None and other.ts > write.ts >= 0
+            if is_later and not covered(other, write.past):
+                for name in actor_name(write.actor), actor_name(other.actor):
+                    if self._timeline.has_happened(Cause.WRONG_CLOCK, name):
+                        self._backdated.add(write.dot)
+
+    def excuse(self, key: str, known: VersionVector) -> Cause | None:
+        """Return why compaction may have changed which version of a key wins."""
+        live = self._oracle.live
+        writes = (*live(key, known), *live(key, known, seals=False))
+        is_late = any(write.dot in self._backdated for write in writes)
+        return Cause.WRONG_CLOCK if is_late else None
+
     def sealed(self, name: Name, seal: Version) -> None:
         """
         Check that a seal (compaction's tombstone) that a node is about to store hides
@@ -116,7 +125,6 @@ class StabilityChecks:
         """
         if seal.dot in self._oracle.evictions:
             return  # See ``evictions.py``.
-        # A copy of a seal (R28) comes from another actor, with copies of its siblings.
         writers = [
             process
             for process in self._cluster.processes
@@ -129,31 +137,14 @@ class StabilityChecks:
             # A node without a view is alone.
             members = process.node.members.view.members or (name,)
             passed_us = min(self._cluster.latest_us.get(m, 0) for m in members)
-            objections = (
-                self._objection(seal, live, cuts, passed_us)
-                for cuts in self._given_up.cuts_at(process)
-                for live in self._oracle.live_under(seal.key, seal.past, [cuts])
-            )
-            first = next(objections)
-            assert not (first and all(objections)), f"{seal} {first}"
-
-    def _objection(
-        self, seal: Version, live: list[Write], cuts: VersionVector, passed_us: int
-    ) -> str:
-        """
-        Return why compaction must not replace the siblings of a key with its final
-        tombstone (a seal), such as a value that would be lost; empty if it may.
-        """
-        won = shown_of(live)
-        if seal.key in self._oracle.merging:
-            if hides := self._merges.hidden_by(seal, live, cuts, passed_us):
-                return f"hides {hides}"
-        elif won is not None and not 0 < won.expires <= passed_us:
-            return f"hides {won}, which has not expired everywhere by {passed_us}"
-        for write in live:
-            if hidden := self._given_up.hides(write, cuts, passed_us=passed_us):
-                return f"replaces {write}, the delete of {hidden}, which may return"
-        return ""
+            live = self._oracle.live(seal.key, seal.past)
+            if seal.key in self._oracle.merging:
+                hidden = self._merges.hidden_by(seal, live, passed_us)
+                assert not hidden, f"{seal} hides {hidden}"
+            elif won := shown_of(live):
+                assert 0 < won.expires <= passed_us, (
+                    f"{seal} hides {won}, which has not expired by {passed_us}"
+                )
 
     def look(self) -> None:
         """
@@ -185,10 +176,10 @@ class StabilityChecks:
             lacked: Write | None = None
             excuse = None
             for write in writes:  # In the order in which they were made.
-                if lacked is None and not covered(write, mine):
-                    if late := self._late.excuse(write.dot):
-                        excuse = late if self._exists(write.dot) else excuse
-                    elif self._exists(write.dot):
+                if not (lacked or covered(write, mine)) and self._exists(write.dot):
+                    if write.dot in self._backdated:
+                        excuse = Cause.WRONG_CLOCK
+                    else:
                         lacked = write
                 assert lacked is None or not covered(write, stable), (
                     f"{write} is stable at {node.me}, which lacks {lacked}"
@@ -267,7 +258,6 @@ class StabilityChecks:
         since = self._promoted_at[process.boot_id] - SETTLED_S
         find = self._timeline.find
         excuse = find(_APART, since=since, node=process.name)
-        excuse = excuse or find((Cause.TWIN,), since=since)
         alone = self._timeline.touched(Cause.NOT_ADDED, since=self._timeline.now)
         has_source = any(
             one is not process
@@ -280,7 +270,7 @@ class StabilityChecks:
         if not has_source or unreached:
             excuse = excuse or find(_GONE, since=since)
             # The disk of the last serving replica may have been lost long ago.
-            excuse = excuse or find(_LOSSES, since=self._last_served_at)
+            excuse = excuse or find([Cause.LOST_DISK], since=self._last_served_at)
         boot_id, first_owed = self._first_owed.get(
             process.name, (process.boot_id, owed)
         )

@@ -76,9 +76,7 @@ class UnseenChecks:
                 if other.key != write.key:
                     continue
                 replaced = covered(other, write.past)
-                # VV also covers what was given up (R28).
-                missed = other.dot in self._oracle.given_up or not covered(other, had)
-                assert replaced or missed, (
+                assert replaced or not covered(other, had), (
                     f"{write} does not replace {other}, which {asking.node.me} had"
                 )
                 assert not replaced or covered(other, known), (

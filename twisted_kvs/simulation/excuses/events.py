@@ -24,7 +24,7 @@ from enum import Enum, StrEnum
 
 from twisted.internet.defer import Deferred
 
-from twisted_kvs.core.causality import Name, actor_name
+from twisted_kvs.core.causality import Name
 from twisted_kvs.node import Node
 from twisted_kvs.requests.view import ViewResult
 from twisted_kvs.simulation.world.cluster import Process, SimulatedCluster
@@ -68,8 +68,9 @@ class Cause(Enum):
     STALL = Event.PARTITION, "a process or a message stands still for over a second"
     DEATH = Event.NODE_FAILURE, "a process is killed, and not started again at once"
     KILL = Event.NODE_FAILURE, "a process is killed"
+    LOST_DISK = Event.NODE_FAILURE, "a machine is lost with its disk"
     DOWN = Event.NODE_FAILURE, "a node does not run"
-    START = Event.NODE_FAILURE, "a node that was down starts, or a twin does"
+    START = Event.NODE_FAILURE, "a node that was down starts"
     SPLIT = Event.PARTITION, "machines have different numbers of groups"
     VIEW_CHANGE = Event.MEMBERSHIP_CHANGE, "the members, their order or K change"
     REMOVED = Event.MEMBERSHIP_CHANGE, "a node was removed, and is not back everywhere"
@@ -85,12 +86,15 @@ class Cause(Enum):
     SLOW_NETWORK = Event.OVERLOAD, "messages are slow"
     PAUSE = Event.OVERLOAD, "a process is suspended"
     BUSY = Event.OVERLOAD, "many clients run slow scripts"
-    LOST_DISK = Event.LOST_WRITE, "a machine is lost with its disk"
-    OLD_DISK = Event.STALE_NODE, "a node starts from a copy of its disk"
-    RAN_ALONE = Event.STALE_NODE, "a node that has written on its own is added"
-    TWIN = Event.STALE_NODE, "a second process runs under a name"
     WRONG_CLOCK = Event.CLOCK_ERROR, "a wall clock is wrong"
     DUPLICATE = Event.REPEATED_REQUEST, "the network delivers a request twice"
+    # These excuse nothing: they end the strict part of a history.
+    ONLY_COPY = Event.LOST_WRITE, "a lost disk had the only copy of a write"
+    EXILE = Event.LOST_WRITE, "a long removed node has the only copy of a write"
+    OLD_DISK = Event.STALE_NODE, "a node starts from a copy of its disk"
+    TWIN = Event.STALE_NODE, "a second process runs under a name"
+    RAN_ALONE = Event.STALE_NODE, "a node has writes, and is not added everywhere"
+    OLD_COPY = Event.STALE_NODE, "a node that was removed writes before it catches up"
 
     # Each step looks up many causes, and the hash of ``Enum`` is written in Python.
     __hash__ = object.__hash__
@@ -103,7 +107,7 @@ class Cause(Enum):
 
 _CHANGES = (
     *(Cause.STOP, Cause.START, Cause.KILL, Cause.VIEW_CHANGE, Cause.FULL_DISK),
-    *(Cause.CUT, Cause.LOST_MESSAGE, Cause.PAUSE, Cause.TWIN, Cause.SPLIT),
+    *(Cause.CUT, Cause.LOST_MESSAGE, Cause.PAUSE, Cause.SPLIT),
 )
 """The causes that can lead to a failover or handover of the primary."""
 
@@ -111,22 +115,27 @@ _CHANGES = (
 class Verdicts:
     """Counts the cases that each checker has judged, and those that it has excused."""
 
-    def __init__(self) -> None:
+    def __init__(self, timeline: Timeline) -> None:
+        self._timeline = timeline
         self.counts: Counter[tuple[str, Event | None]] = Counter()
         """How many cases each checker of the simulator has met, by checker and by the
         kind of fault that excused the case; None counts those that were really
         checked."""
 
     def judges(self, checker: str, excuse: Cause | Event | None = None) -> bool:
-        """
-        Count one case of a checker, and return True unless the case has an excuse.
+        """Count a case of a strict history; return whether it must be judged."""
+        if self._timeline.destroyed_by:
+            return False
+        self.count(checker, excuse)
+        return excuse is None
 
-        A case is excused if a wrong result would pass, also if the result is right.
+    def count(self, checker: str, excuse: Cause | Event | None = None) -> None:
+        """
+        Count a case.  It is excused if a wrong result would pass, also if it is right.
 
         :param checker: its name, or ``"name: part"`` for a part with its own excuses.
         """
         self.counts[checker, excuse.event if isinstance(excuse, Cause) else excuse] += 1
-        return excuse is None
 
 
 class Timeline:
@@ -140,6 +149,8 @@ class Timeline:
         every simulation step.
         """
         self._cluster = cluster
+        self.destroyed_by: Cause | None = None
+        """What has made the history destructive; None while it is strict."""
         self._last: dict[Cause, dict[Name | None, float]] = {c: {} for c in Cause}
         """When each kind of fault or operator action last affected each node; the node
         None stands for all nodes."""
@@ -233,7 +244,7 @@ class Timeline:
     def steady_primary(self, *, since: float) -> Name | None:
         """
         Return the name of the primary if it is the only one, has been so since the time
-        ``since``, and has not been told to stop or run as two processes since then;
+        ``since``, and has not been told to stop since then;
         else None.
         """
         if len(self._primary_since) != 1:
@@ -241,7 +252,7 @@ class Timeline:
         [(process, began)] = self._primary_since.items()
         if process not in self._cluster.processes:
             return None  # It has ended in this simulation step.
-        unsteady = self.find((Cause.TWIN, Cause.STOP), since=since, node=process.name)
+        unsteady = self.find([Cause.STOP], since=since, node=process.name)
         return None if unsteady or began > since else process.name
 
     def is_near_steady_primary(self, node: Name, *, since: float) -> bool:
@@ -294,6 +305,10 @@ class Timeline:
         """
         self._last[cause][node] = self._cluster.clock.rightNow
 
+    def destroy(self, cause: Cause) -> None:
+        """End the strict part of the history, if it has not ended."""
+        self.destroyed_by = self.destroyed_by or cause
+
     def change_view(self, at: Node, kind: str, name: Name) -> Deferred[ViewResult]:
         """
         Add, remove or move a member through the node ``at``, and record the view
@@ -322,13 +337,12 @@ class Timeline:
         """
         name, speaks = process.name, process.node.runtime.speaks
         if process.disk not in self._disks and process.disk.serial:
-            self.note(Cause.OLD_DISK, name)
+            self.destroy(Cause.OLD_DISK)
         self._disks.add(process.disk)
         if speaks < self._speaks.get(name, speaks):
             self.note(Cause.ROLLBACK, name)
         self._speaks[name] = speaks
-        is_twin = sum(one.name == name for one in self._cluster.processes) > 1
-        if is_twin or name in self._down:
+        if name in self._down:
             self.note(Cause.START, name)
         if not process.node.members.view:
             self._new.add(process)
@@ -421,8 +435,6 @@ class Timeline:
                     note(Cause.STALL, process.name)
         for process in self._stopping:
             note(Cause.STOP, process.name)
-        for name in cluster.twins:
-            note(Cause.TWIN, name)
         for name, skew_us in cluster.skew_us.items():
             if skew_us:
                 note(Cause.WRONG_CLOCK, name)
@@ -463,9 +475,6 @@ class Timeline:
             if process.node.members.view:
                 self._new.remove(process)
                 self.view_changes(process.name)
-                written = process.node.replica.applied.vv
-                if process.name in map(actor_name, written):
-                    self.note(Cause.RAN_ALONE, process.name)
         for name in self._removed:
             if any(p.node.members.view.removed(name) for p in self._cluster.processes):
                 self.note(Cause.REMOVED, name)

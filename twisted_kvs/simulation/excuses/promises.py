@@ -2,8 +2,7 @@
 Which faults weaken which guarantee of ``docs/guide/guarantees.md``, and for how long.
 
 This is the only place that lists the excuses for two winners of a conditional write,
-non-linearizable commands, stale answers and refused requests.  Excuses that concern
-single writes are in ``late_writes.py``.
+non-linearizable commands, stale answers and refused requests.
 """
 
 from __future__ import annotations
@@ -39,9 +38,6 @@ PARTITIONED = (
 TWO_WINNERS = (
     *PARTITIONED,
     Cause.LOST_DISK,
-    Cause.OLD_DISK,
-    Cause.TWIN,
-    Cause.RAN_ALONE,
 )
 """The faults after which two conditional writes that exclude each other may both
 succeed."""
@@ -107,10 +103,8 @@ BELIEVED_DEAD = (
     Cause.PAUSE,
     Cause.SLOW_NETWORK,
     Cause.SPLIT,
-    Cause.TWIN,
     Cause.START,
     Cause.STOP,
-    Cause.OLD_DISK,
     Cause.ROLLBACK,
     Cause.VIEW_CHANGE,
     Cause.REMOVED,

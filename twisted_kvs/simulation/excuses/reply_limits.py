@@ -48,6 +48,8 @@ def reply_limit_s(timeline: Timeline, node: Name, sent: float, *, plain: bool) -
     trip_s = min(timeline.round_trip_s(since=sent - _RECENT_S), UNMEASURED_S)
     if timeline.has_sites and timeline.find(_NEW_PEERS, since=sent - _RECENT_S):
         trip_s = UNMEASURED_S
+    if timeline.destroyed_by:
+        return FAILOVER_S + TRIPS * UNMEASURED_S
     fault = timeline.find(_FAILOVER, since=sent - _RECENT_S)
     is_steady = not fault or timeline.steady_primary(since=sent - _RECENT_S) == node
     travel_s = (STEADY_TRIPS if is_steady else TRIPS) * trip_s

@@ -25,7 +25,7 @@ MOMENTS: Mapping[str, Callable[[Process], object]] = {
     "parts": lambda p: p.disk._tally.filling,
     "stage": lambda p: any(p.disk._tally.valid.values()),
     "fence": lambda p: p.disk._tally.active_fences,
-    "seal": lambda p: any(row.version.is_seal for row in p.disk.content.rows),
+    "seal": lambda p: any(one.version.is_seal for one in p.disk.content.records),
     "grave": lambda p: p.disk.count_graves(),
     "retired": lambda p: p.node.replica.durable.retired.head != NOTHING,
     "cut": lambda p: p.node.replica.durable.cuts,
@@ -37,7 +37,16 @@ MOMENTS: Mapping[str, Callable[[Process], object]] = {
 """The states of a simulated process in which a restart with more groups (shards) is
 risky, such as during a commit: each name with the predicate that detects it."""
 UNDISTURBED = frozenset(
-    {"reconnect_and_read", "race", "script", "stop", "restart_at_work"}
+    {
+        "reconnect_and_read",
+        "race",
+        "script",
+        "stop",
+        "restart_at_work",
+        "restart_slow_primary",
+        "push_behind_clock",
+        "cancel_job",
+    }
 )
 """The simulator operations whose clients do not expect a node to restart; restarts with
 more groups (shards) are postponed until these end."""

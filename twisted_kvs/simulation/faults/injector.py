@@ -54,7 +54,7 @@ class FaultInjector:
         self.clients = clients
         self.cluster, self.names, self.at = testbed.cluster, testbed.names, testbed.at
         self.events, self.monitor = testbed.events, testbed.monitor
-        self.rots = False
+        self.rots = self._keeps_only_copies = False
         self.rotten: set[Name] = set()
         """The nodes whose disks will be corrupted at the end of the run, if they are
         replicas then; else another replica's disk is."""
@@ -166,13 +166,19 @@ class FaultInjector:
             # such a node would start a new cluster.  A planned loss counts as happened.
             self.events["disk lost"] += not keep_disk
             keep_disk = True
+        if not keep_disk and self.monitor.destruction.has_only_copy(process.name):
+            keep_disk = self._keeps_only_copies
         self.cluster.kill(process.name, keep_disk=keep_disk)
         self.clients.lost_with(process)
         self.events["killed"] += 1
         if not keep_disk:
-            self.monitor.disk_lost()
             self.rotten.discard(process.name)
             self.events["disk lost"] += 1
+
+    @operation
+    def keep_only_copies(self) -> None:
+        """From now on, a disk that has the only copy of a write is not lost."""
+        self._keeps_only_copies = True
 
     @operation
     def wipe(self, node: int) -> None:
@@ -348,7 +354,6 @@ class FaultInjector:
         self.end(self.names.index(name))
         self.events["restored"] += 1
         self.cluster.disks[name] = self._backups[name].copied()
-        self.monitor.disk_lost()
         self.rotten.discard(name)
         self._start(name)
 
@@ -368,6 +373,7 @@ class FaultInjector:
         disk = self.cluster.disks.get(name)
         copied = disk.copied() if clone and disk is not None else None
         first = [n for n in self.names if n not in self.testbed.new_nodes]
+        self.testbed.timeline.destroy(Cause.TWIN)
         self.cluster.start_twin(name, view=first, disk=copied)
         self.events["twin"] += 1
         self.events["two under one name"] += name in self.cluster.nodes
@@ -380,7 +386,6 @@ class FaultInjector:
             twin = self.cluster.twins[name]
             self.cluster.kill_twin(name)
             self.clients.lost_with(twin)
-            self.monitor.disk_lost()
 
     # Clocks.
 
@@ -516,8 +521,8 @@ class FaultInjector:
             return
         stood = self.testbed.timeline.find((Cause.PAUSE,), since=asked, node=node.me)
         took = self.cluster.clock.seconds() - asked
-        judged = self.testbed.verdicts.judges("answers: operators", stood)
-        if judged and took > ANSWER_S + SLACK_S:
+        self.testbed.verdicts.count("answers: operators", stood)
+        if not stood and took > ANSWER_S + SLACK_S:
             raise Violation("answers", f"{node.me} took {took:.3f} s for a view change")
 
     def _changed(self, updated: ViewResult) -> None:

@@ -60,7 +60,7 @@ class Joins:
         if cluster.advance(TRIES_S, until=is_out):
             injector.replace(self.names.index(name))
             cluster.advance(TRIES_S)
-            self.testbed.verdicts.judges("membership")
+            self.testbed.verdicts.count("membership")
             with checking("membership"):
                 back = [
                     node.me

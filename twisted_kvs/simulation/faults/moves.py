@@ -110,7 +110,7 @@ class Moves:
                 self._finish()
         with checking("membership"):
             if name in nodes and not theirs.entries[name].present:
-                self._testbed.verdicts.judges("membership")
+                self._testbed.verdicts.count("membership")
                 entry = theirs.join(nodes[name].members.view).entries[name]
                 assert not entry.present, f"a move has undone the removal of {name}"
 

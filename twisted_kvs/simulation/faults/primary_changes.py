@@ -52,6 +52,24 @@ class PrimaryChanges:
         self._end_race(draw)
 
     @operation
+    def restart_slow_primary(self, draw: int) -> None:
+        """The same, while the primary's last decisions wait for its slow disk."""
+        primary = self._begin_race(draw)
+        self._clients.finish()
+        self._injector.slow(primary, 400)
+        self._clients.race_compare_and_set(0, draw)
+        self._testbed.cluster.advance(0.005)
+        self._injector.stop_during(
+            primary, lambda: self._race_for_lock(primary + 1, draw), drains=True
+        )
+        self._injector.slow(primary, 2)
+        self._injector.start(primary)
+        self._end_race(draw)
+
+    def _race_for_lock(self, node: int, key: int) -> None:
+        self._clients.compare_and_set(len(self._testbed.names), node, key)
+
+    @operation
     def remove_primary(self, at: int, draw: int) -> None:
         """An operator removes the primary at some node, and adds it again."""
         primary = self._begin_race(draw)
@@ -78,9 +96,7 @@ class PrimaryChanges:
         self._redis_races.finish()
         self._quiet_periods.suspend_faults()
         self._race(draw)
-        nodes, names = self._testbed.cluster.nodes, self._testbed.names
-        leading = [n for n in names if n in nodes and nodes[n].primary_order.is_primary]
-        return names.index(leading[0]) if leading else draw
+        return self._testbed.primary(otherwise=draw)
 
     def _race(self, draw: int) -> None:
         if draw % 2:

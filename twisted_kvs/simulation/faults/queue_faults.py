@@ -5,9 +5,15 @@ consumers of job queues are at work.
 
 from __future__ import annotations
 
+from itertools import count
+
 from twisted_kvs.simulation.excuses.events import Cause
+from twisted_kvs.simulation.excuses.promises import SETTLED_S
+from twisted_kvs.simulation.excuses.reply_limits import FAILOVER_S
 from twisted_kvs.simulation.testbed import Testbed, operation
+from twisted_kvs.simulation.violation import checking
 from twisted_kvs.simulation.workloads.queue_clients import QueueClients
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 from .injector import FaultInjector
 
@@ -22,7 +28,7 @@ class QueueFaults:
         self, testbed: Testbed, injector: FaultInjector, clients: QueueClients
     ) -> None:
         self._testbed, self._injector, self._clients = testbed, injector, clients
-        self._cluster = testbed.cluster
+        self._cluster, self._numbers = testbed.cluster, count()
 
     @operation
     def restart_at_work(self, after_primary: int, draw: int, drains: bool) -> None:
@@ -30,7 +36,7 @@ class QueueFaults:
         Stop the primary, or the node ``after_primary`` places after it, gracefully and
         start it again, while clients push and pop jobs.
         """
-        node = self.primary() + after_primary
+        node = self._testbed.primary() + after_primary
         self._clients.work_queue(draw)
         self._injector.stop_during(
             node, lambda: self._clients.produce(node + 1, draw), drains=drains
@@ -44,7 +50,7 @@ class QueueFaults:
         Remove the primary, or the node ``after_primary`` places after it, from the view
         while clients push and pop jobs; then let time pass.
         """
-        node = self.primary() + after_primary
+        node = self._testbed.primary() + after_primary
         self._clients.work_queue(draw)
         self._injector.view(at, node)
         self._clients.work_queue(draw + 1)
@@ -64,7 +70,7 @@ class QueueFaults:
     @operation
     def hold_primary(self, milliseconds: int) -> None:
         """Block the primary with simulated CPU work, as a slow script does."""
-        process = self._testbed.main(self._testbed.at(self.primary()))
+        process = self._testbed.main(self._testbed.at(self._testbed.primary()))
         if process is not None and process.paused_at is None:
             self._testbed.timeline.note(Cause.BUSY)
             self._testbed.events["held by work"] += 1
@@ -74,15 +80,53 @@ class QueueFaults:
     @operation
     def shift_clock(self, node: int, seconds: int) -> None:
         """A wall clock jumps ahead or back, and a client pushes at its node."""
-        name, events = self._testbed.at(node), self._testbed.events
-        skew_us = self._cluster.skew_us.get(name, 0) + seconds * 1_000_000
-        self._cluster.set_skew(name, skew_us)
+        events = self._testbed.events
+        self._injector.step_clock_back(node, -seconds)
         self._clients.produce(node, seconds)
         events["written with a wrong clock"] += 1
         events["written before the last write"] += seconds < 0
 
-    def primary(self) -> int:
-        """Return the number of a node that acts as the primary; 0 if none does."""
-        nodes, names = self._cluster.nodes, self._testbed.names
-        leading = [n for n in names if n in nodes and nodes[n].primary_order.is_primary]
-        return names.index(leading[0]) if leading else 0
+    @operation
+    def push_behind_clock(self, draw: int) -> None:
+        """A producer goes on at a new primary, whose clock is an hour behind."""
+        primary = self._testbed.primary()
+        for offset in range(1, len(self._testbed.names)):
+            self._injector.step_clock_back(primary + offset, 3600)
+        self._clients.produce_twice(primary + 1, draw, pause_s=2)
+        self._cluster.advance(0.5)
+        self._injector.stop(primary)
+        self._cluster.advance(2.5)
+        self._injector.start(primary)
+
+    @operation
+    def cancel_job(self, node: int, other: int) -> None:
+        """
+        A client removes a job with LREM.  Then a worker of the same site blocks for a
+        job, and must not get that one from the cluster's primary (R39).
+        """
+        testbed, began = self._testbed, self._testbed.timeline.now
+        since, find = began - SETTLED_S, testbed.timeline.find
+        if find(Cause, since=since) or not testbed.monitor.is_strict:
+            return
+        name, key = testbed.at(node), f"cancelled{next(self._numbers)}"
+        near = [n for n in testbed.names if testbed.monitor.sites.are_together(n, name)]
+        near = [name] if self._cluster.settings.redis_local else near
+        lines = [
+            SimulatedRedisClient(self._cluster, process.ports.redis)
+            for process in map(testbed.main, (name, near[other % len(near)]))
+            if process
+        ]
+        client, worker = lines
+        client.ask("RPUSH", key, "cancelled", limit_s=FAILOVER_S)
+        self._cluster.advance(2 * self._cluster.network.round_trip_s)
+        # While this push is on its way to the other sites, the next one waits.
+        client.ask("RPUSH", key, "wanted", limit_s=FAILOVER_S)
+        client.ask("LREM", key, 1, "cancelled", limit_s=FAILOVER_S)
+        got = worker.ask("BLPOP", key, 1, limit_s=FAILOVER_S)
+        for line in lines:
+            line.hang_up()
+        excuse = find(Cause, since=since)
+        is_evicted = testbed.monitor.evictions.any_since(began, [key])
+        if not is_evicted and testbed.verdicts.judges("queues: cancelled", excuse):
+            with checking("queues"):
+                assert got == [key.encode(), b"wanted"], f"a worker has got {got}"

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from twisted_kvs.simulation.excuses.promises import NO_ORDER, SETTLED_S
-from twisted_kvs.simulation.testbed import Testbed, operation
+from twisted_kvs.simulation.testbed import LOOK_S, Testbed, operation
 
 from .injector import FaultInjector
-
-LOOK_S = 0.25
 
 
 class QuietPeriods:

@@ -91,11 +91,6 @@ class ModelVersion:
     latest_us: int = 0
     """The latest timestamp, in microseconds, that the additions and increments of this
     CRDT version may have when last writer wins decides."""
-    made_at: float = 0.0
-    """The simulated time at which this version of a CRDT was written."""
-    started_at: float = 0.0
-    """The simulated time at which the process that wrote this version of a CRDT was
-    started; 0 if no Redis command made the version."""
     passed_us: int = 0
     """The latest time that the wall clock of any simulated node had shown when this
     version of a CRDT was written."""

@@ -7,7 +7,7 @@ the core is not repeated here.  The tests compare it with an even simpler defini
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
@@ -83,15 +83,6 @@ def covered(write: Write, vector: VersionVector) -> bool:
     return vector.get(write.actor, 0) >= write.counter
 
 
-def above(dot: Dot, cuts: VersionVector) -> bool:
-    """
-    Return whether a node takes a write for lost, and no longer waits for it: the
-    write's counter is above the one that the node's record ``cuts`` has for its actor
-    (R28).
-    """
-    return dot[0] in cuts and dot[1] > cuts[dot[0]]
-
-
 def shown_of(live: Sequence[Write]) -> Write | None:
     """
     Return the sibling that a read shows by last writer wins; None if it is a tombstone.
@@ -145,12 +136,6 @@ class Oracle:
         self.unfinished: dict[Dot, Dot] = {}
         """For each write of an atomic batch of several keys but the last, the id (dot)
         of the batch's last write, with which the batch is complete."""
-        self.given_up: set[Dot] = set()
-        """The writes that any node has ever declared lost because no member had them,
-        even if they have returned since (R28)."""
-        self.gone: set[Dot] = set()
-        """The writes that were declared lost because no member had them, and have not
-        returned.  The model expects no read to show them."""
         self.renewals: set[Dot] = set()
         """Writes that change only the expiry of a value, as a client asked (R31)."""
         self.evictions: set[Dot] = set()
@@ -219,34 +204,10 @@ class Oracle:
         known = [
             w
             for w in self.by_key.get(key, ())
-            if covered(w, vector) and (seals or w.ts >= 0) and w.dot not in self.gone
-            if seals or w.dot not in self.evictions
+            if covered(w, vector)
+            if seals or (w.ts >= 0 and w.dot not in self.evictions)
         ]
         return _not_replaced(known)
-
-    def live_under(
-        self, key: str, vector: VersionVector, cuts: Iterable[VersionVector]
-    ) -> Iterator[list[Write]]:
-        """
-        Yield each set of siblings that a node may have of a key, given its version
-        vector and the writes that it has given up as lost (R28).
-
-        Given-up writes do not count at the node; if one turns up again, it is written
-        anew under another dot.  A given-up seal (compaction's tombstone) that was
-        already dropped is not: it takes effect only by a full state transfer from a
-        peer, which the node may or may not have had.  So both cases are yielded.
-
-        :param cuts: the node has given up the writes above one of these vectors.
-        """
-        known = [w for w in self.by_key.get(key, ()) if covered(w, vector)]
-        for cut in cuts:
-            kept = [w for w in known if not above(w.dot, cut)]
-            # Most seals replace earlier ones, so their subsets have few results.
-            cases = {tuple(_not_replaced(kept)): None}
-            for w in known:
-                if w.ts < 0 and above(w.dot, cut) and w.dot not in self.gone:
-                    cases |= {tuple(_not_replaced([*c, w])): None for c in cases}
-            yield from map(list, cases)
 
     def winner(
         self, key: str, vector: VersionVector, *, seals: bool = True
@@ -293,15 +254,15 @@ class Oracle:
         Check the session guarantees of an answer without the stale mark.
 
         These are read your writes, monotonic reads, and writes follow reads.  Every
-        write that the client knows is still live, or was replaced by a later one, or
-        given up; the answer must show that one, or a write that beats it.
+        write that the client knows is still live, or was replaced by a later one; the
+        answer must show that one, or a write that beats it.
 
         :param knows: every write that the client has made or seen, with their pasts.
         :param shown: the write that was shown; None for "no such key".
         :raises AssertionError: if no node that covers ``knows`` may answer so.
         """
         writes = self.by_key.get(key, ())
-        must = [w for w in writes if covered(w, knows) and w.dot not in self.given_up]
+        must = [w for w in writes if covered(w, knows)]
         hidden = [w for w in writes if self.may_hide(w)]
         shows = hidden if shown is None else [self.writes[shown]]
         for write in must:

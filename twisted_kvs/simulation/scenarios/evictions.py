@@ -1,34 +1,36 @@
-"""
-Simulator operations in which nodes evict keys, as they would at the limit of their data
-size (R45).
-"""
+"""A cache that fills the cap of its nodes, and evictions at chosen moments (R45)."""
 
 from __future__ import annotations
 
 import math
+from random import Random
 
 from twisted_kvs.simulation.checks.crdts import KEYS
-from twisted_kvs.simulation.checks.evictions import (
-    check_no_loss,
-    check_outcome,
-    check_replaced,
-)
 from twisted_kvs.simulation.faults.injector import FaultInjector
 from twisted_kvs.simulation.testbed import Testbed, operation
-from twisted_kvs.simulation.violation import checking
 from twisted_kvs.simulation.workloads.clients import Clients
+
+CAP_BYTES = 200_000
+"""Leaves room for all other keys, so that a volatile policy need refuse no write."""
+CACHE_KEYS = tuple(f"cache{number}" for number in range(12))
+_CACHED_BYTES = CAP_BYTES // 8
 
 
 class EvictionScenarios:
-    """
-    The simulator's eviction scenarios.  They let any node evict any key at any time,
-    which covers every eviction policy.
-    """
+    """Lets the cap evict keys; or any node any key, which covers every policy."""
 
     def __init__(
         self, testbed: Testbed, clients: Clients, injector: FaultInjector
     ) -> None:
         self._testbed, self._clients, self._injector = testbed, clients, injector
+
+    @operation
+    def fill_cache(self, node: int, draw: int) -> None:
+        """A client writes values with a TTL that take three quarters of the cap."""
+        clients = self._clients
+        for key in Random(draw).sample(CACHE_KEYS, 6):
+            clients.cache(0, node, key, ttl_s=600, size=_CACHED_BYTES)
+            clients.until_answered(clients.sessions[0])
 
     @operation
     def evict(self, node: int, key: int) -> None:
@@ -55,7 +57,32 @@ class EvictionScenarios:
         self.evict(node, key)
         self._injector.heal()
         testbed.cluster.advance(1)
-        check_outcome(testbed.monitor, clients.key(key), testbed.known())
+        testbed.monitor.evictions.check_outcome(clients.key(key), testbed.known())
+
+    @operation
+    def evict_siblings(self, node: int, key: int) -> None:
+        """
+        Three sides of a partition write a key in turn.  The sides of the first and the
+        last write meet, and evict both; the second write must stay hidden.
+        """
+        testbed, clients, injector = self._testbed, self._clients, self._injector
+        sides = [1 << (node + offset) % len(testbed.names) for offset in range(3)]
+        for side in sides:
+            injector.partition(side)
+        for client in range(3):
+            clients.forget(client)
+            clients.put(client, node + client, key)
+            testbed.cluster.advance(1)
+        injector.heal()
+        injector.partition(sides[1])
+        testbed.cluster.advance(2)
+        self.evict(node, key)
+        injector.heal()
+        testbed.cluster.advance(2)
+        for at in range(len(testbed.names)):
+            clients.get(1, at, key)
+            clients.until_answered(clients.sessions[1])
+        testbed.monitor.evictions.check_outcome(clients.key(key), testbed.known())
 
     @operation
     def evict_beside_slow_clock(self, node: int, key: int) -> None:
@@ -78,27 +105,10 @@ class EvictionScenarios:
             testbed.cluster.advance(1)
             for name in nodes:
                 siblings = testbed.cluster.disks[name].versions(clients.key(key))
-                check_no_loss(testbed.monitor, siblings)
+                testbed.monitor.evictions.check_no_loss(siblings)
 
     def _evict(self, node: int, key: str) -> None:
-        testbed, monitor = self._testbed, self._testbed.monitor
-        process = testbed.main(testbed.at(node))
-        if process is None or process.paused_at is not None:
-            return
-        monitor.note()
-        replica = process.node.replica
-        before, vv = replica.antichains.applied(key), replica.applied.vv
-        for version in process.node.evictor.evict({key: math.inf}):
-            monitor.oracle.evictions.add(version.dot)
-            monitor.note()
-            testbed.events["evicted"] += 1
-            testbed.events["deleted"] += 1
-            check_replaced(monitor.oracle, monitor.oracle.writes[version.dot], vv)
-            if key not in KEYS:
-                continue
-            with checking("merging"):
-                if version.is_seal:
-                    monitor.merges.evicted(version.dot, before)
-                else:
-                    monitor.merges.made(process, version.dot, before, [("DEL", key)])
-        process.node.committer.kick()
+        process = self._testbed.main(self._testbed.at(node))
+        if process is not None and process.paused_at is None:
+            process.node.evictor.evict({key: math.inf})
+            process.node.committer.kick()

@@ -283,9 +283,7 @@ class Scenarios:
         agree = len({node.members.view for node in nodes.values()}) == 1
         # A successor does not wait for a replica that was silent, as after a pause.
         heard = all(nodes[h].members.heard_lately(r) for h in heirs for r in replicas)
-        # With twins there are two stores under one name, and only one of them hands
-        # over.
-        if not (replicas and heirs and agree and heard) or self.cluster.twins:
+        if not (replicas and heirs and agree and heard and self.monitor.is_strict):
             return
         # Slow links, so that the data may come after everything else that a successor
         # waits for.
@@ -504,7 +502,7 @@ class Scenarios:
         if late or heir not in self.cluster.nodes.values():
             return
         known, name = heir.replica.durable.vv, self.clients.key(key)
-        excuse = self.monitor.late.excuse_of_key(name, known)
+        excuse = self.monitor.stability.excuse(name, known)
         if not self.monitor.verdicts.judges("stability", excuse):
             return
         right = self.monitor.oracle.winner(name, known, seals=False)

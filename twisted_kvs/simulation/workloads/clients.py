@@ -15,9 +15,8 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.python.failure import Failure
 
-from twisted_kvs.core.causality import Name, leq
+from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.gc.retired_actors import has_marker
 from twisted_kvs.core.messages.requests import (
     NO_OPTIONS,
     Hidden,
@@ -26,13 +25,11 @@ from twisted_kvs.core.messages.requests import (
     Selection,
     Write,
 )
-from twisted_kvs.core.replica.cuts import below
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.checks.refusals import Requires
 from twisted_kvs.simulation.checks.sessions import Asking, Session
-from twisted_kvs.simulation.excuses.events import Cause, Event
+from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import CONVERGE_S, STALE
-from twisted_kvs.simulation.model.oracle import covered, joined
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.world.cluster import STEP_S, Process
 from twisted_kvs.simulation.world.inspection import tell
@@ -97,8 +94,14 @@ class Clients:
     @operation
     def put_with_ttl(self, client: int, node: int, key: int, seconds: int) -> None:
         """A client writes a value that expires soon."""
+        self.cache(client, node, self.key(key), ttl_s=seconds)
+
+    def cache(
+        self, client: int, node: int, key: str, *, ttl_s: int, size: int = 0
+    ) -> None:
+        """A client writes a value with a TTL, padded to ``size`` bytes."""
         self.serial += 1
-        write = Write(self.key(key), f'"{self.serial}"'.encode(), ttl_s=seconds)
+        write = Write(key, f'"{self.serial:.<{size}}"'.encode(), ttl_s=ttl_s)
         self._ask(client, self.at(node), Operation.PUT, write)
 
     @operation
@@ -387,7 +390,7 @@ class Clients:
             given=session.payload,
             token=session.token,
             had=node.replica.durable.vv,
-            may_be_stale=self._lost_write(session, operation),
+            may_be_stale=None,
             forwards=None,
         )
         session.asking = asking
@@ -400,7 +403,9 @@ class Clients:
             if write.expects is not None and write.value is not None:
                 self.monitor.conditions[write.value] = write.expects
         if self.observe is not None:
-            told = ", ".join(f"{w.key}={(w.value or b'-').decode()}" for w in writes)
+            told = ", ".join(
+                f"{w.key}={(w.value or b'-').decode():.20}" for w in writes
+            )
             what = f"{operation.lower()} {told}"
             client = self.sessions.index(session)
             self.observe(f"  client {client} asks {node.me}: {what}")
@@ -411,54 +416,6 @@ class Clients:
     def _reads_itself(self, node: Node) -> bool:
         spread = self.cluster.settings.spread
         return node.standing.serves and not spread
-
-    def _lost_write(self, session: Session, operation: Operation) -> Event | None:
-        """
-        Return ``LOST_WRITE`` as the excuse for an answer if it depends on a write that
-        may have been lost with a disk or a node; else None.
-        """
-        causes = Cause.LOST_DISK, Cause.OLD_DISK, Cause.REMOVED, Cause.DOWN
-        if not self.testbed.timeline.find(causes, since=0.0):
-            return None
-        return self._lost_past(operation) or (
-            None if self._can_be_had(session) else Event.LOST_WRITE
-        )
-
-    def _lost_past(self, operation: Operation) -> Event | None:
-        """
-        Return ``LOST_WRITE`` as the excuse for a request that lists keys, if the nodes
-        have a write whose causal past includes a write that none of them has; else
-        None.
-        """
-        if operation is Operation.KEYS and self.monitor.lost:
-            known, writes = self.testbed.known(), self.monitor.oracle.writes.values()
-            if not all(leq(w.past, known) for w in writes if covered(w, known)):
-                return Event.LOST_WRITE
-        return None
-
-    def _can_be_had(self, session: Session) -> bool:
-        """
-        Return whether running nodes have all writes that a session's causal payload
-        names, and one of them can expand the payload's abbreviations.
-        """
-        nodes = list(self.cluster.nodes.values())
-        durable = [node.replica.durable for node in nodes]
-        had = joined(*(below(one.vv, one.cuts) for one in durable))
-        replicas = [node for node in nodes if node.members.is_replica]
-        for actor, counter in session.payload.vector.items():
-            # What one node has given up is missing at the others for a moment (R28).
-            if had.get(actor, 0) < counter and not all(
-                node.replica.durable.vv.get(actor, 0) >= counter for node in replicas
-            ):
-                return False
-        able = [
-            p for p in self.cluster.processes if p.slot_range.groups >= session.groups
-        ]
-        if not able:
-            return False
-        given = able[0].node.payloads.decode(session.token).vector
-        read = (node.replica.durable.retired.unpack(given) for node in nodes)
-        return not all(map(has_marker, read))
 
     def _arrive(self, asking: Asking) -> None:
         waiting = maybeDeferred(self._operate, asking)
@@ -495,12 +452,7 @@ class Clients:
             what=asking.operation,
         )
         if not isinstance(result, Failure):
-            asking.may_be_stale = (
-                self.may_be_stale(asking.sent)
-                or asking.may_be_stale
-                # A key may have been written while the listing waited.
-                or self._lost_past(asking.operation)
-            )
+            asking.may_be_stale = self.may_be_stale(asking.sent)
             self.monitor.answered(asking, result)
 
     def _runs(self, node: Node) -> bool:

@@ -303,7 +303,8 @@ class CrdtClients:
         for words in self._replies.keys() & set(commands):
             self._replies[words] = one.reply
         self._testbed.events["merging command"] += len(commands)
-        self._monitor.renewals.answered(commands, one.reply)
+        if self._monitor.is_strict:
+            self._monitor.renewals.answered(commands, one.reply)
         if commands or isinstance(one.reply, RefusedCommand):
             count_reply(self._testbed.timeline, self._testbed.verdicts, one.began)
             self._monitor.refusals.check(
@@ -321,8 +322,9 @@ class CrdtClients:
         :returns: the CRDT keys that were ever written.
         """
         keys = [key for key in KEYS if key in self._monitor.oracle.by_key]
+        is_strict = self._monitor.is_strict
         with checking("merging"):
-            for words, reply in self._replies.items():
+            for words, reply in self._replies.items() if is_strict else ():
                 self._check_count(words, reply)
             for key in keys:
                 self._check_shown(key)
@@ -336,25 +338,22 @@ class CrdtClients:
     def _check_count(self, words: Words, reply: object) -> None:
         """
         Check how often an increment of a CRDT took effect: once if it was acknowledged,
-        at most once after ``UNKNOWN`` or no reply, never after another error.  Lost
-        writes and requests that the network has duplicated are allowed for.
+        at most once after ``UNKNOWN`` or no reply, never after another error.
+        A request that the network has duplicated may count once more.
         """
         monitor, known = self._monitor, self._testbed.known()
         made = monitor.merges.executions.get(words, [])
         kept = [w.dot for _, w in made if known.get(w.actor, 0) >= w.counter]
         refused = isinstance(reply, RefusedCommand)
-        lost = any(write.dot in monitor.lost for _, write in made)
         if reply is not None and not refused:
-            assert kept or lost, f"{words} was acknowledged, and is lost"
+            assert kept, f"{words} was acknowledged, and is lost"
             self._testbed.events["increment acknowledged"] += 1
         limit = int(not refused or str(reply).startswith("UNKNOWN"))
         # Of a request that arrives twice, its sender gets only one of the answers.
         arguments = msgspec.msgpack.encode([word.encode() for word in words[1:]])
         copies = sum(arguments in packed for packed in self._cluster.network.doubled)
         excuse = Event.REPEATED_REQUEST if copies else None
-        monitor.verdicts.judges(
-            "merging: increments", Event.LOST_WRITE if lost else excuse
-        )
+        monitor.verdicts.judges("merging: increments", excuse)
         processes = {process for process, write in made if write.dot in kept}
         limit = min(limit + copies, len(processes))
         assert len(kept) <= limit, f"{words} got {reply!r}, and counts in {kept}"

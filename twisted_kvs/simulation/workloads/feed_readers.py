@@ -27,6 +27,7 @@ from twisted_kvs.core.causality import EMPTY
 from twisted_kvs.core.payload import Checkpoint
 from twisted_kvs.core.queries.feed import Feed, FeedPage, for_reader, from_reader
 from twisted_kvs.core.queries.listing import PAGE_BYTES_MAX
+from twisted_kvs.core.rows import is_internal
 from twisted_kvs.core.versions import visible
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.model.oracle import covered
@@ -74,6 +75,7 @@ class Readers:
         """
         self._cluster, self._oracle = testbed.cluster, testbed.monitor.oracle
         self._events, self._verdicts = testbed.events, testbed.verdicts
+        self._timeline = testbed.timeline
         self._lost_graves = testbed.monitor.lost_graves
         self._tell = tell
         self._readers = (
@@ -153,7 +155,7 @@ class Readers:
         kind = f"{'reset, ' * page.reset}{'live' if page.live else 'not live'}"
         keys = " ".join(key for key, _ in page.keys)
         self._tell(f"  reader {reader.number} at {node.me}: {kind} {keys}")
-        self._verdicts.judges("feed")
+        self._verdicts.count("feed")
         with checking("feed"):
             self._apply(reader, page, node)
         return page.live
@@ -161,14 +163,15 @@ class Readers:
     def _apply(self, reader: Reader, page: FeedPage, node: Node) -> None:
         since = reader.checkpoint
         reader.checkpoint = for_reader(page.checkpoint, node.replica.durable)
+        is_strict = not self._timeline.destroyed_by
         if page.reset:
-            if since is not None:
+            if since is not None and is_strict:
                 self._demand_need(since, node)
             reader.copy.clear()
         received = EMPTY if page.reset or since is None else since.seen
         for key, siblings in page.keys:
             version = visible(siblings)
-            if key not in self._oracle.merging:
+            if is_strict and key not in self._oracle.merging:
                 shown_dot = None if version is None else version.dot
                 self._oracle.demand_shown(key, received, shown_dot)
             reader.copy.pop(key, None)
@@ -184,6 +187,7 @@ class Readers:
 
     def _shown(self, node: Node, prefix: str) -> dict[str, bytes | None]:
         keys = [key for key in self._oracle.by_key if key.startswith(prefix)]
+        keys = [key for key in keys if not is_internal(key)]
         found = [(key, visible(node.replica.antichains.durable(key))) for key in keys]
         return {key: version.value for key, version in found if version is not None}
 
@@ -195,9 +199,6 @@ class Readers:
         writes, durable = self._oracle.writes.values(), node.replica.durable
         if any(covered(w, since.seen) and not covered(w, durable.vv) for w in writes):
             self._events["feed reset: write missing"] += 1
-            return
-        if from_reader(since, durable) is None:
-            self._events["feed reset: writes given up"] += 1
             return
         assert self._lost_graves.excuse_reset(node.me, since.done), (
             f"{node.me} has a grave of each deletion that the reader lacks, "

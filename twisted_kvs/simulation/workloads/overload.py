@@ -80,7 +80,9 @@ class Overload:
             for process in self._with_primary_of(homes[key], self._members(crowd))[:1]:
                 racers.append(crowd.add(process, self._script(key, 0, 1)))
         crowd.run(self._look)
-        self._check([*races.values()], since)
+        evicted = testbed.monitor.evictions.any_since
+        kept = [key for key in races if not evicted(since, [key, f"{key}.lock"])]
+        self._check([races[key] for key in kept], since)
 
     def _with_primary_of(self, home: Process, some: list[Process]) -> list[Process]:
         """

@@ -32,7 +32,15 @@ number of pipelines that each of them sends."""
 ARRIVAL_S = 0.5
 """Seconds within which a message must arrive if its publisher does not wait for
 that."""
-_FORMS = ("alone", "alone", "row", "after a write", "transaction", "spoilt", "script")
+_FORMS = (
+    "alone",
+    "alone",
+    "pipeline",
+    "after a write",
+    "transaction",
+    "spoilt",
+    "script",
+)
 
 
 @dataclass(slots=True)
@@ -115,9 +123,9 @@ class PubSubClients:
 
     def _draft(self, form: str, process: Process, client: int) -> list[RaceCall]:
         """Return a pipeline that publishes one message, or three."""
-        if form == "row":
-            rows = [self._draft("alone", process, client) for _ in range(3)]
-            return [call for row in rows for call in row]
+        if form == "pipeline":
+            lone = [self._draft("alone", process, client) for _ in range(3)]
+            return [call for calls in lone for call in calls]
         place = self._serial()
         text, key = f"message {place}", f"note{place}"
         write, publish = ("SET", key, text), ("PUBLISH", CHANNEL, text)
@@ -144,7 +152,7 @@ class PubSubClients:
                 if not isinstance(reply, list) or not reply[0].endswith(b"message"):
                     continue
                 one.heard.append(text := reply[-1].decode())
-                self._testbed.verdicts.judges("messages: once, in order")
+                self._testbed.verdicts.count("messages: once, in order")
                 message, reader = (
                     self._messages.get(text),
                     self._readers.get(one.process),
@@ -162,6 +170,8 @@ class PubSubClients:
         excuse = testbed.timeline.find(STALE, since=since)
         if testbed.verdicts.judges("messages: writes first", excuse):
             for message, read in self._reads:
+                if testbed.monitor.evictions.any_since(began, [message.note or ""]):
+                    continue
                 with checking("messages"):
                     assert read.reply == message.text.encode(), (
                         f"after {message.text!r}: {read}"

@@ -2,7 +2,7 @@
 Producers and consumers of job queues, at the Redis ports of simulated nodes.
 
 Each client is a generator with a connection of its own, and runs beside the later
-operations of the history.  ``checks/lists.py`` judges the record of their calls.
+operations of the history.  ``checks/queues.py`` judges the record of their calls.
 """
 
 from __future__ import annotations
@@ -152,6 +152,18 @@ class QueueClients:
         )
         self.connect(node, _once(calls[draw % len(calls)]))
 
+    def produce_twice(self, node: int, draw: int, *, pause_s: float) -> None:
+        """Start a client that pushes, pauses, pushes again and reads the list."""
+        rng = Random(draw)
+
+        def script() -> Script:
+            yield self._push(rng, QUEUE, 2, left=bool(draw % 2))
+            yield pause_s
+            yield self._push(rng, QUEUE, 2, left=bool(draw % 2))
+            yield call_of(Act.READ, QUEUE, f"LRANGE {QUEUE} 0 -1")
+
+        self.connect(node, script())
+
     def _producer(self, rng: Random, key: str, counts: tuple[int, ...]) -> Script:
         for _ in range(rng.choice((1, 2, 2))):
             yield self._push(rng, key, rng.choice(counts), left=rng.random() < 0.5)
@@ -279,7 +291,7 @@ class QueueClients:
 
         if not self._cluster.advance(FINISH_S, until=all_block):
             calls = [str(one.call) for one in self._clients]
-            raise Violation("lists", f"no reply in a healed cluster: {calls}")
+            raise Violation("queues", f"no reply in a healed cluster: {calls}")
         self._cluster.advance(linger_s, until=lambda: not self._clients)
         for client in tuple(self._clients):
             self._receive(client)

@@ -106,6 +106,7 @@ class RedisRaces:
         """The commands and replies of each concurrent Redis client in the current race,
         for the linearizability check; empty if that check is skipped."""
         self._began = -ANSWER_S
+        self._keys: Sequence[str] = ()
 
     @operation
     def race(self, draw: int, key: int, apart: bool) -> None:
@@ -174,6 +175,7 @@ class RedisRaces:
         :param beside: a node of the site that races, if each site has its own order.
         """
         self._began, names = self._cluster.clock.seconds(), self._testbed.names
+        self._keys = scripts.keys
         members, sites = self._members(), self._monitor.sites
         if self._cluster.sites:
             # Some races are at all sites, and have no order.
@@ -328,7 +330,8 @@ class RedisRaces:
         if self._clients.observe is not None:
             self._clients.observe(f"  Redis client of {name}, {call}")
         self._testbed.events["Redis command"] += 1
-        self._monitor.renewals.answered(call.commands, call.reply)
+        if self._monitor.is_strict:
+            self._monitor.renewals.answered(call.commands, call.reply)
         needs = _needs(call)
         # From its first write on, a pipeline may be one request.
         shared = [*dropwhile(only_reads, one.racer.sent)]
@@ -358,10 +361,13 @@ class RedisRaces:
         Return a recent fault that suspends the guarantee of linearizability for the
         current race of Redis clients; None if there is none.
         """
-        return self._testbed.timeline.find(NO_ORDER, since=self._began - SETTLED_S)
+        timeline, since = self._testbed.timeline, self._began - SETTLED_S
+        return timeline.destroyed_by or timeline.find(NO_ORDER, since=since)
 
     def _check_order(self) -> None:
         clients, self._calls = self._calls, []
+        if self._monitor.evictions.any_since(self._began, self._keys):
+            return  # The model has no evictions.
         excuse = self._excuse()
         executed = [_executed(calls) for calls in clients]
         if excuse is None and (

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 from twisted.python.failure import Failure
 
-from twisted_kvs.core.versions import Antichain, winner
+from twisted_kvs.core.versions import winner
 from twisted_kvs.node import Node
 from twisted_kvs.web.api import Answer
 
@@ -34,13 +34,13 @@ def is_idle(node: Node) -> bool:
 
 
 def still_kept(
-    cluster: SimulatedCluster,
-    keys: Iterable[str],
-    is_excused: Callable[[Antichain], bool] = lambda _: False,
+    cluster: SimulatedCluster, keys: Iterable[str], *, deletes: bool = True
 ) -> str | None:
     """
     Describe a tombstone or causal history that a replica still keeps although
     compaction should remove it; None if there is none.
+
+    :param deletes: False: look only for pasts.
     """
     for node in cluster.nodes.values():
         if not node.members.is_replica:
@@ -48,16 +48,11 @@ def still_kept(
         for key in keys:
             siblings = cluster.disks[node.me].versions(key)
             won = winner(siblings)
-            # A delete of missing writes stays, because these may return (R28).
-            stays = node.replica.cuts.known and any(
-                v.value is None and v.expires > cluster.wall_us(node.me)
-                for v in siblings
-            )
-            deleted = won is not None and won.is_over(0) and not is_excused(siblings)
+            deleted = deletes and won is not None and won.is_over(0)
             # Beside an eviction the pasts decide the winner (R45).
             needs_pasts = any(v.evicted for v in siblings)
             has_history = any(v.past for v in siblings) and not needs_pasts
-            if (deleted and not stays) or has_history:
+            if deleted or has_history:
                 return f"{siblings} at {node.me}"
     return None
 

@@ -1,0 +1,81 @@
+"""Checks that the buffers of a node stay within their limits."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.node import Node
+from twisted_kvs.requests.causal_fetch import LOST_ACTORS_MAX
+from twisted_kvs.simulation.violation import Violation
+
+MEMBERS_MAX = 16
+"""The greatest number of members that a cluster is designed for."""
+
+
+@dataclass(frozen=True, slots=True)
+class Buffer:
+    """A bounded buffer of a node: its name, and how to get its length and its limit."""
+
+    name: str
+    length: Callable[[Node], int]
+    bound: Callable[[Settings], int]
+
+
+BUFFERS = (
+    Buffer(
+        "versions to be pushed to a peer",
+        lambda n: max((len(q.versions) for q in n.pushes._queues.values()), default=0),
+        lambda s: s.push_queue_versions_max,
+    ),
+    Buffer(
+        "bytes to be pushed to a peer",
+        lambda n: max((q.size_bytes for q in n.pushes._queues.values()), default=0),
+        lambda s: s.push_queue_bytes_max,
+    ),
+    Buffer(
+        "bytes waiting for the disk",
+        lambda n: n.committer.waiting_bytes,
+        lambda s: s.commit_bytes_max,
+    ),
+    Buffer(
+        "deltas in parts being sent",
+        lambda n: n.sender.sending,
+        lambda s: s.delta_sessions_max,
+    ),
+    Buffer(
+        "open snapshots",
+        lambda n: len(getattr(n.replica_set.storage, "_snapshots", ())),
+        lambda s: s.delta_sessions_max,
+    ),
+    Buffer(
+        "writes remembered as unavailable",
+        lambda n: len(n.fetch._lost),
+        lambda s: LOST_ACTORS_MAX,
+    ),
+    Buffer(
+        "requests in progress",
+        lambda n: n.in_flight.count,
+        lambda s: s.requests_in_flight_max,
+    ),
+    Buffer(
+        "pulls under way",
+        lambda n: len(n.pulls._running),
+        lambda s: MEMBERS_MAX,
+    ),
+)
+
+
+def check_buffers(node: Node, settings: Settings) -> None:
+    """
+    Check that every buffer of a node is within its limit.
+
+    :raises Violation: if one is not; it names the buffer.
+    """
+    for one in BUFFERS:
+        length, bound = one.length(node), one.bound(settings)
+        if length > bound:
+            raise Violation(
+                "buffers", f"{length} {one.name} at {node.me}, at most {bound} allowed"
+            )

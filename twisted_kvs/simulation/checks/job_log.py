@@ -1,0 +1,47 @@
+"""What nodes have done with the jobs of queues, which the replies do not show."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+
+from twisted_kvs.commands.table import RESTORE
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.rows import RECEIPTS
+from twisted_kvs.core.versions import Antichain
+from twisted_kvs.requests.write.batch import OpenBatch
+from twisted_kvs.simulation.model.jobs import jobs_in
+from twisted_kvs.simulation.world.cluster import Process
+
+
+class JobLog:
+    """The executed pushes, pops and undone pops, by the number of each job."""
+
+    def __init__(self) -> None:
+        self.pushed: Counter[int] = Counter()
+        self.put_back: dict[int, list[float]] = {}
+        """When its pop was undone (R43)."""
+        self.primaries: dict[int, list[Name]] = {}
+        """The nodes that have popped it or put it back, in order."""
+
+    def minted(
+        self,
+        process: Process,
+        batch: OpenBatch,
+        before: Mapping[str, Antichain],
+        now: float,
+    ) -> None:
+        """:param before: the siblings that the keys of the batch had before it."""
+        moved = jobs_in([value for key, value, _ in batch.values if key[0] == RECEIPTS])
+        moved = [*{*moved, *jobs_in([one.replies for one in batch.accepted])}]
+        steps = [s for one in batch.accepted for s in one.request.options.steps]
+        for name, words, _ in [command for one in steps for command in one.commands]:
+            if name in (b"lpush", b"rpush", b"zadd"):
+                self.pushed.update(jobs_in(words))
+            elif name.decode() == RESTORE.name:
+                receipt = [one.value for one in before.get(words[0].decode(), ())]
+                for number in jobs_in(receipt):
+                    self.put_back.setdefault(number, []).append(now)
+                    moved.append(number)
+        for number in moved:
+            self.primaries.setdefault(number, []).append(process.name)

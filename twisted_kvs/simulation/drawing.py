@@ -1,0 +1,185 @@
+"""
+Draws the plan of a history from a seed.
+
+A history has a random subset of the modes and of the faults: if all were mixed evenly,
+the rare sequences that matter would become even rarer (Groce et al., "Swarm testing",
+2012).  Most histories are short, so that many can be run.  Those of plain values, alone
+or with CRDTs, are long, and each of their faults must happen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from random import Random
+
+from .fault_kinds import FAULTS, Form, Op
+from .histories import Plan
+from .modes import (
+    EVICTIONS,
+    MERGING,
+    MODES,
+    PLAIN,
+    QUIET_PERIOD,
+    SITES,
+    Mode,
+    Run,
+    draw_modes,
+    drawn,
+)
+from .world.sites import FAR_S, Sites
+
+DESTRUCTIVE = "destructive"
+"""Allowed like a kind of fault, in the histories that may lose an only copy."""
+DESTRUCTIVE_SHARE = 0.2
+_LONG_SETTINGS = (*["ordinary", "small limits"] * 2, "spread", "local")
+_SHORT_SETTINGS = (
+    *["brisk"] * 8,
+    *["small limits"] * 4,
+    *["brisk and local"] * 2,
+    *("ordinary", "spread"),
+)
+_POLICIES = (*["allkeys-lru"] * 3, "allkeys-random", "volatile-lru", "volatile-ttl")
+_LAYOUTS = (*["aabb"] * 3, "abc", "abc", "aaabb", "abab", "aab", "abb", "abb", "ab")
+_ROUND_TRIPS_MS = (0, 20, 80, 80, 140, 250, 300)
+
+
+def draw(
+    seed: int, modes: Collection[str] = (), allowed: Collection[str] = tuple(FAULTS)
+) -> Plan:
+    """
+    Return the plan that the arguments decide.
+
+    :param modes: those that it must have; see ``draw_modes``.
+    :param allowed: the kinds of faults that it may have.
+    """
+    rng = Random(seed)
+    chosen = draw_modes(rng, modes)
+    is_long = chosen in ((PLAIN,), (PLAIN, MERGING))
+    nodes = rng.choice((2, 3, 3, 3, 4, 4, 5 if is_long else 2))
+    k = rng.choice((1, 2, 2, 3, 3, 3 if is_long else 2))
+    settings = rng.choice(_LONG_SETTINGS if is_long else _SHORT_SETTINGS)
+    sites = None
+    if SITES in chosen:
+        layout, trip_ms = rng.choice(_LAYOUTS), rng.choice(_ROUND_TRIPS_MS)
+        nodes, sites = len(layout), Sites(layout, trip_ms, rng.random() < 0.85)
+        if settings == "small limits" and trip_ms / 1000 > FAR_S:
+            # One version for each round trip is less than the clients write.
+            settings = "brisk"
+    harmless = [name for name in allowed if not FAULTS[name].destroys]
+    destroys = rng.random() < DESTRUCTIVE_SHARE or not harmless
+    allowed = sorted(allowed if destroys else harmless)
+    faults = _draw_faults(rng, allowed, None if is_long else chosen)
+    faults = _possible(faults, k=k, spare=nodes - k)
+    allowed += [DESTRUCTIVE] * destroys
+    history = (_long if is_long else _short)(rng, chosen, faults, allowed)
+    if "lost-disk" in allowed and not destroys:
+        history.insert(0, ("keep_only_copies",))
+    return Plan(
+        seed=seed,
+        modes=tuple(mode.name for mode in chosen),
+        nodes=nodes,
+        k=k,
+        keys=rng.choice((1, 1, 2, 3)),
+        settings=settings,
+        policy=rng.choice(_POLICIES) if EVICTIONS in chosen else "",
+        sites=sites,
+        older="updates" in faults,
+        faults=tuple(faults) if is_long else (),
+        history=tuple(history),
+    )
+
+
+def _draw_faults(
+    rng: Random, allowed: Sequence[str], short: Iterable[Mode] | None
+) -> list[str]:
+    """:param short: the modes of a short history; None for a long one."""
+    if not allowed or rng.random() < 0.05:
+        return []
+    if short is None:
+        share = rng.choice((0.1, 0.2, 0.4))
+        faults = [name for name in allowed if rng.random() < share]
+        faults = faults or [rng.choice(allowed)]
+    else:
+        count = min(rng.choice(mode.kinds) for mode in short)
+        weights = [FAULTS[name].weight for name in allowed]
+        faults = rng.choices(allowed, weights, k=count)
+    destructive = [name for name in allowed if FAULTS[name].destroys]
+    if destructive and set(faults).isdisjoint(destructive):
+        faults.append(rng.choice([*destructive, *{"lost-disk"}.intersection(allowed)]))
+    return list(dict.fromkeys(faults))
+
+
+def _possible(faults: list[str], *, k: int, spare: int) -> list[str]:
+    # An isolated proxy takes a proxy; damage is found by comparing two replicas.
+    needs = {"isolated-proxy": spare > 0, "broken-disk": k > 1}
+    return [
+        f for f in faults if f not in needs or (needs[f] and "k-change" not in faults)
+    ]
+
+
+def _allowed(forms: Iterable[Form], allowed: Collection[str]) -> list[Form]:
+    return [one for one in forms if all(need in allowed for need in one.needs)]
+
+
+def _of_faults(
+    modes: Iterable[Mode], faults: Collection[str], allowed: Collection[str]
+) -> list[Form]:
+    """Return the operations of some faults, and their scenarios in some modes."""
+    forms = [one for name in faults for one in FAULTS[name].forms]
+    for mode in modes:
+        forms += [f for f in (*mode.causes, *mode.scenarios) if f.needs[0] in faults]
+    return _allowed(forms, allowed)
+
+
+def every_form(allowed: Collection[str]) -> dict[str, Form]:
+    """Return by name the workloads and faults of all modes, as far as allowed."""
+    forms = _of_faults(MODES.values(), [n for n in FAULTS if n in allowed], allowed)
+    forms += _allowed((f for mode in MODES.values() for f in mode.workloads), allowed)
+    return {one.name: one for one in forms}
+
+
+def _short(
+    rng: Random, modes: Sequence[Mode], faults: Sequence[str], allowed: Collection[str]
+) -> list[Op]:
+    runs: list[Run] = []
+    causes = _allowed((one for mode in modes for one in mode.causes), allowed)
+    for fault in faults:
+        if own := [one for one in causes if one.needs[0] == fault]:
+            runs.append(drawn(rng, own, 1))
+        else:
+            aftermath = [one for mode in modes for one in mode.aftermath]
+            runs.append([f.draw(rng) for f in (FAULTS[fault].forms[0], *aftermath)])
+    single: list[Op] = []
+    if faults:
+        able = _of_faults(modes, faults, allowed)
+        single += drawn(rng, able, rng.randint(0, len(faults)))
+    for mode in modes:
+        single += drawn(rng, _allowed(mode.workloads, allowed), rng.choice(mode.counts))
+        runs += mode.own_faults(rng, every_form(allowed))
+    runs += [[op] for op in single]
+    rng.shuffle(runs)
+    opening = [one.draw(rng) for mode in modes for one in mode.opening]
+    return opening + [op for run in runs for op in run]
+
+
+def _long(
+    rng: Random, modes: Sequence[Mode], faults: Sequence[str], allowed: Collection[str]
+) -> list[Op]:
+    size = 200 if rng.random() < 0.02 else rng.choice((8, 12, 12, 18, 18, 25, 25, 60))
+    forms = [one for mode in modes for one in mode.workloads]
+    forms = list(dict.fromkeys(forms + _of_faults(modes, faults, allowed)))
+    weights = [rng.choice((1, 1, 2, 4)) for _ in forms]
+    chosen = rng.choices(forms, weights, k=rng.randint(size // 2, size))
+    causes = {FAULTS[name].forms[0]: FAULTS[name] for name in faults}
+    for cause in causes:
+        if cause not in chosen:
+            chosen.insert(rng.randrange(len(chosen)), cause)
+    history: list[Op] = []
+    for one in chosen:
+        history.append(one.draw(rng))
+        if one in causes and causes[one].lasts and rng.random() < 0.5:
+            history.append(("advance", rng.choice((50, 200, 700))))
+    if faults and rng.random() < 0.4:
+        at = rng.randint(len(history) // 2, len(history))
+        history[at:at] = [one.draw(rng) for one in QUIET_PERIOD]
+    return history

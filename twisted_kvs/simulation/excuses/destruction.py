@@ -1,0 +1,89 @@
+"""
+Notices when a history stops being strict.
+
+A history is *strict* until the simulator causes a *lost write* or a *stale node* of the
+guarantees, and *destructive* from then on.  To judge what may follow these events, a
+checker would have to follow each write through compaction and catch-up.  So a
+destructive history is held only to what needs no excuse, and ``tests/protocol/``
+asserts the rest in written scenarios.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+
+from twisted_kvs.core.causality import Name, VersionVector, leq
+from twisted_kvs.core.versions import Version
+from twisted_kvs.simulation.model.oracle import joined
+from twisted_kvs.simulation.world.cluster import Process, SimulatedCluster
+from twisted_kvs.simulation.world.disk import SimulatedDisk
+
+from .events import Cause, Timeline
+
+
+class Destruction:
+    """Tells the timeline of lost only copies, and of writes at nodes with old state."""
+
+    def __init__(self, cluster: SimulatedCluster, timeline: Timeline) -> None:
+        self._cluster, self._timeline = cluster, timeline
+        self._removed_at: dict[Name, float] = {}
+        self._was_alone = False
+        """Whether a removed node has had an only copy until it could be given up."""
+        self._missed: dict[Name, VersionVector] = {}
+        """For a node that was removed: what may have been compacted without it."""
+
+    def has_only_copy(self, name: Name) -> bool:
+        """Return whether a node's disk has a write that no other member's disk has."""
+        cluster = self._cluster
+        # A node that is just dropping its data finishes that, so its disk is no copy.
+        dropping = [
+            process.name
+            for process in cluster.processes
+            if not leq(process.node.replica.durable.vv, process.node.replica.applied.vv)
+        ]
+        others = cluster.disks.keys() - {name, *dropping, *self._removed_at}
+        return not leq(self._on_disks([name]), self._on_disks(others))
+
+    def minted(self, process: Process, version: Version) -> None:
+        """Notice a write at a node that is not added yet, or is back with old data."""
+        timeline, name = self._timeline, process.name
+        if timeline.find([Cause.NOT_ADDED], since=timeline.now, node=name):
+            timeline.destroy(Cause.RAN_ALONE)
+        missed = self._missed.get(name, {})
+        if not (version.is_seal or leq(missed, process.node.replica.applied.vv)):
+            timeline.destroy(Cause.OLD_COPY)
+
+    def look(self) -> None:
+        """Notice writes that only a node has for which compaction does not wait."""
+        cluster, timeline, now = self._cluster, self._timeline, self._timeline.now
+        removed = timeline.touched(Cause.REMOVED, since=now)
+        self._removed_at = {name: self._removed_at.get(name, now) for name in removed}
+        for name in (*removed, *timeline.touched(Cause.NOT_ADDED, since=0.0)):
+            node = cluster.nodes.get(name)
+            out_s = now - self._removed_at.get(name, math.inf)
+            has_left = out_s >= cluster.settings.leaving_s
+            if has_left or (node and node.members.removed):
+                self._missed[name] = self._on_disks(cluster.disks)
+            has = node.replica.applied.vv if node else self._on_disks([name])
+            for view in dict.fromkeys(p.node.members.view for p in cluster.processes):
+                is_out = view.removed(name) if view.knows(name) else bool(view)
+                if is_out and not leq(has, self._on_disks(view.members)):
+                    if not view.knows(name):
+                        timeline.destroy(Cause.RAN_ALONE)
+                    elif has_left:
+                        timeline.destroy(Cause.EXILE)
+                    self._was_alone |= out_s >= cluster.settings.lost_after_s
+        if self._was_alone and any(
+            p.node.replica.cuts.known for p in cluster.processes
+        ):
+            timeline.destroy(Cause.EXILE)
+
+    def _on_disks(self, names: Iterable[Name]) -> VersionVector:
+        disks = self._cluster.disks
+        return joined(*[vv_on(disks[name]) for name in names if name in disks])
+
+
+def vv_on(disk: SimulatedDisk) -> VersionVector:
+    """Return the version vector of what is durable on a disk."""
+    return {} if disk._state is None else disk._state.vv

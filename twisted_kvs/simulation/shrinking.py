@@ -1,0 +1,91 @@
+"""Shrinks a history that breaks a promise to the operations that it needs for that."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from functools import partial
+
+from .drawing import DESTRUCTIVE, every_form
+from .fault_kinds import FAULTS, Op
+from .histories import Plan, checker_of
+
+FAILED_RUNS_MAX = 400
+"""The most runs that are spent on one history."""
+
+
+def shrunk(history: list[Op], fails: Callable[[list[Op]], bool]) -> list[Op]:
+    """
+    Shrink a sequence of simulator operations that fails a check: remove those that it
+    does not need to fail.
+    """
+    size = max(1, len(history) // 2)
+    while True:
+        start = 0
+        while start < len(history):
+            less = history[:start] + history[start + size :]
+            if fails(less):
+                history = less
+            else:
+                start += size
+        if size == 1:
+            return history
+        size //= 2
+
+
+def shrink(plan: Plan, checker: str) -> Plan:
+    """
+    Return the plan of a shorter simulation run that fails the same checker as ``plan``.
+
+    Planned faults do not have to happen any more: it is enough that the guarantee is
+    broken.
+    """
+    runs = 0
+
+    def tried(history: list[Op]) -> Plan:
+        return replace(plan, faults=(), history=tuple(history))
+
+    def fails(history: list[Op]) -> bool:
+        nonlocal runs
+        runs += 1
+        return runs < FAILED_RUNS_MAX and checker_of(tried(history)) == checker
+
+    if not fails(list(plan.history)):
+        return plan
+    shorter = tried(shrunk(list(plan.history), fails))
+    for simpler in _simpler(shorter):
+        plan = simpler(shorter)
+        if plan != shorter and runs < FAILED_RUNS_MAX:
+            runs += 1
+            if checker_of(plan) == checker:
+                shorter = plan
+    return shorter
+
+
+def _simpler(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
+    """
+    Yield functions that each simplify the plan of a failing run in one way: its
+    cluster, or one argument of one operation.
+    """
+    yield lambda now: replace(now, settings="ordinary")
+    yield lambda now: replace(now, keys=1)
+    yield lambda now: replace(now, older=False)
+    for nodes in range(2, plan.nodes):
+        yield partial(_smaller, nodes=nodes)
+    forms = every_form((*FAULTS, DESTRUCTIVE))
+    for place, (name, *arguments) in enumerate(plan.history):
+        known = forms.get(str(name))
+        simplest = [values[0] for values in known.arguments] if known else []
+        for which in range(min(len(arguments), len(simplest))):
+            yield partial(_with, place=place, which=which + 1, to=simplest[which])
+
+
+def _smaller(plan: Plan, *, nodes: int) -> Plan:
+    return replace(plan, nodes=min(nodes, plan.nodes), k=min(plan.k, nodes))
+
+
+def _with(plan: Plan, *, place: int, which: int, to: object) -> Plan:
+    op = list(plan.history[place])
+    op[which] = to
+    history = (*plan.history[:place], tuple(op), *plan.history[place + 1 :])
+    return replace(plan, history=history)

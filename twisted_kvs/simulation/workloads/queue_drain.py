@@ -1,0 +1,135 @@
+"""Ends the job queues of a healed cluster: pops what is left, and has it judged."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from twisted_kvs.core.rows import RECEIPTS, ROWS
+from twisted_kvs.simulation.checks.monitor import PUSHES
+from twisted_kvs.simulation.checks.queues import SERVED_S, SERVED_TRIPS, QueueChecks
+from twisted_kvs.simulation.excuses.events import Cause
+from twisted_kvs.simulation.excuses.promises import DISK_RETRY_S, SETTLED_S
+from twisted_kvs.simulation.model.jobs import LINE, MOVED, QUEUE, SCORED, Act
+from twisted_kvs.simulation.testbed import LOOK_S, Testbed
+from twisted_kvs.simulation.violation import Violation, checking
+from twisted_kvs.simulation.world.cluster import Process
+
+from .queue_clients import QueueClients, Script, call_of
+
+TIDY_S = 40.0
+"""The longest wait for a healed cluster to undo unanswered pops, or to sweep rows."""
+_LISTS = QUEUE, LINE, MOVED
+
+
+class QueueDrain:
+    """The last steps of a history with job queues (R42 to R44)."""
+
+    def __init__(self, testbed: Testbed, workers: QueueClients) -> None:
+        self.testbed, self.workers = testbed, workers
+        self.cluster, self.names = testbed.cluster, testbed.names
+
+    def conclude(self) -> None:
+        """:raises Violation: if a promise for queues was broken."""
+        monitor, trip_s = self.testbed.monitor, self.cluster.network.round_trip_s
+        self.workers.finish(linger_s=SERVED_S + SERVED_TRIPS * trip_s)
+        self.cluster.advance(LOOK_S + trip_s)
+        self._await(lambda: self._unsettled() or self._left(RECEIPTS, seals=False))
+        self._compare_replicas()
+        self.workers.connect(self.testbed.primary(), self._drain())
+        self.workers.finish()
+        if self.cluster.settings.push_queue_versions_max < PUSHES:
+            # Such small buffers drop most pushes, so writes travel by gossip.
+            trip_s += self.cluster.settings.gossip_interval_s
+        if monitor.is_strict:
+            QueueChecks(
+                self.workers.calls,
+                monitor.verdicts,
+                faults=monitor.faults,
+                log=monitor.jobs,
+                evicted_at=monitor.evictions.last_at,
+                round_trip_s=trip_s,
+            ).check()
+        monitor.verdicts.count("queues: nothing left")
+        self._await(lambda: self._left(ROWS + RECEIPTS, seals=True))
+
+    def _await(self, obstacle: Callable[[], object]) -> None:
+        """
+        Let time pass until ``obstacle`` returns a false value; raise ``Violation`` with
+        its result if that takes longer than ``TIDY_S``.
+        """
+        for _ in range(round(TIDY_S / LOOK_S)):
+            if not obstacle():
+                return
+            self.cluster.advance(LOOK_S)
+        raise Violation("queues", f"after {TIDY_S:g} s without faults: {obstacle()}")
+
+    def _replicas(self) -> list[Process]:
+        return [p for p in self.cluster.processes if p.node.members.is_replica]
+
+    def _unsettled(self) -> str | None:
+        """
+        Return why the healed cluster is not yet ready for the final reads of the job
+        queues; None if it is ready.
+        """
+        nodes, timeline = self.cluster.nodes.values(), self.testbed.timeline
+        if timeline.find([Cause.FULL_DISK], since=timeline.now - DISK_RETRY_S):
+            return "a node may not have noticed that its disk has room again"
+        if (
+            len({(n.members.replicas(), *n.primary_order.queue()[:1]) for n in nodes})
+            > 1
+        ):
+            return "the nodes disagree on the replicas or the primary"
+        if any(node.in_flight.count or len(node.dispatcher.room) for node in nodes):
+            return "a node keeps a request, or a client that has left"
+        behind = [p.name for p in self._replicas() if not self.testbed.has_all(p.node)]
+        return f"{behind} lack writes" if behind else None
+
+    def _left(self, kinds: str, *, seals: bool) -> str | None:
+        """
+        Check Redis lists for leaks: describe an internal key that a replica still
+        stores; None if there is none.
+
+        :param kinds: the first characters of the keys to look for: ``ROWS`` for chunks
+            of elements, ``RECEIPTS`` for records of pops.
+        :param seals: whether the tombstone of such a key counts as a leak, too.
+        """
+        for process in self._replicas():
+            for one in process.disk.content.records:
+                if one.version.key[0] in kinds and (seals or one.version.value):
+                    return f"{process.name} keeps {one.version.key!r}"
+        return None
+
+    def _compare_replicas(self) -> None:
+        """
+        Check that all replicas show the same lists, and that LLEN agrees with LRANGE.
+        """
+        shown: dict[str, object] = {}
+
+        def read() -> Script:
+            yield call_of(Act.READ, QUEUE, "READONLY")
+            for key in self._used(_LISTS):
+                length = yield call_of(Act.READ, key, f"LLEN {key}")
+                listed = yield (call := call_of(Act.READ, key, f"LRANGE {key} 0 -1"))
+                self.testbed.verdicts.count("queues: replicas")
+                with checking("queues"):
+                    assert length == len(call.jobs), f"LLEN is {length}: {call}"
+                    assert shown.setdefault(key, listed) == listed, f"differs: {call}"
+
+        for process in self._replicas():
+            self.workers.connect(self.names.index(process.name), read())
+        self.workers.finish()
+
+    def _drain(self) -> Script:
+        timeline = self.testbed.timeline
+        # A delete leaves the rows to the sweeper; near a fault it would excuse a loss.
+        if not timeline.find(Cause, since=timeline.now - SETTLED_S - LOOK_S):
+            yield call_of(Act.TAKE, QUEUE, f"LRANGE {QUEUE} 0 -1", f"DEL {QUEUE}")
+        for key in self._used((*_LISTS, SCORED)):
+            pop = "ZPOPMIN" if key == SCORED else "LPOP"
+            yield (call := call_of(Act.POP, key, f"{pop} {key} 1000"))
+            if call.error:
+                raise Violation("queues", f"an error in a healed cluster: {call}")
+
+    def _used(self, keys: Iterable[str]) -> list[str]:
+        named = {w for call in self.workers.calls for c in call.commands for w in c}
+        return [key for key in keys if key.encode() in named]
