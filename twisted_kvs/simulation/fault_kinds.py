@@ -1,9 +1,8 @@
 """
-The kinds of faults that the simulator injects: the operations that cause each, and the
-event that shows it has happened.
+The kinds of faults: the operations that cause each, and the event that shows it.
 
-If a planned fault does not happen by itself, operations that are certain to cause it
-are added at the end of the run.  If it has still not happened, the run is an error.
+A planned fault that has not happened by the end of a history is provoked. If it has
+still not happened, the history fails.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ NODE = range(5)
 KEY = range(3)
 DRAW = range(1000)
 NEW_NODES_MAX = 2
-"""The most nodes that operators add to the initial nodes of a simulated cluster."""
+"""The most nodes that operators add to the initial ones."""
 YES_NO = (True, False)
 MESSAGES = (
     # The delta of an Exchange relies on what the receiver said before.
@@ -81,7 +80,7 @@ class Fault:
     lasts: bool = False
     """Whether it stays on, so that time must pass for it to do harm."""
     at_end: bool = False
-    """Whether it may take effect only at the end of a run."""
+    """Whether it may take effect only at the end of a history."""
     weight: int = 1
     """How much short histories prefer it."""
     destroys: bool = False

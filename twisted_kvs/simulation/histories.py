@@ -59,14 +59,11 @@ SMALL = Settings(
     graves_min=1,
     writers_kept=1,
 )
-"""Node settings with limits so small that short simulation runs reach them:
-anti-entropy transfers come in many parts, and replication queues overflow."""
+"""Limits that short histories reach: deltas come in parts, and push queues overflow."""
 SPREAD = Settings(spread=True, lost_after_s=3.0)
-"""Settings for simulated nodes that balance load: replicas, too, forward requests to
-each other."""
+"""Replicas, too, forward requests to each other."""
 LOCAL = Settings(redis_local=True, lost_after_s=3.0)
-"""Node settings with ``KVS_REDIS_LOCAL``: each replica runs its own Redis clients'
-commands."""
+"""``KVS_REDIS_LOCAL``: each replica runs the commands of its own Redis clients."""
 BRISK = Settings(
     demotion_s=3.5,
     compact_interval_s=0.4,
@@ -75,8 +72,7 @@ BRISK = Settings(
     retire_interval_s=0.5,
     writers_kept=1,
 )
-"""Settings for simulated nodes with short waits, so that compaction drops tombstones
-and causal history even in a short run."""
+"""Short waits, so that even a short history compacts tombstones and pasts."""
 SETTINGS = {
     "ordinary": ORDINARY,
     "small limits": SMALL,
@@ -191,8 +187,8 @@ class _Failures:
 def _no_failures() -> Iterator[None]:
     """Raise a violation if a node logs a critical error in this block."""
     observer = _Failures()
-    # No garbage collection meanwhile: it would log errors that nodes of earlier runs
-    # have left behind.
+    # No garbage collection meanwhile: it would log errors that nodes of earlier
+    # histories have left behind.
     collecting = gc.isenabled()
     gc.disable()
     globalLogPublisher.addObserver(observer)
@@ -208,10 +204,7 @@ def _no_failures() -> Iterator[None]:
 
 
 def checker_of(plan: Plan) -> str | None:
-    """
-    Run the simulation that a plan describes, and return the name of the checker or
-    exception that fails it; None if it passes.
-    """
+    """Run a plan; return the name of the checker or exception that fails it, if any."""
     try:
         run(plan)
     except Violation as violation:

@@ -15,8 +15,7 @@ from .runner import Broken, Order, Result, Totals
 TRACE_SHOWN = 40
 """The number of last lines of a trace that the report of a violation prints."""
 CASES_MIN = 20
-"""The fewest cases that a checker of the simulator must have met before
-``kvs simulate`` complains that it has skipped too many of them because of faults."""
+"""With fewer cases of a checker, or histories of a mode, there is no complaint."""
 
 
 def fault_lines() -> list[str]:
@@ -26,10 +25,7 @@ def fault_lines() -> list[str]:
 
 
 def summary(result: Result) -> list[str]:
-    """
-    Return the summary that ``kvs simulate`` prints: statistics of the runs, how often
-    each fault happened, and how many cases each checker has verified.
-    """
+    """Return the statistics of histories, faults and checkers."""
     totals = result.totals
     rate = totals.histories / result.seconds if result.seconds else 0.0
     events = totals.events
@@ -64,8 +60,8 @@ def summary(result: Result) -> list[str]:
 
 def too_lenient(totals: Totals, percent: float) -> list[str]:
     """
-    Return a complaint for each checker of the simulator that has verified less than
-    ``percent`` of its cases, because faults suspended its guarantee in the others.
+    Return a complaint for each checker that has judged less than ``percent`` of its
+    cases, or has got no case from its mode.
     """
     cases = _cases(totals)
     met = {checker.partition(":")[0] for checker in cases}
@@ -84,10 +80,7 @@ def too_lenient(totals: Totals, percent: float) -> list[str]:
 
 
 def _shares(totals: Totals) -> dict[str, float]:
-    """
-    Return for each checker of the simulator the percentage of cases that it has
-    verified, rather than skipped because a fault suspended its guarantee.
-    """
+    """Return for each checker the percentage of its cases that it has judged."""
     cases = _cases(totals)
     return {name: 100 * totals.verdicts[name, None] / n for name, n in cases.items()}
 
@@ -100,10 +93,7 @@ def _cases(totals: Totals) -> Counter[str]:
 
 
 def verdict_lines(totals: Totals) -> list[str]:
-    """
-    Return a table for the summary of ``kvs simulate``: for each checker its number of
-    cases, the share that it has verified, and the events that made it skip the others.
-    """
+    """Return a table of each checker's cases, judged share and excuses."""
     lines = [f"{'checker':<28}{'cases':>14}{'judged':>9}  excused by"]
     cases = _cases(totals)
     for checker, share in _shares(totals).items():
@@ -115,10 +105,7 @@ def verdict_lines(totals: Totals) -> list[str]:
 
 
 def violation(broken: Broken, trace: Sequence[str], order: Order) -> list[str]:
-    """
-    Return the report of a simulation run that broke a guarantee: the error, the
-    shortened list of operations, the end of its trace, and how to reproduce it.
-    """
+    """Return the error, the shrunk history, the end of its trace, and how to run it."""
     left_out = len(trace) - TRACE_SHOWN
     is_checker = broken.checker in CHECKERS
     has_sites = broken.plan.sites is not None
@@ -142,7 +129,7 @@ def violation(broken: Broken, trace: Sequence[str], order: Order) -> list[str]:
 
 
 def command(order: Order, seed: int) -> str:
-    """Return the ``kvs simulate`` command line that repeats the run with this seed."""
+    """Return the command line that repeats the history of this seed."""
     words = [f"kvs simulate --runs 1 --seed {seed}"]
     words += [f"--{name}" for name in order.modes]
     missing = [name for name in FAULTS if name not in order.faults]

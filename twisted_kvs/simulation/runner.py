@@ -1,8 +1,8 @@
 """
 Runs many histories, in one or several processes, and adds up the results.
 
-Invariant: a run depends on its seed and on the allowed faults, and on nothing else: not
-on the runs before it, and not on the process that runs it.
+Invariant: a history depends only on its seed, the given modes and the allowed faults:
+not on the histories before it, and not on the process that runs it.
 """
 
 from __future__ import annotations
@@ -35,24 +35,20 @@ from .simulation import Simulation
 from .violation import Violation
 
 BATCH = 5
-"""The number of runs that a worker process does before it reports their results."""
+"""The number of histories that a worker process runs before it reports."""
 TELL_S = 5.0
-"""Seconds between two progress lines of ``kvs simulate``."""
+"""The time between two progress lines."""
 TRACE_LINES_MAX = 100_000
 INTERRUPTED = 128 + signal.SIGINT
 """Exit status after Ctrl-C."""
 
 Longest: TypeAlias = tuple[float, int]
-"""The maximum of a duration over all simulation runs, in seconds, and the seed of the
-run that had it."""
+"""The maximum of a duration in seconds, and the seed of the history that had it."""
 
 
 @dataclass(slots=True)
 class Totals:
-    """
-    Statistics summed over many simulation runs: operations, messages, faults and
-    verdicts.
-    """
+    """Statistics summed over many histories."""
 
     histories: int = 0
     operations: int = 0
@@ -62,18 +58,15 @@ class Totals:
     converged: Longest = (0.0, 0)
     """Longest time until a cluster had converged."""
     planned: Counter[str] = field(default_factory=Counter)
-    """For each kind of fault, the number of simulation runs in which it happened.  If a
-    run's plan requires certain faults, those that happen by chance are not counted."""
+    """How many histories had each kind of fault.  Of one that plans its faults, those
+    that happen by chance are not counted."""
     modes: Counter[str] = field(default_factory=Counter)
     """How many histories had each mode."""
     events: Counter[str] = field(default_factory=Counter)
     verdicts: Counter[tuple[str, Event | None]] = field(default_factory=Counter)
-    """How often each checker of the simulator has verified its guarantee (key: checker,
-    None), or has skipped that because of an event such as a lost write (checker,
-    event)."""
+    """The sum of ``Verdicts.counts``."""
     trace: int = 0
-    """A hash of the network messages of all simulation runs; it shows whether the same
-    seeds have led to the same runs."""
+    """A hash of all messages; the same seeds must give the same one."""
 
     def take(self, plan: Plan, simulation: Simulation) -> None:
         traffic = simulation.cluster.network.traffic
@@ -94,7 +87,6 @@ class Totals:
         self.trace ^= zlib.crc32(f"{plan.seed} {traffic.trace}".encode())
 
     def join(self, other: Totals) -> None:
-        """Add the statistics of other simulation runs to these totals."""
         self.histories += other.histories
         self.operations += other.operations
         self.messages += other.messages
@@ -110,9 +102,7 @@ class Totals:
 
 @dataclass(frozen=True, slots=True)
 class Broken:
-    """
-    A failed simulation run: its plan, the checker that failed, and the error message.
-    """
+    """A failed history, the checker that it failed, and the error message."""
 
     plan: Plan
     checker: str
@@ -121,14 +111,11 @@ class Broken:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Order:
-    """
-    The options of ``kvs simulate``: which histories to run, how many, in how many
-    processes.
-    """
+    """The options of ``kvs simulate``."""
 
     seed: int
     runs: int | None
-    """The number of simulation runs; None: go on until the time is up."""
+    """The number of histories; None: go on until the time is up."""
     seconds: float | None = None
     jobs: int = 1
     faults: tuple[str, ...] = tuple(FAULTS)
@@ -140,7 +127,7 @@ class Order:
 
 @dataclass(slots=True)
 class Result:
-    """The outcome of ``kvs simulate``: statistics, failed runs, and the time taken."""
+    """The outcome of ``kvs simulate``."""
 
     totals: Totals = field(default_factory=Totals)
     broken: list[Broken] = field(default_factory=list)
@@ -150,10 +137,9 @@ class Result:
 
 def run_all(order: Order, tell: Callable[[str], None]) -> Result:
     """
-    Do the simulation runs of ``kvs simulate`` until all are done, the time is up, or
-    one breaks a guarantee.
+    Run histories until all are done, the time is up, or one breaks a promise.
 
-    Ctrl-C ends it after the runs under way; a second Ctrl-C ends it at once.
+    Ctrl-C ends it after the histories under way; a second Ctrl-C ends it at once.
 
     :param tell: called with lines of progress.
     """
@@ -257,19 +243,14 @@ def begin() -> None:
 
 
 def _settle() -> None:
-    """
-    Set up a process that only runs simulations: discard log events, and exempt the
-    objects that exist so far from garbage collection.
-    """
+    """Discard log events, and exempt the existing objects from garbage collection."""
     # Twisted keeps log events in memory until an observer begins; here none is needed.
     globalLogBeginner.beginLoggingTo([], redirectStandardIO=False)
     gc.freeze()
 
 
 def run_seeds(seeds: Iterable[int], order: Order) -> tuple[Totals, list[Broken]]:
-    """
-    Run the history of each seed; return the statistics, and those that failed.
-    """
+    """Run the history of each seed; return the statistics, and those that failed."""
     totals, broken = Totals(), []
     for seed in seeds:
         plan = draw(seed, order.modes, order.faults)
@@ -295,9 +276,9 @@ def _words(error: Exception) -> str:
 
 def explain(broken: Broken) -> tuple[Broken, list[str]]:
     """
-    Shrink a failed run to a short history that fails the same checker, and trace it.
+    Shrink a failed history to a short one that fails the same checker, and trace it.
 
-    :returns: the run that was found, and a line for everything that happens in it.
+    :returns: the short history, and a line for everything that happens in it.
     """
     plan = shrink(broken.plan, broken.checker)
     trace: list[str] = []
@@ -320,14 +301,11 @@ def first_caught(
     modes: Collection[str] = (),
 ) -> tuple[int, str] | tuple[int]:
     """
-    Run one simulation for each seed until a checker finds a violation; return the
-    number of runs and that checker's name.  Mutation tests use this to see how soon the
-    simulator finds a deliberate bug.
+    Run the history of each seed until one fails, for mutation tests.
 
-    Without a violation, the result has only the number of runs.
-
-    :param history: the operations of every run, instead of random ones.
+    :param history: the operations for every seed, instead of drawn ones.
     :param modes: as for ``draw``.
+    :returns: the number of histories, and the checker if one has failed.
     """
     _settle()
     number = 0

@@ -11,14 +11,11 @@ from .fault_kinds import FAULTS, Op
 from .histories import Plan, checker_of
 
 FAILED_RUNS_MAX = 400
-"""The most runs that are spent on one history."""
+"""The most tries that are spent on shrinking one history."""
 
 
 def shrunk(history: list[Op], fails: Callable[[list[Op]], bool]) -> list[Op]:
-    """
-    Shrink a sequence of simulator operations that fails a check: remove those that it
-    does not need to fail.
-    """
+    """Remove the operations that a history does not need to fail."""
     size = max(1, len(history) // 2)
     while True:
         start = 0
@@ -35,10 +32,9 @@ def shrunk(history: list[Op], fails: Callable[[list[Op]], bool]) -> list[Op]:
 
 def shrink(plan: Plan, checker: str) -> Plan:
     """
-    Return the plan of a shorter simulation run that fails the same checker as ``plan``.
+    Return a shorter plan that fails the same checker.
 
-    Planned faults do not have to happen any more: it is enough that the guarantee is
-    broken.
+    Its planned faults need not happen any more.
     """
     runs = 0
 
@@ -63,10 +59,7 @@ def shrink(plan: Plan, checker: str) -> Plan:
 
 
 def _simpler(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
-    """
-    Yield functions that each simplify the plan of a failing run in one way: its
-    cluster, or one argument of one operation.
-    """
+    """Yield functions that each simplify the cluster, or one argument of the plan."""
     yield lambda now: replace(now, settings="ordinary")
     yield lambda now: replace(now, keys=1)
     yield lambda now: replace(now, older=False)

@@ -1,12 +1,9 @@
 """
-One simulation run: a cluster of real nodes with clients, faults and checkers.
+Runs one history: a cluster of real nodes with clients, faults and checkers.
 
-A run has two phases.  While faults are injected, only safety is checked, and that every
-live node answers.  Then all faults end, the cluster must converge within ten seconds,
-and after that no answer may be marked as stale.
-
-A history is a list of small tuples, so that it shrinks well.  The numbers in it are
-taken modulo what exists.
+A history has two phases. While faults are injected, only safety is checked, and that
+every live node answers. Then all faults end, the cluster must converge within ten
+seconds, and after that no answer may be marked as stale.
 
 What is checked is in ``checks``, what clients do in ``workloads``, faults are in
 ``faults`` and ``scenarios``.
@@ -59,36 +56,26 @@ from .world.inspection import is_idle, still_kept
 from .world.sites import Sites
 
 PROVOKE_MS = 100
-"""Milliseconds between two checks whether a forced fault has happened."""
+"""The time between two checks whether a provoked fault has happened."""
 START_S = 0.4
-"""Seconds that a simulation lets a new cluster run before the first operation; a
-healthy cluster serves by then."""
+"""The time before the first operation; a healthy cluster serves by then."""
 SITES_START_S = 4.0
-"""Seconds that a simulation lets a new cluster with several sites run before the first
-operation.  By then the nodes know the sites and their distances, and each site has a
-replica that serves."""
+"""The same with sites: by then the nodes know the sites and their distances, and each
+site has a replica that serves."""
 PAST_US = 1_000_000
-"""Tolerance in microseconds for the check that no answer shows an expired value: the
-longest time since the answer was made."""
+"""The greatest age of an answer, in the check that it shows no expired value."""
 TIDY_LOOKS = 8
 REST_BEATS = 12
-"""The most times that the end of a run waits for compaction: enough for all members to
-confirm a delete, replace its tombstone by the final one (a seal), drop that, and retire
-the actors (writer identities) of ended processes."""
+"""The most waits for compaction at the end of a history: enough to make a delete
+stable, seal it, drop the seal, and retire the actors of ended processes."""
 
 
 class FaultMissing(AssertionError):
-    """
-    A fault that a simulation run was required to include did not happen, so the run has
-    tested less than it claims.
-    """
+    """A planned fault did not happen, so a history has tested less than it claims."""
 
 
 class Simulation:
-    """
-    One simulation run: executes a history of client requests and faults on a cluster,
-    and checks the guarantees.
-    """
+    """Executes the operations of a history, and checks the guarantees."""
 
     def __init__(
         self,
@@ -218,10 +205,7 @@ class Simulation:
         self.clients.readers.read()
 
     def _provoke(self, fault: Fault) -> None:
-        """
-        Force a fault that this simulation run must include, unless its random
-        operations have already caused it.
-        """
+        """Cause a planned fault, unless it has already happened."""
         if self._happened(fault):
             return
         for op in fault.provoke:
@@ -256,9 +240,8 @@ class Simulation:
 
     def _look(self) -> None:
         """
-        After each step of virtual time, check the invariants and the clients' replies,
-        and that no client waits too long.  An HTTP client that has waited long for a
-        dead or suspended node tries the next one.
+        Run the checks after a step.  An HTTP client that has waited long for a dead or
+        suspended node tries the next one.
         """
         self.monitor.look()
         self.monitor.sites.look()
@@ -313,9 +296,8 @@ class Simulation:
 
     def _let_commits_end(self) -> None:
         """
-        Let up to three virtual seconds pass until no node is committing and all
-        replicas have all writes: compaction may just have made new ones, which would
-        fail the check of convergence.
+        Wait up to three seconds until no node commits and all replicas are settled:
+        compaction may just have made new writes.
         """
         # Seals are not pushed, so they take a few rounds of gossip.
         for _ in range(300):
@@ -328,9 +310,8 @@ class Simulation:
 
     def _together(self) -> bool:
         """
-        Return whether the simulated nodes are idle and agree on the view and the
-        replicas, and all replicas have all writes.  This ends the wait for convergence;
-        ``demand_converged`` is the full check.
+        Return whether the wait for convergence can end; ``demand_converged`` is the
+        full check.
         """
         nodes = list(self.cluster.nodes.values())
         view = nodes[0].members.view
@@ -439,11 +420,7 @@ class Simulation:
                 )
 
     def _demand_tidy(self) -> None:
-        """
-        Check that the nodes of a converged cluster have leaked nothing: no open
-        request, no half-received transfer from a peer, and no bytes that wait for a
-        commit.
-        """
+        """Check that no request, partial delta or pending commit has leaked."""
         for name, node in self.cluster.nodes.items():
             assert not node.replica_set.hash_mismatches, (
                 "equal VV, different data (R17)"
@@ -459,10 +436,7 @@ class Simulation:
             assert not disk._tally.filling, "a stage that will never be finished"
 
     def _ask_all(self, shown: dict[str, Write | None]) -> None:
-        """
-        Check that after convergence every node, proxies too, answers a read of each key
-        with the write in ``shown``, and does not mark the answer as stale.
-        """
+        """Check that every node, proxies too, reads ``shown`` without a stale mark."""
         for name in self.names:
             for key, right in shown.items():
                 node = self.cluster.nodes[name]
@@ -487,10 +461,7 @@ class Simulation:
                 ), f"{name} answers {told}, wanted {right}"
 
     def _go_on(self) -> None:
-        """
-        Let the clients continue their sessions after the faults: no answer may be stale
-        now.
-        """
+        """Continue the sessions after the faults: no answer may be stale now."""
         self.cluster.advance(0.01)
         for client in range(len(self.clients.sessions)):
             for offset in range(2):
@@ -502,9 +473,7 @@ class Simulation:
         self.cluster.advance(0.3)
 
     def _rest(self) -> None:
-        """
-        Check that an idle cluster compacts its deletes, and shows the same as before.
-        """
+        """Check that an idle cluster compacts its deletes, and shows the same."""
         merged = self.crdt_clients.conclude()
         if not (merged or self.events["deleted"] or self.events["sealed"]):
             return
@@ -527,10 +496,7 @@ class Simulation:
         self.events["rested"] += 1
 
     def _serve_again(self, operations: Iterable[Op]) -> None:
-        """
-        Let the simulated cluster settle after its faults, and then run more client
-        operations, for which every guarantee must hold again.
-        """
+        """Let the excuses run out, and then run more operations of clients."""
         self.quiet_periods.settle()
         for op in operations:
             self.step(op)
@@ -539,9 +505,7 @@ class Simulation:
         self.crdt_clients.finish()
 
     def _find_corruption(self) -> None:
-        """
-        Check that gossip notices damaged data that the disk has not noticed (R17).
-        """
+        """Check that gossip notices damage that the disk has not noticed (R17)."""
         replicas = [n for n in self.cluster.nodes.values() if n.members.is_replica]
         if not self.injector.rots or len(replicas) < 2:
             return

@@ -33,23 +33,20 @@ DISK_S = (0.0002, 0.003)
 LOOK_S = 0.25
 """Seconds between two looks at a cluster that is to settle."""
 OPERATIONS: dict[str, Callable[..., Any]] = {}
-"""All operations that a history can contain: the methods marked ``@operation``, by
-name."""
+"""The methods marked ``@operation``, by name."""
 
 _Method = TypeVar("_Method", bound=Callable[..., Any])
 
 
 def operation(method: _Method) -> _Method:
-    """
-    Register a method as an operation that histories call by name, with drawn arguments.
-    """
+    """Register a method as an operation that histories call by name."""
     assert method.__name__ not in OPERATIONS, f"two operations {method.__name__}"
     OPERATIONS[method.__name__] = method
     return method
 
 
 def spell(op: Op) -> str:
-    """Format a simulator operation for a trace, as in ``get client=0 node=1 key=0``."""
+    """Format an operation for a trace, as in ``get client=0 node=1 key=0``."""
     name, *arguments = op
     code = OPERATIONS[str(name)].__code__
     names = code.co_varnames[1 : code.co_argcount]
@@ -58,9 +55,7 @@ def spell(op: Op) -> str:
 
 
 class Testbed:
-    """
-    A simulated cluster with its monitor and node names, shared by workloads and faults.
-    """
+    """A cluster with its monitor and node names, shared by workloads and faults."""
 
     def __init__(
         self,
@@ -75,8 +70,7 @@ class Testbed:
         self.seed = seed
         self.cluster = SimulatedCluster(seed, k=k, settings=settings, disk_s=DISK_S)
         self.events: Counter[str] = Counter()
-        """Counts the events of a simulation run by name, such as the faults that have
-        really had an effect."""
+        """Counts events by name, such as the faults that have had an effect."""
         self.monitor = Monitor(self.cluster, self.events)
         self.timeline, self.verdicts = self.monitor.timeline, self.monitor.verdicts
         self.names = [parse_name(f"10.0.0.{i + 9}:8080") for i in range(nodes)]
@@ -89,9 +83,7 @@ class Testbed:
         self.locate()
 
     def locate(self) -> None:
-        """
-        Assign the simulated machines to their sites (data centers), if there are any.
-        """
+        """Assign the machines to their sites, if there are any."""
         if sites := self._sites:
             self.cluster.locate(
                 dict(zip(self.names, cycle(sites.letters))),
@@ -103,10 +95,7 @@ class Testbed:
         return self.names[index % len(self.names)]
 
     def main(self, name: Name) -> Process | None:
-        """
-        Return a node's process, not a second one under its name; None if it does not
-        run.
-        """
+        """Return a node's process, not its twin; None if it does not run."""
         node = self.cluster.nodes.get(name)
         return None if node is None else self.cluster.process(node)
 
@@ -135,19 +124,13 @@ class Testbed:
         return joined(*(node.replica.durable.vv for node in nodes))
 
     def disks(self, name: Name) -> list[SimulatedDisk]:
-        """
-        Return the disks under a node's name: a second process under that name has its
-        own.
-        """
+        """Return the disks of a node and of its twin."""
         disks = [self.cluster.disks[name]] if name in self.cluster.disks else []
         twin = self.cluster.twins.get(name)
         return disks if twin is None else [*disks, twin.disk]
 
     def failed(self, failure: Failure) -> None:
-        """
-        Record the failure of a Deferred, so that the current or next step of the
-        simulation raises it and the run fails.
-        """
+        """Record the failure of a Deferred, which the current or next step raises."""
         error = failure.value
         if not isinstance(error, Violation):
             error = Died(failure.getTraceback())

@@ -4,23 +4,15 @@ from __future__ import annotations
 
 
 class Violation(AssertionError):
-    """A checker of the simulator has found that the cluster broke a guarantee."""
+    """A checker has found that the cluster broke a promise."""
 
     def __init__(self, checker: str, what: str) -> None:
-        """
-        Make the error for a broken guarantee, with ``what`` as its description.
-
-        :param checker: the name of the simulator's checker that found it.
-        """
         super().__init__(f"{checker}: {what}")
         self.checker = checker
 
 
 class _Checking:
-    """
-    The context manager of ``checking``, which turns failed assertions into violations.
-    It is a class because that is three times as fast as ``contextlib``.
-    """
+    """A class, because that is three times as fast as ``contextlib``."""
 
     __slots__ = ("_checker",)
 
@@ -38,9 +30,5 @@ class _Checking:
 
 
 def checking(checker: str) -> _Checking:
-    """
-    Turn assertions that fail in this block into violations of ``checker``.
-
-    :raises Violation: for each assertion that fails.
-    """
+    """Turn assertions that fail in this block into violations of ``checker``."""
     return _Checking(checker)

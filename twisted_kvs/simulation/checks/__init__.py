@@ -1,1 +1,1 @@
-"""The simulator's checkers of the guarantees; ``monitor.py`` lists and calls them."""
+"""The checkers of the guarantees; ``monitor.py`` lists and calls them."""

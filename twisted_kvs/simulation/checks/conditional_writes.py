@@ -24,11 +24,7 @@ class ConditionalWriteChecks:
     """Checks that no two successful conditional writes of a key are concurrent."""
 
     def __init__(self, facts: Facts, exists: Callable[[Dot], bool]) -> None:
-        """
-        Start to check the conditional writes of a simulated cluster, from its start.
-
-        :param exists: says whether a write was kept: a full disk refuses some.
-        """
+        """:param exists: says whether a write was kept: a full disk refuses some."""
         self._cluster = facts.cluster
         self._timeline, self._verdicts = facts.timeline, facts.verdicts
         self._exists = exists
@@ -36,10 +32,7 @@ class ConditionalWriteChecks:
         """The successful conditional writes of each key, each with its time."""
 
     def minted(self, node: Node, version: Version) -> None:
-        """
-        Check that a node which accepts a conditional write has all earlier successful
-        conditional writes of the key.
-        """
+        """Check that a node which grants a write has all earlier granted ones."""
         now, find = self._cluster.clock.seconds(), self._timeline.find
         self._verdicts.judges(_PART, find(TWO_WINNERS, since=now - SETTLED_S))
         granted = self._granted.setdefault(version.key, [])
@@ -53,9 +46,7 @@ class ConditionalWriteChecks:
 
 
 def etags_of(live: Sequence[Write], wall_us: int) -> tuple[str, ...]:
-    """
-    Return the ETag of a key with these siblings as a tuple; empty without a value.
-    """
+    """Return the ETag of these siblings as a tuple; empty without a value."""
     won = shown_of(live)
     if won is None or 0 < won.expires <= wall_us:
         return ()

@@ -1,13 +1,12 @@
 """
 Checks CRDTs against the specification in ``model/crdt_spec.py`` (R32 to R34).
 
-Whenever a node changes, each CRDT must show exactly the effects (additions and
-increments) of the writes that the node's version vector covers, and have the TTL that
-``model/crdt_ttl.py`` allows.  ``CrdtChecks.bounds`` has the exceptions, each for single
-effects; ``docs/guide/guarantees.md`` names each of them.
+Whenever a node changes, each CRDT must show exactly the effects of the writes that the
+node's version vector covers, and have the TTL that ``model/crdt_ttl.py`` allows.
+``CrdtChecks.bounds`` has the exceptions, each for single effects;
+``docs/guide/guarantees.md`` names each of them.
 
-An *entry* is the ``ModelVersion`` that models one version.  A *seal* is the tombstone
-that compaction writes.
+An *entry* is the ``ModelVersion`` of one version.
 """
 
 from __future__ import annotations
@@ -59,13 +58,11 @@ from twisted_kvs.simulation.world.cluster import Process, SimulatedCluster
 from twisted_kvs.simulation.world.redis_calls import renews
 
 KEYS = COUNTER, HASH, SET, ZSET = "m.counter", "m.hash", "m.set", "m.zset"
-"""The CRDT keys, one of each type, whose values ``CrdtChecks`` compares with the
-model."""
+"""One key of each type, which is compared with the model."""
 RACED_KEYS = "m.r0", "m.r1"
-"""The counter keys that racing Redis clients increment; ``model/linearizability.py``
-checks their replies."""
+"""The counters of races, whose replies ``model/linearizability.py`` checks."""
 RACED_SETS = "m.s0", "m.s1"
-"""The set keys that racing Redis clients change, combine and move members between."""
+"""The sets of races."""
 
 
 class CrdtChecks:
@@ -81,35 +78,29 @@ class CrdtChecks:
         self._cluster, self._oracle, self._events = cluster, oracle, events
         self._verdicts = verdicts
         self._excused: dict[Effect, Event] = {}
-        """For each addition or increment of a CRDT, the kind of simulated fault, such
-        as a partition, for which the checker first allowed it to be missing, or to come
-        back after its removal."""
+        """The event that first allowed each effect to be missing, or to come back."""
         oracle.merging.update(KEYS, RACED_KEYS, RACED_SETS)
         self._entries: dict[Dot, ModelVersion] = {}
         self._stable: dict[Process, VersionVector] = {}
         self._settled: set[ModelVersion] = set()
-        """The CRDT versions that any simulated node has taken for stable (confirmed by
-        all members).  A CRDT may since have dropped their history, so a later write
-        from a node that lacks them may not merge exactly."""
+        """The versions that any node has taken for stable.  Their history may be
+        dropped, so a later write of a node that lacks them may not join exactly."""
         self._ahead: set[Actor] = set()
-        """The actors (writer identities) that have written to a CRDT with more writers
-        than it keeps history for.  The CRDT may have raised their timestamps to another
-        node's clock, so the checker accepts later timestamps for their writes (R34)."""
+        """The actors that have written to a CRDT with many writers, which may have
+        raised their timestamps to another node's clock (R34)."""
         self._judged: set[tuple[object, ...]] = set()
         self.executions: dict[Words, list[tuple[Process, Write]]] = {}
-        """For each simulated Redis command on a CRDT, the versions that it has written,
-        each with the executing process.  Tells whether an increment counted as often as
-        its reply allows."""
+        """The versions that each command has made, to tell whether an increment counted
+        as often as its reply allows."""
 
     def made(
         self, process: Process, dot: Dot, siblings: Antichain, run: list[Words]
     ) -> None:
         """
-        Add a version that a simulated node has just written to the checker's reference
-        model of CRDTs, and check its timestamp and TTL.
+        Model a new version, and check its timestamp and TTL.
 
         :param siblings: the versions that the key had before.
-        :param run: the Redis commands that have produced the version.
+        :param run: the commands that have made the version.
         """
         write = self._oracle.writes[dot]
         now, stamps = self._cluster.wall_us(process.name), [old.ts for old in siblings]
@@ -154,21 +145,13 @@ class CrdtChecks:
         self._events["merged"] += len(siblings) > 1
 
     def evicted(self, seal: Dot, siblings: Antichain) -> None:
-        """
-        Record in the reference model of CRDTs that a node has evicted a plain value by
-        a seal (R45), and check that this value was the key's only version.
-
-        :param siblings: the versions that the key had before.
-        """
+        """Model a seal that evicts a plain value, which had no sibling (R45)."""
         value, *others = [self._entry(one.dot) for one in siblings]
         assert is_plain(value.write) and not others, f"{seal} evicts {siblings}"
         self._entry(seal).evicted = value.live
 
     def _take_ttl(self, entry: ModelVersion, allowed: set[Ttl]) -> None:
-        """
-        Check that a new version of a CRDT expires as the specification allows, and
-        record in its model which of the ``allowed`` TTLs match.
-        """
+        """Check that a new version has an allowed TTL, and record those that match."""
         write = entry.write
         if write.value is None or not numbers_of(write.value):
             return
@@ -182,10 +165,7 @@ class CrdtChecks:
     def _demand_ttl(
         self, siblings: Antichain, known: Sequence[ModelVersion], bounds: Bounds
     ) -> set[Ttl]:
-        """
-        Check the TTL that a node shows for a CRDT; return the TTL changes that explain
-        it.
-        """
+        """Check the TTL that a node shows; return the changes that explain it."""
         shown, allowed = visible(siblings), self._allowed_ttls(siblings, known, bounds)
         if shown is None:
             return {NO_TTL}
@@ -211,10 +191,7 @@ class CrdtChecks:
         return allowed_ttls([self._entry(v.dot) for v in siblings], bounds, ignored)
 
     def _excuse(self, effects: set[Effect], event: Event) -> set[Effect]:
-        """
-        Record the kind of simulated fault for which the checker allows these additions
-        and increments of a CRDT to be missing or to come back; return them unchanged.
-        """
+        """Record why these effects may be missing or come back; return them."""
         for effect in effects:
             self._excused.setdefault(effect, event)
         return effects
@@ -225,11 +202,7 @@ class CrdtChecks:
         )
 
     def _has_many_writers(self, writes: Iterable[Write]) -> bool:
-        """
-        Return whether the writes of a CRDT come from more writers than it keeps
-        separate history for (``writers_kept``), so that it may have dropped some
-        history.
-        """
+        """Return whether a CRDT may have dropped the history of some writers."""
         writers: set[object] = set()
         for write in writes:
             if is_plain(write):
@@ -245,9 +218,7 @@ class CrdtChecks:
         self._entries[entry.write.dot] = entry
 
     def _entry(self, dot: Dot) -> ModelVersion:
-        """
-        Return the entry of a version; make it now if no command has, as for a seal.
-        """
+        """Return a version's entry; make it now if no command has, as for a seal."""
         if dot not in self._entries:
             write = self._oracle.writes[dot]
             entry = ModelVersion(write)
@@ -260,11 +231,7 @@ class CrdtChecks:
         return self._entries[dot]
 
     def _expired_under(self, seal: Write) -> set[Effect]:
-        """
-        Return the additions and increments of a CRDT that had expired when compaction
-        wrote its tombstone (``seal``) over the key.  The checker does not report their
-        disappearance as data loss.
-        """
+        """Return the effects that had expired when a seal was written."""
         now_us = self._oracle.latest_us()
         known = self._known(seal.key, seal.past, but=seal)
         live = [w for w in self._oracle.live(seal.key, seal.past) if w is not seal]
@@ -288,8 +255,7 @@ class CrdtChecks:
         self, known: Sequence[ModelVersion], siblings: Sequence[Version | Write]
     ) -> Bounds:
         """
-        Compute the expected value of a CRDT at a simulated node: the additions and
-        increments that it must show, and those that it may show because of faults.
+        Return the effects that a node must show, and those that faults leave open.
 
         :param known: the versions of the key that the node's version vector covers.
         """
@@ -315,10 +281,7 @@ class CrdtChecks:
         return Bounds(live - removed - unsure, live - removed)
 
     def _ended(self, siblings: Sequence[Version | Write]) -> set[Effect]:
-        """
-        Return the additions and increments that a merge of a CRDT's concurrent versions
-        may drop: those of each version that had expired when another of them was made.
-        """
+        """Return the effects of each sibling that had expired when another was made."""
         entries = [self._entry(one.dot) for one in siblings]
         return {
             effect
@@ -331,8 +294,7 @@ class CrdtChecks:
         self, known: Sequence[ModelVersion], siblings: Sequence[Version | Write]
     ) -> set[Effect]:
         """
-        Return the additions and increments of a CRDT that the checker allows to come
-        back after their removal.
+        Return the removed effects that may come back.
 
         That happens if a SET or DEL has replaced the removing version at a node that
         had not received it: then one sibling still contains them, and none records
@@ -349,9 +311,8 @@ class CrdtChecks:
         self, known: Sequence[ModelVersion]
     ) -> tuple[set[Effect], set[Effect]]:
         """
-        For a key with both CRDT commands and plain SETs, return the plain values that
-        last writer wins may hide because of their timestamps, and the replaced ones
-        that it may show again.  The checker excuses both as clock errors (R5).
+        Return the plain values that timestamps may hide, and the replaced ones that
+        they may show again (R5).
         """
         lost, back = set[Effect](), set[Effect]()
         plain = [entry for entry in known if is_plain(entry.write)]
@@ -396,7 +357,7 @@ class CrdtChecks:
         return self._has_many_writers(o.write for o in entry.missed.intersection(named))
 
     def look(self, changed: Iterable[Replica]) -> None:
-        """Check the CRDTs of the replicas that have changed in this simulation step."""
+        """Check the CRDTs of the replicas that have changed in this step."""
         if not self._entries:
             return
         for process in self._cluster.processes:
@@ -410,11 +371,7 @@ class CrdtChecks:
                     self._judge(replica, key)
 
     def _settle(self, process: Process, stable: VersionVector) -> None:
-        """
-        Record which CRDT versions have become stable (confirmed by all members) at a
-        node, and which other versions it lacks: the node may now drop the history of
-        the stable ones.
-        """
+        """Record the versions that are stable at a node, and those that it lacks."""
         state = process.node.replica.applied
         for key in KEYS if stable else ():
             settled = self._known(key, stable)
@@ -441,12 +398,7 @@ class CrdtChecks:
         self._events["joins judged"] += len(siblings) > 1
 
     def hidden_by(self, seal: Version, live: list[Write], passed_us: int) -> list[Dot]:
-        """
-        Return the CRDT writes that should still show, and that would be lost if
-        compaction wrote its tombstone (``seal``) over the key.
-
-        Any such write is a violation.
-        """
+        """Return the writes that must still show, and that a seal would hide."""
         if seal.key not in KEYS:
             return []
         known = self._known(seal.key, seal.past)

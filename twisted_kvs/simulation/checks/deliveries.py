@@ -17,47 +17,37 @@ from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
 @dataclass(slots=True)
 class Message:
-    """One pub/sub message of a simulated client, and the call that publishes it."""
+    """One message, and the call that publishes it."""
 
     text: str
     call: RaceCall
     origin: int
-    """The simulated process, by its boot id, at which a client publishes this pub/sub
-    message; subscribers must agree on the order of one process's messages."""
+    """The boot id of the process at which it is published; subscribers must agree on
+    the order of one process's messages."""
     client: int
     place: int
-    """The sequence number of a pub/sub message among those of its simulated publisher;
-    subscribers must get them in this order."""
+    """Its number among the messages of its client."""
     note: str | None = None
-    """The key that a simulated client set to the text of its pub/sub message before
-    publishing it, if any.  Subscribers read it to check that they see that write."""
+    """The key, if any, that its client has set to its text before publishing.
+    Subscribers must see that write."""
     is_awaited: bool = False
     """Whether the reply to PUBLISH promises that all subscribers have the message."""
 
     @property
     def has_failed(self) -> bool:
-        """
-        Whether the Redis command that was to publish this pub/sub message got an error,
-        or its transaction was aborted; then no subscriber may get the message.
-        """
+        """Whether its command got an error, or its transaction was aborted."""
         reply = self.call.reply
         is_nil = reply is None and self.call.answered < float("inf")
         return is_nil or isinstance(reply, RefusedCommand)
 
     @property
     def count(self) -> object:
-        """
-        The number of receivers that PUBLISH has reported for this pub/sub message, or
-        its error.  In a transaction, PUBLISH is the last command.
-        """
+        """The reply to PUBLISH, which is the last command of a transaction."""
         reply = self.call.reply
         return reply[-1] if isinstance(reply, list) else reply
 
     def is_before(self, other: Message) -> bool:
-        """
-        Return whether the order guarantees of pub/sub require every subscriber to get
-        this message before the message ``other``.
-        """
+        """Return whether every subscriber must get this message before ``other``."""
         if self.client == other.client:
             return self.place < other.place
         is_ordered = self.is_awaited or self.origin == other.origin

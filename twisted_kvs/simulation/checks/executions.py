@@ -22,10 +22,7 @@ from .renewals import RenewalChecks
 
 
 class Executions:
-    """
-    Passes each batch of writes of a node, with its commands, to the CRDT and TTL
-    checkers.
-    """
+    """Passes each batch of writes, with its commands, to the CRDT and TTL checkers."""
 
     def __init__(
         self,
@@ -36,19 +33,14 @@ class Executions:
         merges: CrdtChecks,
         renewals: RenewalChecks,
     ) -> None:
-        """:param mint: records a new version in the oracle, the model of all writes."""
+        """:param mint: records a new version in the oracle."""
         self._cluster, self._mint, self._is_strict = cluster, mint, is_strict
         self._merges, self._renewals = merges, renewals
 
     def minted(
         self, process: Process, batch: OpenBatch, before: Mapping[str, Antichain]
     ) -> None:
-        """
-        Have the CRDT and TTL checkers verify the versions that a simulated node has
-        just written for a batch of requests, against the commands that made them.
-
-        :param before: the versions that the keys of the batch had before.
-        """
+        """:param before: the siblings that the keys of the batch had before it."""
         written = [
             (key, one)
             for one in batch.accepted
@@ -83,8 +75,8 @@ class Executions:
 
 def _commands(accepted: Accepted, key: str) -> list[Words]:
     """
-    Return the Redis commands of a write request that name a key and ran without an
-    error, for the simulator's checkers to replay; an HTTP write counts as SET or DEL.
+    Return the commands of a request that name a key and ran without an error.  An HTTP
+    write counts as SET or DEL.
     """
     request = accepted.request
     if accepted.replies is None:

@@ -1,4 +1,4 @@
-"""The state that all checkers of one simulated cluster share."""
+"""The state that all checkers of one cluster share."""
 
 from __future__ import annotations
 
@@ -12,10 +12,7 @@ from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """
-    The input of checkers: a simulated cluster, its writes and faults, and the counts of
-    events and judged cases.
-    """
+    """A cluster, its writes and faults, and the counts of events and cases."""
 
     cluster: SimulatedCluster
     oracle: Oracle

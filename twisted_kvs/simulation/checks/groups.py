@@ -1,8 +1,7 @@
 """
-Checks that groups (shards) stay separate during and after a split (G5, G8).
+Checks that groups stay separate during and after a split (G5, G8).
 
-* A store that was split has no version of another group's key, and no grave (the record
-  of a compacted delete).
+* A store that was split has no version or grave of another group's key.
 * A store that is still to be split names no write that was made after a split.  The
   other groups that will be split from it would wait for that write.
 """
@@ -16,19 +15,13 @@ from twisted_kvs.simulation.world.cluster import Process
 
 
 class GroupChecks:
-    """
-    Checks that no process stores keys of another group (shard), or names writes of a
-    split that it has not made yet.
-    """
+    """Checks that each process keeps to its group."""
 
     def __init__(self) -> None:
         self._groups: dict[Actor, int] = {}
 
     def check(self, process: Process) -> None:
-        """
-        Check that a process keeps to its group (shard); call this whenever it has
-        changed.
-        """
+        """Check a process that has changed."""
         state, groups = process.node.replica.applied, process.slot_range.groups
         with checking("groups"):
             for actor in (*state.vv, *state.clock):

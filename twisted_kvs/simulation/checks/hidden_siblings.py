@@ -19,9 +19,8 @@ from .sessions import Asking
 
 def is_hidden(oracle: Oracle, version: Version) -> bool:
     """
-    Return whether a version was restored from a backup as a losing sibling, one that
-    reads do not show.  The sign is a timestamp 1 µs below that of a concurrent write of
-    the same actor (writer identity).
+    Return whether a version was restored as a losing sibling.  The sign is a timestamp
+    1 µs below that of a concurrent write of the same actor.
     """
     return any(
         (write.actor, write.ts - 1) == (version.actor, version.ts)
@@ -31,11 +30,7 @@ def is_hidden(oracle: Oracle, version: Version) -> bool:
 
 
 def check_hidden(oracle: Oracle, asking: Asking, winners: Sequence[Dot]) -> list[Dot]:
-    """
-    Check that a simulated bulk load has restored the losing siblings in a backup: each
-    is written, is concurrent with the key's winner, and ranks as in the backup.  Return
-    their dots (write ids).
-    """
+    """Check the hidden versions of a bulk load, and return their dots."""
     made: list[Dot] = []
     for won in map(oracle.writes.__getitem__, winners):
         siblings = [won]

@@ -3,8 +3,9 @@ Checks idempotency: no node executes a request that it knows was executed (R22).
 
 A node knows that if it has the request's versions, and got them before any node started
 with them on its disk: the ids of executed requests are not stored.
-All values that simulated clients send are unique, so a value that was written twice
-belongs to a repeated request.
+
+All values that clients send are unique, so a value that was written twice belongs to a
+repeated request.
 """
 
 from __future__ import annotations
@@ -26,8 +27,7 @@ from twisted_kvs.simulation.world.cluster import Process
 from .facts import Facts
 
 BEAT_S = 1.0
-"""How many seconds early a node may forget the id of an executed request before the
-idempotency checker objects: two rounds of gossip."""
+"""How much too early a node may forget a request's id: two rounds of gossip."""
 
 
 class _Execution(NamedTuple):
@@ -36,46 +36,31 @@ class _Execution(NamedTuple):
 
 
 class IdempotencyChecks:
-    """
-    Checks that nodes do not execute a retried request again while they remember it.
-    """
+    """Checks that no node executes a retried request while it remembers it."""
 
     def __init__(self, facts: Facts) -> None:
         self._renewals = facts.oracle.renewals
-        """The writes that only change a TTL.  They store a value a second time, which
-        the idempotency checker must not take for a request that ran twice."""
+        """These store a value a second time, though no request ran twice."""
         self._cluster, self._timeline = facts.cluster, facts.timeline
         self._events, self._verdicts = facts.events, facts.verdicts
         self._ids: dict[bytes, str] = {}
-        """For each of the unique values that simulated clients write, the idempotency
-        id of its request; empty if the client gave none."""
+        """The id of each value's request; empty if the client gave none."""
         self._blind: set[bytes] = set()
-        """The values whose write a simulated client has retried without an idempotency
-        id.  No node can recognize such a retry, so they may be written twice."""
+        """The values that were retried without an id, and so may be written twice."""
         self._first: dict[str | bytes, _Execution] = {}
-        """The write id and time of the first execution of each simulated write request,
-        so that a second one is recognized.  The keys are both request ids and written
-        values, which are unique."""
+        """By request id, and by written value."""
         self._stamps: dict[bytes, set[int]] = {}
-        """For each of the unique values that simulated clients write, the timestamps
-        with which nodes have stored it.  A new timestamp may show that its request ran
-        twice."""
+        """The timestamps of each value; a new one may show that it ran twice."""
         self._minted: dict[int, list[Version]] = {}
-        """For each simulated process (by boot id), the versions that it has written in
-        this simulation step, until they are checked for requests that ran twice."""
+        """By boot id: the versions made in this step, until they are checked."""
         self._known: dict[int, VersionVector] = {}
-        """For each simulated process (by boot id), its version vector after the last
-        simulation step.  It tells which executed requests the process had heard of, and
-        so must not execute again."""
+        """By boot id: the version vector after the last step."""
         self._grown: dict[int, list[tuple[float, VersionVector]]] = {}
-        """For each simulated process (by boot id), the history of its version vector as
-        pairs of time and vector, to tell when it learned that a request was
-        executed."""
+        """By boot id: each version vector with its time, to tell when the process
+        learned of an execution."""
 
     def sent(self, writes: tuple[Write, ...], name: str) -> None:
-        """
-        Record that a client sends or retries a write request, whose id is ``name``.
-        """
+        """Record that a client sends or retries a request, whose id is ``name``."""
         for write in writes:
             if write.value is None:
                 continue
@@ -84,29 +69,21 @@ class IdempotencyChecks:
             self._ids[write.value] = name
 
     def sent_command(self, words: Sequence[str]) -> None:
-        """
-        Record that a Redis client sends or retries a SET or MSET, which has no id.
-        """
+        """Record that a Redis client sends or retries a SET or MSET, without an id."""
         if words[0] in {"SET", "MSET"}:
             texts = words[2::2] if words[0] == "MSET" else words[2:3]
             self.sent(tuple(Write("", f'"{text}"'.encode()) for text in texts), "")
 
     def minted(self, process: Process, version: Version) -> None:
-        """
-        Record a new write of a simulated process, to check at the end of the simulation
-        step that it does not come from a request that was already executed.
-        """
+        """Keep a new write for the check at the end of the step."""
         self._minted.setdefault(process.boot_id, []).append(version)
 
     def known(self, process: Process) -> VersionVector:
-        """Return a process's version vector at the end of the last simulation step."""
+        """Return a process's version vector at the end of the last step."""
         return self._known.get(process.boot_id, EMPTY)
 
     def look(self, process: Process) -> None:
-        """
-        Check that a process has not, in this simulation step, executed a request again
-        that it knew was executed.
-        """
+        """Check the writes that a process has made in this step."""
         now, replica = self._cluster.clock.seconds(), process.node.replica
         versions = self._minted.pop(process.boot_id, ())
         grown = self._grown.setdefault(process.boot_id, [])
@@ -148,9 +125,8 @@ class IdempotencyChecks:
 
     def _may_repeat(self, name: str, first: _Execution) -> bool:
         """
-        Return whether it is explained that a simulated write request arrived twice: it
-        has an idempotency id, so its client may retry, or a fault may have made a proxy
-        or the network repeat it.
+        Return whether a request may arrive twice: it has an id, so its client may
+        retry, or a fault may have made a proxy or the network repeat it.
         """
         causes = (*STALE, Cause.DUPLICATE)
         return bool(name or self._timeline.find(causes, since=first.at - SETTLED_S))
@@ -161,9 +137,8 @@ class IdempotencyChecks:
 
     def _remembers(self, process: Process, name: str, first: _Execution) -> bool:
         """
-        Return whether a simulated process must recognize a retry of a request, and not
-        execute it again: the request id has not expired, and the process has received
-        the first execution's write in a way that carries the id.
+        Return whether a process must recognize a retry: the id has not expired, and the
+        process has received the first write in a way that carries the id.
         """
         age_s = self._cluster.clock.seconds() - first.at
         if age_s >= (CLIENTS_S if name else FORWARDED_S) - BEAT_S:
@@ -179,10 +154,7 @@ class IdempotencyChecks:
         return got_at < math.inf and not forgetful
 
     def not_executed_again(self, process: Process, name: str) -> None:
-        """
-        Count, in the statistics of the simulator's idempotency checker, a retried
-        request that was rightly answered with the result of its first execution.
-        """
+        """Count a retry that was rightly answered with its first result."""
         if first := self._first.get(name):
             self._judges(
                 self._remembers(process, name, first) or self._all_remember(name, first)
@@ -198,10 +170,10 @@ class IdempotencyChecks:
 
     def check_nothing_deleted(self, name: str) -> None:
         """
-        Check that a simulated DELETE that got 404 had not deleted the key in an earlier
-        attempt; a retry must get the first result while the replicas remember it.
+        Check that a DELETE that got 404 had not deleted the key in an earlier try; a
+        retry must get the first result while the replicas remember it.
 
-        :param name: the request's idempotency id.
+        :param name: the request's id.
         """
         first = self._first.get(name)
         if first is None:

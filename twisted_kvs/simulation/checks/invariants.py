@@ -1,10 +1,7 @@
 """
 The invariants of a replica and its storage, checked after every step (R3, R6).
 
-VV is the replica's version vector, and the past of a write is all that it comes after.
-A live version is stored and not superseded.  A seal is the tombstone that compaction
-writes, and the floor is the vector below which history is forgotten.  A cut is the
-counter of an actor above which its writes were given up as lost.
+VV is the replica's version vector.  A live version is stored and not superseded.
 
 * Closed: a vector that covers a write covers its past.
 * Closure: a write that VV covers is live here, or dominated by a live version, or was
@@ -57,38 +54,26 @@ def minted(version: Version) -> Write:
 
 
 class Invariants:
-    """
-    Checks the version vectors and siblings of each replica against all writes made.
-    """
+    """Checks the version vectors and siblings of each replica against the oracle."""
 
     def __init__(self, oracle: Oracle) -> None:
-        """
-        Check replicas against the writes that ``oracle`` has recorded.
-
-        :param oracle: must be told of every write in the step that makes it.
-        """
+        """:param oracle: must be told of every write in the step that makes it."""
         self.oracle = oracle
         self.checks = 0
-        """The number of times that the invariants of a changed replica were checked."""
+        """How often a changed replica was checked."""
         self._last: dict[
             Replica, tuple[VersionVector, VersionVector, VersionVector, Frontier]
         ] = {}
-        """The vectors and the durable state of each simulated replica when its
-        invariants were last checked, so that an unchanged replica is skipped."""
+        """Each replica's state at its last check, to skip an unchanged one."""
         self._shown: dict[tuple[object, ...], frozenset[Dot]] = {}
-        """A cache of the invariant check of single keys: it maps all inputs of a passed
-        check to the ids of the key's live versions, so that the same state is not
-        checked again."""
+        """A cache of ``_check_key``, by all its inputs."""
         self._seen: dict[tuple[object, ...], frozenset[Dot]] = {}
-        """For the invariant that replicas which have received the same writes store the
-        same versions: the versions first seen with each combination of version vector,
-        writes declared lost, and keys of other groups (shards)."""
+        """The live versions first seen with each VV, cuts and foreign keys."""
         self._closed: set[tuple[frozenset[Dot], frozenset[str]]] = set()
 
     def check(self, replica: Replica, foreign: frozenset[str] = NO_KEYS) -> bool:
         """
-        Check the invariants of a replica if it has changed; return whether it has
-        changed.
+        Check a replica if it has changed; return whether it has.
 
         :param foreign: the keys of other groups.
         :raises AssertionError: if an invariant does not hold.
@@ -125,10 +110,6 @@ class Invariants:
     def demand_closed(
         self, vector: VersionVector, foreign: frozenset[str] = NO_KEYS
     ) -> None:
-        """
-        Check the invariant that a version vector is causally closed: if it covers a
-        write, it also covers every write that this one depends on.
-        """
         frozen = frozenset(vector.items()), foreign
         if frozen not in self._closed:
             # No need to check it again later: it cannot cover a write that is minted
@@ -165,12 +146,7 @@ class Invariants:
     def _check_key(
         self, key: str, versions: Antichain, state: Frontier
     ) -> frozenset[Dot]:
-        """
-        Check the replica invariants for the siblings of a key.
-
-        Return their dots (write ids) for comparison with other replicas, without
-        compaction's tombstones.
-        """
+        """Check the siblings of a key; return their dots, without those of seals."""
         vv, writes = state.vv, self.oracle.by_key[key]
         siblings = [self._as_minted(version, state.floor) for version in versions]
         for write in siblings:

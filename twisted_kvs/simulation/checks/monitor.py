@@ -1,5 +1,5 @@
 """
-The monitor of a simulated cluster: it sees all nodes, and runs every checker on them.
+The monitor sees all nodes of a cluster, and runs every checker on them.
 
 A violation carries the name of its checker; ``docs/internals/testing.md`` says what
 each one demands.  A checker excuses only what ``excuses/events.py`` has recorded, and
@@ -90,24 +90,19 @@ CHECKERS = (
 )
 ANSWER_S = 1.0
 SLACK_S = 0.002
-"""Tolerance in seconds for deadlines: simulated time moves in steps of a
-millisecond."""
+"""The tolerance of deadlines: virtual time moves in steps of a millisecond."""
 PUSHES = 100
-"""The simulator checks that acknowledged writes are on two disks only if a node's
-replication queue for a peer holds this many writes; a shorter one may overflow."""
+"""The second copy is checked only with a push queue this long; a shorter may
+overflow."""
 BUFFERS_EVERY = 16
-"""The number of simulation steps between two checks of all buffers."""
+"""The number of steps between two checks of all buffers."""
 
 
 class Monitor:
-    """Runs all checkers on every write, commit and answer of one simulated cluster."""
+    """Runs all checkers on every write, commit and answer."""
 
     def __init__(self, cluster: SimulatedCluster, events: Counter[str]) -> None:
-        """
-        Attach all checkers to a simulated cluster, before its nodes start.
-
-        :param events: counts what has happened, for the statistics of the run.
-        """
+        """Attach the checkers to a cluster whose nodes have not started."""
         self.cluster = cluster
         self.events = events
         self.timeline = Timeline(cluster)
@@ -136,21 +131,17 @@ class Monitor:
         self._stamps: dict[Actor, int] = {}
         self._retired = NOBODY
         self._could_read: dict[Dot, Retired] = {}
-        """For each write, the retired actors (ended writers) that its node knew before
-        it.  Causal payloads abbreviate these, so this tells whether the node could
-        decode the client's payload (R20)."""
+        """The retired actors that each write's node knew before it.  They tell whether
+        the node could expand the client's payload (R20)."""
         self._known_retired: dict[int, Retired] = {}
-        """For each process, by boot id, the retired actors (ended writers) that it knew
-        after the last simulation step; it can decode only payloads that abbreviate
-        these."""
+        """By boot id: the retired actors that a process knew after the last step."""
         self.renewals = RenewalChecks(self.oracle, events, self.verdicts)
         self.repeats = IdempotencyChecks(facts)
         self.unseen = UnseenChecks(self.oracle, events)
         self.reads = ReadChecks(facts, self.on_disk)
         self.conditional_writes = ConditionalWriteChecks(facts, self._exists)
         self.conditions: dict[bytes, tuple[str, ...]] = {}
-        """For each simulated conditional write, identified by its unique value, the
-        ETags that its condition expects; used to check that the condition held."""
+        """The ETags that each conditional write expects, by its unique value."""
         self.seed_joins = SeedJoinChecks(cluster)
         self.separation, self.sites = GroupChecks(), SiteChecks(facts)
         self._looked_at = 0.0
@@ -283,7 +274,7 @@ class Monitor:
             self.events["condition held"] += 1
 
     def _exists(self, dot: Dot) -> bool:
-        """Return whether a write survives on any simulated disk or running process."""
+        """Return whether a write survives on any disk or in a running process."""
         running = (p.node.replica.applied.vv for p in self.cluster.processes)
         return self.on_disk(dot) or any(vv.get(dot[0], 0) >= dot[1] for vv in running)
 
@@ -301,9 +292,7 @@ class Monitor:
         self._stamps[writer] = version.ts
 
     def note(self) -> None:
-        """
-        Record the writes that nodes have made since the last call, committed or not.
-        """
+        """Record the writes made since the last call, committed or not."""
         for process in self.cluster.processes:
             replica = process.node.replica
             for version in replica.uncommitted():
@@ -317,7 +306,7 @@ class Monitor:
         self._looked_at = self.cluster.clock.seconds()
 
     def look(self) -> None:
-        """Run the checks that must hold after every simulation step."""
+        """Run the checks that must hold after every step."""
         self.timeline.stepped()
         self.faults.look()
         self.note()
@@ -349,9 +338,7 @@ class Monitor:
             self.stability.look_who_serves()
 
     def _reaches_older(self, link: Link, is_refused: bool) -> None:
-        """
-        Check that a node of the last release can read the gossip sent to it (R29).
-        """
+        """Check that a node of the last release can read its gossip (R29)."""
         sender, receiver = link
         has_happened = self.timeline.has_happened
         # The others may have agreed on the new version before, or without this node.
@@ -362,9 +349,7 @@ class Monitor:
             self.cluster.deaths.append(Violation("versions", what))
 
     def check_waiting(self, asking: Asking) -> None:
-        """
-        Check that a live node has not left a request unanswered for over a second.
-        """
+        """Check that a live node has left no request unanswered for over a second."""
         waited = self.cluster.clock.seconds() - asking.since
         if waited > ANSWER_S + SLACK_S:
             raise Violation(
@@ -432,9 +417,8 @@ class Monitor:
 
     def _payload(self, payloads: PayloadCodec, token: str) -> Payload:
         """
-        Decode a client's causal payload into a full version vector.  Its abbreviations
-        for retired actors (ended writers) are resolved with what any simulated node
-        knows, since the node that has forwarded the answer may not know them all.
+        Decode a payload, and expand it with the retired actors that any node knows: the
+        node that has forwarded the answer may not know them all.
         """
         payload = payloads.decode(token)
         if not has_marker(payload.vector):
@@ -444,9 +428,7 @@ class Monitor:
         return Payload(self._retired.unpack(payload.vector), payload.lamport)
 
     def _check_sure(self, node: Node) -> None:
-        """
-        Check that a node marks its answers as stale until it has heard of another node.
-        """
+        """Check that a node without a stale mark has heard of another node."""
         process, members = self.cluster.process(node), node.members
         if (
             process is None
@@ -478,10 +460,7 @@ class Monitor:
             )
 
     def _is_unread(self, asking: Asking, write: Write) -> bool:
-        """
-        Return whether the node that made a write could not decode the client's causal
-        payload, which abbreviates ended writers that the node did not know yet (R20).
-        """
+        """Return whether a write's node could not expand the client's payload (R20)."""
         given = asking.node.payloads.decode(asking.token).vector
         if self._versions[write.dot].origin != asking.node.me:
             # The node that forwards a request abbreviates its payload, too.
@@ -536,10 +515,10 @@ class Monitor:
         self, asking: Asking, dots: Sequence[Dot], payload: Payload, *, stale: bool
     ) -> None:
         """
-        Check that the causal payload in the answer to a newly executed write covers
-        exactly that write and its causal past, or also a payload that was undecodable.
+        Check that the payload in the answer to a new write covers exactly that write
+        and its past, or also a payload that could not be expanded.
 
-        :param dots: the write's id, then those of siblings restored with it.
+        :param dots: the write's, then those of siblings restored with it.
         """
         dot = dots[0]
         write = self.oracle.writes[dot]
@@ -558,5 +537,4 @@ class Monitor:
 
 
 def _writes_as(node: Node, actor: Actor) -> bool:
-    """Return whether ``actor`` is a writer identity of a node's current process."""
     return actor in both_actors(node.replica.actor)

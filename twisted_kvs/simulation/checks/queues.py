@@ -1,8 +1,7 @@
 """
-Checks the guarantees of job queues against the recorded calls of their producers and
-consumers (R42 to R44).
+Checks job queues against the recorded calls of their clients (R42 to R44).
 
-Every element is unique, and a run ends by popping all that is left.  A fault excuses
+Every element is unique, and a history ends by popping all that is left. A fault excuses
 only the elements whose push or pop was near it in time.
 """
 
@@ -33,28 +32,20 @@ from twisted_kvs.simulation.violation import Violation
 from .job_log import JobLog
 
 QUEUED_S, QUEUED_TRIPS = 0.1, 3
-"""Seconds, plus a number of round trips, within which a simulated BLPOP or the like
-must be registered as waiting.  The fairness check lets no client that blocks after that
-time overtake it."""
+"""The time and round trips in which a blocking pop must have its place in line."""
 SERVED_S, SERVED_TRIPS = 0.3, 5
-"""Seconds, plus a number of round trips, within which a command such as BLPOP must get
-its reply once an element is there or its timeout has passed."""
+"""The same for its reply, once an element is there or its timeout has passed."""
 _REPEATS = (*NO_ANSWER, *POPPED_TWICE, Cause.DUPLICATE)
 _UNDOES = (*NO_TURN, *DELAYS, *HANDOVER, *_REPEATS)
 _REFUSES = (*POPPED_TWICE, Cause.KILL, Cause.FULL_DISK, Cause.NEW_REPLICAS)
 _ABSENT = Cause.DOWN, Cause.REMOVED
 _TAKES_COPIES = Cause.DEATH, Cause.LOST_DISK
-"""The simulated faults that may wipe the record of a pop from all running nodes, before
-a node that is down or removed has got it.  They excuse a queue element that is popped
-twice."""
+"""These may wipe the record of a pop before an absent node has got it."""
 _OUTSIDE = Cause.REMOVED, Cause.NOT_ADDED
 
 
 class QueueChecks:
-    """
-    Checks the guarantees of job queues at the end of a simulation run, on all recorded
-    calls of producers and consumers.
-    """
+    """Judges all calls at the end of a history."""
 
     def __init__(
         self,
@@ -74,8 +65,7 @@ class QueueChecks:
         self._handover_s = REQUEUED_S + 2 * SERVED_TRIPS * round_trip_s
         self._pushes = {n: call for call in self._of(Act.PUSH) for n in call.jobs}
         self._pops: dict[int, list[QueueCall]] = {}
-        """For each element of a job queue, the calls that have popped it, in the order
-        of their replies."""
+        """The calls that have popped each element, in the order of their replies."""
         busy = {n for c in calls if c.commands[0][0] == b"BLMOVE" for n in c.jobs}
         busy -= {c.jobs[0] for c in self._of(Act.FINISH) if self._has_removed(c)}
         for call in sorted(self._of(Act.POP, Act.TAKE), key=lambda one: one.ended):
@@ -87,8 +77,7 @@ class QueueChecks:
 
     def check(self) -> None:
         """
-        Raise ``Violation`` for the first guarantee of job queues that was broken
-        without a fault that excuses it.
+        :raises Violation: for the first promise that was broken without an excuse.
         """
         self._check_kept()
         self._check_once()
@@ -113,43 +102,28 @@ class QueueChecks:
             raise Violation("queues", f"{part}: " + "\n  ".join(map(str, told)))
 
     def _has_removed(self, call: QueueCall) -> bool:
-        """
-        Return whether a simulated queue consumer has certainly finished a job: its LREM
-        has removed the element from the list to which BLMOVE had moved it.
-        """
+        """Return whether an LREM has certainly removed its finished job."""
         unordered = self._faults.find(NO_ORDER, call.sent - SETTLED_S, call.ended)
         return call.answered and not (call.missed and unordered)
 
     def _repeated(self, call: QueueCall) -> Cause | None:
-        """
-        Return the simulated fault, if any, that may have made a client's command on a
-        job queue run twice, or late.
-        """
+        """Return a fault that may have made a call run twice, or late."""
         return self._faults.find(_REPEATS, call.sent - SETTLED_S, call.ended)
 
     def _disturbed(self, start: float, end: float, *calls: QueueCall) -> Cause | None:
-        """
-        Return the fault, if any, that excuses blocking pops between ``start`` and
-        ``end`` for being slow, or for losing their place among the waiting clients.
-        """
+        """Return a fault that may have delayed blocked clients, or reordered them."""
         delay = self._faults.find(DELAYS, start - self._handover_s, end)
         return self._requeued(start, end, *calls) or delay
 
     def _requeued(self, start: float, end: float, *calls: QueueCall) -> Cause | None:
-        """
-        Return the simulated fault, if any, that may have cost clients blocked in BLPOP
-        or the like their place in the primary's waiting line, such as a change of the
-        primary.
-        """
+        """Return a fault that may have cost blocked clients their place in line."""
         find, lately = self._faults.find, start - self._handover_s
         found = [find(NO_TURN, start - SETTLED_S, end), find(HANDOVER, lately, end)]
         found += [find(_OUTSIDE, lately, end, call.node) for call in calls]
         return next(filter(None, found), None)
 
     def _check_kept(self) -> None:
-        """
-        Check that each acknowledged element was popped, deleted or evicted.
-        """
+        """Check that each acknowledged element was popped, deleted or evicted."""
         cleared = dict(self._evicted_at)
         for call in self._of(Act.CLEAR, Act.TAKE):
             unsure = not call.answered or self._repeated(call)
@@ -171,10 +145,7 @@ class QueueChecks:
             self._demand("once", holds, self._doubled(number), *told)
 
     def _doubled(self, number: int) -> Cause | None:
-        """
-        Return the simulated fault, if any, because of which the checker accepts that an
-        element of a job queue was popped twice.
-        """
+        """Return an excuse for an element that was popped twice."""
         return next(filter(None, self._faults_of(number)), None)
 
     def _faults_of(self, number: int) -> Iterator[Cause | None]:
@@ -196,12 +167,11 @@ class QueueChecks:
         self, at: float, nodes: set[Name | None], later: list[Name]
     ) -> Iterator[Cause | None]:
         """
-        Yield the simulated faults that may keep a later primary from learning that a
-        queue element was popped, or put back, at the time ``at``.  Each excuses a
-        second pop of the element; None stands for no fault.
+        Yield the faults that may keep a later primary from learning that a job was
+        popped, or put back, at the time ``at``; None stands for no fault.
 
         :param nodes: the client's node, and all that have popped or put back the job.
-        :param later: those that have done so after the first pop.  If one of them was
+        :param later: those that have done so after the first pop. If one of them was
             absent, it gets the writes when it returns, so a fault counts then, too.
         """
         faults = self._faults
@@ -215,13 +185,11 @@ class QueueChecks:
 
     def _stored_by(self, at: float, nodes: set[Name | None]) -> float:
         """
-        Return the simulated time until which a fault can still make a queue element
-        that was popped at the time ``at`` be popped again.  By then the running
-        ``nodes`` must have stored the pop, and the confirmation that its reply was
-        delivered.
+        Return when the running ``nodes`` must have stored a pop, and the confirmation
+        of its reply.  Until then a fault can cause a second pop.
 
-        Faults that slow these nodes down extend that time by at most ``CONVERGE_S``; a
-        full disk extends it for as long as it lasts.
+        Delays at these nodes extend that by at most ``CONVERGE_S``; a full disk extends
+        it for as long as it lasts.
         """
         faults = self._faults
         until = min(faults.after(DELAYS, at, self._confirmed_s, nodes), at + CONVERGE_S)
@@ -229,10 +197,7 @@ class QueueChecks:
         return self._stored_by(freed + PERIOD_S, nodes) if freed > at else until
 
     def _check_put_back(self) -> None:
-        """
-        Check that a popped element is put back into its list, and so may be out of
-        order, only if a pop got no reply.
-        """
+        """Check that an element is put back only if a pop got no reply."""
         unanswered = [call for call in self._of(Act.POP) if not call.answered]
         for number, (at, *_) in self._log.put_back.items():
             push = self._pushes[number]
@@ -247,10 +212,7 @@ class QueueChecks:
             self._demand("order", holds, excuse, *told)
 
     def _by_producer(self, jobs: Sequence[int]) -> list[list[int]]:
-        """
-        Group elements of job queues by the connection that pushed them.  Leave out
-        those whose push was not acknowledged, or that were put back after a pop.
-        """
+        """Group the acknowledged jobs that were not put back by their connection."""
         groups: dict[int, list[int]] = {}
         for number in jobs:
             push = self._pushes[number]
@@ -259,10 +221,7 @@ class QueueChecks:
         return list(groups.values())
 
     def _check_listed_order(self) -> None:
-        """
-        Check that each reply lists the queue elements of one producer in the order that
-        its pushes give.
-        """
+        """Check that each reply lists the elements of one producer in its order."""
         for call in self._of(Act.READ, Act.POP, Act.TAKE):
             listed = call.jobs if call.left else call.jobs[::-1]
             for own in self._by_producer(listed if call.key != MOVED else ()):
@@ -275,19 +234,15 @@ class QueueChecks:
 
     def _misplaced(self, push: QueueCall) -> Cause | None:
         """
-        Return the simulated fault, if any, that excuses pushed elements for being out
-        of order in their list: one that may have repeated or delayed the push.  It
-        counts only if the push did run twice, or a wall clock was wrong.
+        Return a fault that may have repeated or delayed a push.  It counts only if the
+        push did run twice, or a wall clock was wrong.
         """
         has_skew = self._faults.find((Cause.WRONG_CLOCK,), 0, push.ended)
         ran_again = self._log.pushed[push.jobs[0]] > 1
         return self._repeated(push) if has_skew or ran_again else None
 
     def _check_popped_order(self) -> None:
-        """
-        Check that no queue element is popped before the one that its producer pushed
-        just before it.
-        """
+        """Check that no element is popped before its producer's previous one."""
         for own in self._by_producer(sorted(self._pops)):
             for one, other in pairwise(own):
                 first, last = self._pushes[one], self._pushes[other]
@@ -300,10 +255,7 @@ class QueueChecks:
                     self._demand("order", early.sent <= late.ended, excuse, *told)
 
     def _check_turns(self, blocking: list[QueueCall]) -> None:
-        """
-        Check that no client blocked in BLPOP or the like gets an element while a client
-        that blocked earlier on the same key still waits.
-        """
+        """Check that no blocked client overtakes an earlier one of the same key."""
         queued = {one: self._done_by(one.sent, self._queued_s) for one in blocking}
         for one, other in combinations(blocking, 2):
             is_behind = queued[one] < other.sent < one.ended
@@ -314,20 +266,14 @@ class QueueChecks:
                 self._demand("waiting", one.ended <= until, excuse, *told)
 
     def _done_by(self, start: float, seconds: float) -> float:
-        """
-        Return the latest time at which work may end that begins at ``start`` and takes
-        ``seconds``, allowing for the faults that slow nodes down.
-        """
+        """Return when work of ``seconds`` must have ended, allowing for delays."""
         lately = start - self._handover_s
         if self._faults.find(DELAYS, lately, start + seconds):
             return self._faults.after(DELAYS, start, self._handover_s)
         return start + seconds
 
     def _check_not_stuck(self, call: QueueCall) -> None:
-        """
-        Check that a client did not stay blocked in BLPOP or the like while its list had
-        an element.
-        """
+        """Check that a client did not stay blocked while its list had an element."""
         excuse = self._disturbed(call.ended, call.ended, call)
         self._verdicts.judges("queues: waiting", excuse)
         for number, (pop, *_) in self._pops.items():
@@ -351,10 +297,7 @@ class QueueChecks:
             self._demand("waiting", holds, excuse, "the timeout came late", call)
 
     def _check_no_error(self, call: QueueCall) -> None:
-        """
-        Check that a push or pop got no error, unless a fault excuses it.  A graceful
-        stop or a removal excuses only the calls at the affected node.
-        """
+        """A stop or a removal excuses only the errors at the affected node."""
         find, end = self._faults.find, call.ended
         excuse = find(_REFUSES, call.sent - SILENT_S, end)
         excuse = excuse or find((*_OUTSIDE, Cause.STOP), call.sent, end, call.node)

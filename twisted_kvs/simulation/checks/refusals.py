@@ -32,37 +32,28 @@ from twisted_kvs.simulation.world.redis_client import RefusedCommand
 
 
 class Requires(Flag):
-    """
-    What a simulated client's request needs besides a running member, such as disk
-    space.  It decides which errors the checker accepts after which faults.
-    """
+    """What a request needs besides a running member, and so which errors it may get."""
 
     NOTHING = 0
     DISK = auto()
-    """Flag of a request that writes, and so may be refused if a disk is full."""
+    """It writes, and so may be refused if a disk is full."""
     ANSWER = auto()
-    """Marks a simulated request that must not run twice.  The checker accepts 504 or
-    ``UNKNOWN`` for it if the replica that has received it does not answer."""
+    """It must not run twice, so it gets 504 or ``UNKNOWN`` if its replica is silent."""
     REPLICA = auto()
-    """Marks a simulated request whose effect depends on a stored value.  The checker
-    accepts a refusal if no replica with all data can run it."""
+    """It depends on a stored value, so it is refused without a replica with all
+    data."""
     MORE_GROUPS = auto()
-    """Marks a simulated request whose client has a causal payload from a machine that
-    is already split into more groups (shards).  The checker accepts a refusal from a
-    node that is not split yet."""
+    """Its payload is from a machine with more groups, so its node may refuse it."""
     HASTE = auto()
-    """Marks a simulated request that must be answered within one second: a conditional
-    write over HTTP.  The checker accepts an error if a distant primary may take
-    longer."""
+    """It is a conditional HTTP write, whose second may be too short for a far
+    primary."""
     CRDT = DISK | ANSWER
     RENEWAL = DISK | REPLICA
     DECISION = DISK | ANSWER | REPLICA
 
 
 class ErrorKind(StrEnum):
-    """
-    The kinds of errors that refuse a request, named by their Redis error prefixes.
-    """
+    """The kinds of refusals, named by their Redis error prefixes."""
 
     REMOVED = "CLUSTERDOWN"
     FULL = "MISCONF"
@@ -90,9 +81,7 @@ def kind_of(error: BaseException) -> str:
 
 
 class RefusalChecks:
-    """
-    Checks that each error which a node gives a client is excused by an injected fault.
-    """
+    """Checks that each error which a client gets has an excuse."""
 
     def __init__(self, timeline: Timeline, verdicts: Verdicts) -> None:
         self._timeline, self._verdicts = timeline, verdicts
@@ -101,8 +90,7 @@ class RefusalChecks:
         self, node: Name, result: object, *, sent: float, needs: Requires, what: object
     ) -> Cause | None:
         """
-        Check that a simulated client's request got an error only if an injected fault
-        excuses it.  Call this for successes, too: they count in the statistics.
+        Check a request's result.  Call this for successes, too: they count as cases.
 
         :param what: describes the request in a violation.
         :returns: the cause that excuses the error; None if the result is no error.
@@ -130,10 +118,7 @@ class RefusalChecks:
     def _allowed(
         self, node: Name, sent: float, needs: Requires
     ) -> dict[str, Cause | None]:
-        """
-        Return, for each kind of error, the injected fault that would allow a simulated
-        node to answer a client's request with it; None where there is no such fault.
-        """
+        """Return for each kind of error the cause, if any, that would excuse it."""
         find = self._timeline.find
         full = unknown = None
         again = find((Cause.STOP, Cause.JOINING), since=sent, node=node)

@@ -39,47 +39,34 @@ _READS = frozenset({"GET", "MGET", "TTL", "EXISTS", "SMEMBERS"})
 
 
 class RenewalChecks:
-    """
-    Checks that commands such as EXPIRE and PERSIST change a key's TTL and nothing else.
-    """
+    """Checks that commands such as EXPIRE change a key's TTL and nothing else."""
 
     def __init__(
         self, oracle: Oracle, events: Counter[str], verdicts: Verdicts
     ) -> None:
-        """
-        Set up the checks of TTL changes, which compare each one with ``oracle``, the
-        record of all writes of the simulation.
-
-        :param events: counts what has happened.
-        """
         self._oracle = oracle
         self._events, self._verdicts = events, verdicts
         self.raised: set[Dot] = set()
         """Writes whose timestamp was raised to just after a sibling that they could not
         replace."""
         self.unchanged: set[Dot] = set()
-        """Writes with the same value, timestamp and TTL as one made at most one
-        simulation step earlier: repeated requests, or TTL changes that cancel out, such
-        as EXPIRE and PERSIST in one pipeline."""
+        """Writes with the same value, timestamp and TTL as one made at most a step
+        earlier: repeated requests, or renewals that cancel out in one pipeline."""
         self._executed: set[Words] = set()
-        """The Redis commands that have gone into a stored version of a key, to notice a
-        TTL change that reported success and wrote nothing."""
+        """The commands that have made a version, to notice a renewal that reported
+        success and wrote nothing."""
         self._asked: set[tuple[str, int]] = set()
-        """The key and the TTL of each TTL change that clients have sent."""
+        """The key and the TTL of each renewal that clients have sent."""
 
     def sent(self, words: Words) -> None:
-        """
-        Record that a client sends a command that changes a TTL, such as EXPIRE or
-        PERSIST.
-        """
+        """Record that a client sends a renewal."""
         self._asked.add((words[1], FOREVER if "PERSIST" in words else int(words[-1])))
 
     def executed(
         self, write: Write, run: Sequence[Words], siblings: Antichain, *, wall_us: int
     ) -> None:
         """
-        Check that a node which has run Redis commands on a key now shows the value and
-        the TTL that they have set.
+        Check that a node shows the value and the TTL that commands have just set.
 
         :param write: the version that the commands have made.
         :param siblings: the versions that its key has now.
@@ -106,9 +93,7 @@ class RenewalChecks:
             )
 
     def answered(self, commands: Sequence[Words], reply: object) -> None:
-        """
-        Check that each TTL change which got the reply 1 has really written a version.
-        """
+        """Check that each renewal which got the reply 1 has written a version."""
         replies = reply if isinstance(reply, list) else [reply]
         for words, one in zip(commands, replies, strict=False):
             if renews(words) and one == 1 and words not in self._executed:
@@ -116,9 +101,8 @@ class RenewalChecks:
 
     def minted(self, write: Write, vv: VersionVector, now_us: int) -> None:
         """
-        Check that a new write which only changes a TTL keeps the value that its node
-        showed, and replaces nothing that the node lacks.  Call this before the oracle
-        has the write.
+        Check that a renewal keeps the value that its node showed, and replaces nothing
+        that the node lacks.  Call this for each write, before the oracle has it.
 
         :param vv: the version vector of the write's node.
         :param now_us: the wall clock of the write's node.
@@ -153,8 +137,8 @@ class RenewalChecks:
 
     def _demand_no_renewal(self, write: Write, earlier: Sequence[Write]) -> None:
         """
-        Check that a write with a new timestamp is not a mere change of the TTL: such a
-        change must keep the timestamp of its value, or it could undo a later write.
+        Check that a write with a new timestamp is no renewal: that must keep the
+        timestamp of its value, or it could undo a later write.
         """
         life = _life(write)
         lives = {_life(one) for one in earlier if one.value == write.value}
@@ -167,8 +151,7 @@ class RenewalChecks:
         self, replicas: Iterable[Node], judges: Callable[[str], bool]
     ) -> None:
         """
-        Check that no replica shows a value with a changed TTL instead of a later write
-        or delete.
+        Check that no replica shows a renewal instead of a later write or delete.
 
         :param judges: returns whether a key is to be checked.
         """
@@ -185,20 +168,14 @@ class RenewalChecks:
 
 
 def _is_replaced(had: Sequence[Write], here: Sequence[Write]) -> bool:
-    """
-    Return whether a value was already overwritten or deleted at a node: one of the
-    node's writes ``here`` replaces all of ``had``, the writes that hold the value.
-    """
+    """Return whether one of a node's writes ``here`` replaces all of ``had``."""
     return any(
         one not in had and all(covered(old, one.past) for old in had) for one in here
     )
 
 
 def _must_outrank(write: Write, old: Write) -> bool:
-    """
-    Return whether the timestamp of ``write`` was raised to one microsecond after that
-    of ``old``, a concurrent version that would otherwise hide it.
-    """
+    """Return whether ``write`` is dated just after a sibling that would hide it."""
     if write.ts != old.ts + 1 or old.ts < 0 or covered(old, write.past):
         return False
     ends_sooner = 0 < write.expires < (old.expires or math.inf)
@@ -213,20 +190,14 @@ def _is_simple_renewal(words: Words) -> bool:
 
 
 def _expiry(renewal: Words, wall_us: int) -> int:
-    """
-    Return the wall-clock time in microseconds at which a key expires after a Redis
-    command such as EXPIRE or PERSIST has run at ``wall_us``; 0: never.
-    """
+    """Return the expiry that a renewal sets if it runs at ``wall_us``; 0: never."""
     if "PERSIST" in renewal:
         return 0
     return wall_us + int(renewal[-1]) * (1000 if renewal[0] == "PEXPIRE" else 10**6)
 
 
 def _life(write: Write) -> int:
-    """
-    Return the TTL in seconds that a simulated client has asked for, derived from the
-    expiry and the timestamp of its write; ``FOREVER`` if there is none.
-    """
+    """Return the TTL in seconds that a write's client has asked for, or ``FOREVER``."""
     if not write.expires:
         return FOREVER
     return round((write.expires - write.ts) / 1e6 / LIFE_S) * LIFE_S

@@ -1,6 +1,4 @@
-"""
-Checks that a node with seeds (``KVS_JOIN``) writes nothing before it has joined (R37).
-"""
+"""Checks that a node with seeds (``KVS_JOIN``) writes only once it has joined (R37)."""
 
 from __future__ import annotations
 
@@ -10,19 +8,14 @@ from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
 
 class SeedJoinChecks:
-    """
-    Checks that a node which joins through seeds writes only after a view has named it.
-    """
+    """A node has joined as soon as any view has named it."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         self._cluster = cluster
         self._added: set[Name] = set()
 
     def look(self) -> None:
-        """
-        Record which of the nodes that join through seed addresses (``KVS_JOIN``) are in
-        any node's view (list of members) by now, and so may write.
-        """
+        """Record the nodes that have joined by now."""
         seeds = self._cluster.seeds
         for process in self._cluster.processes if seeds else ():
             self._added.update(filter(process.node.members.view.knows, seeds))

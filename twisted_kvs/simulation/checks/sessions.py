@@ -1,6 +1,4 @@
-"""
-Simulated client sessions, and the checks of causal consistency for reads and lists.
-"""
+"""The sessions of HTTP clients, and the checks of their reads and lists."""
 
 from __future__ import annotations
 
@@ -30,30 +28,23 @@ from twisted_kvs.web.kinds import show
 from .facts import Facts
 
 Fields: TypeAlias = dict[str, msgspec.Raw]
-"""The JSON fields, such as value and timestamp, that the answer to an HTTP read has for
-one key; empty if the key has no value."""
+"""The JSON fields of one key in an answer; empty if the key has no value."""
 
 
 @dataclass(slots=True)
 class Session:
-    """
-    A simulated HTTP client's session: its causal payload, and all that it has seen.
-    """
+    """An HTTP client's payload, and all that it has seen."""
 
     payload: Payload = EMPTY_PAYLOAD
     token: str = ""
-    """The session's causal payload as the simulated HTTP client has received it:
-    encoded, and with the entries of former writers (retired actors) abbreviated
+    """The payload as it was received: encoded, with retired actors abbreviated
     (R20)."""
     groups: int = 1
-    """The number of groups (shards) of the machine that has issued the causal payload
-    of this client session."""
+    """The number of groups of the machine that has issued the payload."""
     knows: VersionVector = field(default_factory=dict)
-    """A version vector of all writes that the simulated client has made or read, with
-    their causal pasts.  Its later reads are checked against it."""
+    """All writes that the client has made or read, with their pasts."""
     etags: dict[str, str] = field(default_factory=dict)
-    """The ETag of each key as the simulated HTTP client has last read it, for its
-    conditional writes."""
+    """The ETag of each key as it was last read."""
     asking: Asking | None = None
     repeatable: tuple[Operation, tuple[RequestedWrite, ...], RequestOptions] | None = (
         None
@@ -63,10 +54,7 @@ class Session:
 
 @dataclass(slots=True, eq=False)
 class Asking:
-    """
-    An HTTP request of a simulated client that awaits its answer, with what checkers
-    need.
-    """
+    """An HTTP request that awaits its answer."""
 
     session: Session
     process: Process
@@ -75,22 +63,18 @@ class Asking:
     options: RequestOptions
     sent: float
     since: float
-    """The time from which a simulated HTTP request counts against its time limit: when
-    it was sent, plus the time for which its node was suspended since."""
+    """When its time limit began: ``sent``, plus its node's pauses since."""
     given: Payload
     token: str
-    """The causal payload that a simulated client sends with this HTTP request, in its
-    encoded form."""
+    """``given``, encoded."""
     had: VersionVector
-    """The version vector of the writes that the asked node had on disk when this HTTP
-    request arrived."""
+    """What the asked node had on disk when the request arrived."""
     may_be_stale: Cause | None
-    """The injected fault that allows the answer to this HTTP request to be marked
-    ``KVS-Stale``; None if it must be fresh."""
+    """The excuse for a stale mark, if any."""
     forwards: int | None
-    """Tells whether a node has answered this HTTP read from its own data: then its
-    count of forwarded requests is still this number, the count at the read's arrival.
-    None for a write, and for a read that the node is expected to forward."""
+    """The node's count of forwarded requests when this read arrived; it stays the same
+    if the node answers by itself.  None if the node is expected to forward, or
+    writes."""
 
     @property
     def node(self) -> Node:
@@ -98,17 +82,12 @@ class Asking:
 
     @property
     def key(self) -> str:
-        """
-        The key that this HTTP request reads or writes, or the first key of a batch;
-        empty for a request that lists keys.
-        """
+        """The key, or the first one of a batch; empty for a list of keys."""
         return self.writes[0].key if self.writes else ""
 
 
 class ReadChecks:
-    """
-    Checks that reads and lists keep the session guarantees and their staleness limits.
-    """
+    """Checks that reads and lists keep the session guarantees and staleness limits."""
 
     def __init__(self, facts: Facts, on_disk: Callable[[Dot], bool]) -> None:
         self._cluster, self._oracle = facts.cluster, facts.oracle
@@ -116,21 +95,15 @@ class ReadChecks:
         self._timeline, self._verdicts = facts.timeline, facts.verdicts
         self._on_disk = on_disk
         self.values: dict[bytes, list[Dot]] = {}
-        """For each value written in the simulation, the ids (dots) of the writes that
-        have it, to trace a read back to its write.  Several after a retry or a TTL
-        change."""
+        """The writes of each value; several after a retry or a renewal."""
         self.tokens: dict[Dot, Payload] = {}
-        """For each acknowledged write, a causal payload of it and its causal past.  The
-        payload of a read that shows the write must not be before this one."""
+        """The payload of each acknowledged write and its past.  That of a read which
+        shows the write must not be before it."""
         self.acknowledged: dict[Dot, float] = {}
-        """The simulated time at which each write was acknowledged to its client, to
-        check how stale later reads are."""
+        """When each write was acknowledged, to check how stale later reads are."""
 
     def check(self, asking: Asking, answer: Answer, *, stale: bool) -> None:
-        """
-        Check the answer to an HTTP read or key listing against the session guarantees,
-        and add the writes that it shows to those that the client knows.
-        """
+        """Check an answer, and add what it shows to what the client knows."""
         session = asking.session
         found = self._found(asking, answer)
         merged = {key: found[key] for key in found if key in self._oracle.merging}
@@ -168,27 +141,16 @@ class ReadChecks:
         session.knows = knows
 
     def _is_one_write(self, dots: Sequence[Dot]) -> bool:
-        """
-        Return whether the value that a read has returned can be traced to at most one
-        write, TTL changes aside.  A repeated request makes several with one value.
-        """
+        """Return whether a value comes from at most one write, renewals aside."""
         return len(set(dots) - self._oracle.renewals) < 2
 
     def _common_past(self, dots: Sequence[Dot]) -> VersionVector:
-        """
-        Return the version vector of what a client certainly knows after reading a value
-        that may come from any of the writes ``dots``: what they and their causal pasts
-        have in common.
-        """
+        """Return what a client certainly knows after reading any of these writes."""
         pasts: list[VersionVector] = [self._oracle.upto([dot]) for dot in dots]
         return reduce(meet, pasts) if pasts else {}
 
     def _demand_one(self, key: str, knows: VersionVector, dots: Sequence[Dot]) -> None:
-        """
-        Check that the session guarantees let a read of ``key`` return one of the writes
-        ``dots``, or no value if there are none, to a client that has seen the writes in
-        the version vector ``knows``.
-        """
+        """Check that a read may show one of ``dots``, or no value if there are none."""
         for dot in dots[:-1]:
             with suppress(AssertionError):
                 self._oracle.demand_shown(key, knows, dot)
@@ -196,27 +158,18 @@ class ReadChecks:
         self._oracle.demand_shown(key, knows, dots[-1] if dots else None)
 
     def _answers_itself(self, asking: Asking) -> bool:
-        """
-        Return whether the node that got a client's read has answered it from its own
-        data, without forwarding it to a replica.
-        """
+        """Return whether the asked node has answered a read without forwarding it."""
         return asking.forwards == self._cluster.network.forwards[asking.node.me]
 
     def _check_nothing_left(self, asking: Asking) -> None:
-        """
-        Check that an HTTP delete which was answered with "no such key" is right: the
-        writes that its causal payload covers leave the key without a value (R9).
-        """
+        """Check that the payload of a delete's 404 leaves the key no value (R9)."""
         if left := self._oracle.winner(asking.key, asking.session.payload.vector):
             raise Violation(
                 "sessions", f"a delete has found nothing, and leaves {left}"
             )
 
     def _check_siblings(self, asking: Asking, keys: Mapping[str, object]) -> None:
-        """
-        Check that the causal payload returned by a read covers all concurrent versions
-        (siblings) that the node has of the keys, not only the one shown (H3).
-        """
+        """Check that a read's payload covers all siblings that its node has (H3)."""
         known, payload = asking.node.replica.durable.vv, asking.session.payload
         if asking.operation is Operation.KEYS and self._timeline.now > asking.sent:
             # A page may be listed first, and then wait for writes that it depends on.
@@ -266,12 +219,10 @@ class ReadChecks:
 
     def _earliest(self, asking: Asking, said: float) -> float:
         """
-        Correct ``said``, the time up to which the answer to a read claims to be fresh,
-        for pauses of virtual machines that the nodes' clocks do not show: return the
-        earliest true time that it can mean.
+        Return the earliest true time that an answer's claim of freshness can mean.
 
-        The clocks that count are those of the asked node, and of one replica if the
-        read was forwarded.
+        Clocks do not show pauses of virtual machines. Those count of the asked node,
+        and of one replica if the read was forwarded.
         """
         processes = self._cluster.processes
         for process in processes:
@@ -294,10 +245,7 @@ class ReadChecks:
         return min(stood_s, sum(by_s for at, by_s in steps if at >= since - stood_s))
 
     def _found(self, asking: Asking, answer: Answer) -> dict[str, Fields]:
-        """
-        Parse the answer to an HTTP read or key listing into the JSON fields of each key
-        that it covers; they are empty for a key without a value.
-        """
+        """Return the fields of each key that an answer covers."""
         fields = msgspec.json.decode(answer.body, type=Fields)
         if asking.operation is not Operation.KEYS:
             assert answer.status in {200, 404}, answer
@@ -320,12 +268,10 @@ class ReadChecks:
         self, asking: Asking, key: str, fields: Fields, *, stale: bool
     ) -> VersionVector:
         """
-        Check the value that an HTTP read returns for a CRDT, and return the version
-        vector of the writes that the client knows from it.
+        Check the value of a CRDT in an answer; return what the client knows from it.
 
-        The value must be the merge of just the siblings that the causal payload covers;
-        so it has all that the session knows.  ``crdts.py`` checks that the merge is
-        right.
+        It must be the join of just the siblings that the payload covers; so it has all
+        that the session knows. ``crdts.py`` checks that the join is right.
         """
         named = asking.session.payload.vector
         if fields:
@@ -341,9 +287,8 @@ class ReadChecks:
 
     def _is_join(self, fields: Fields, live: Sequence[Write]) -> bool:
         """
-        Return whether merging the concurrent versions ``live`` of a CRDT gives what a
-        read has returned in ``fields``.  "No value" also fits if the CRDT has expired
-        by any node's clock.
+        Return whether ``fields`` show the join of ``live``.  No value also fits if the
+        CRDT has expired by any node's clock.
         """
         siblings = tuple(
             Version(*w.dot, w.key, w.value, w.ts, dict(w.past), w.expires, w.evicted)
@@ -355,12 +300,7 @@ class ReadChecks:
         return bool(won and show(won.value or b"").value == bytes(fields["value"]))
 
     def _writes(self, fields: Fields, payload: Payload) -> list[Dot]:
-        """
-        Return the ids (dots) of the writes from which the plain value that a read has
-        returned may come.
-
-        There are several after a retry or a change of the TTL.
-        """
+        """Return the dots of the writes from which a plain value may come."""
         writes = [self._oracle.writes[d] for d in self.values[bytes(fields["value"])]]
         return self._check_named(writes, fields, payload)
 
@@ -368,9 +308,8 @@ class ReadChecks:
         self, writes: Iterable[Write], fields: Fields, payload: Payload
     ) -> list[Dot]:
         """
-        Trace the value that a read has returned back to its writes: return the dots of
-        those that have its timestamp and that the read's causal payload covers.  Check
-        that one of them is on a disk.
+        Return the dots of the writes that have the shown timestamp and that the payload
+        covers.  Check that one of them is on a disk.
         """
         stamp = msgspec.json.decode(fields["timestamp"], type=str)
         dots = [write.dot for write in writes if stamp_of(write.ts) == stamp]

@@ -23,24 +23,17 @@ from .facts import Facts
 
 
 class SiteChecks:
-    """
-    The checker for clusters at several sites: it says which nodes share a primary and
-    which are replicas, and checks that no Redis reply waits for another site.
-    """
+    """Knows which nodes are at one site, and checks that replies stay within it."""
 
     def __init__(self, facts: Facts) -> None:
         self._cluster, self._oracle = facts.cluster, facts.oracle
         self._timeline, self._verdicts = facts.timeline, facts.verdicts
         self._slow_at = -math.inf
-        """The last time at which a disk or the network was so slow that nodes may take
-        a near peer for a distant one.  Slow Redis replies are excused for a while after
-        it."""
+        """When a disk or the network was last so slow that nodes may take a near peer
+        for a far one.  Slow replies are excused for a while after it."""
 
     def look(self) -> None:
-        """
-        After a simulation step, record whether disks or messages are slow.  For a while
-        after that, a Redis reply may take as long as if it had waited for another site.
-        """
+        """Record whether disks or messages are slow in this step."""
         cluster, now = self._cluster, self._timeline.now
         if cluster.network.locations:
             delays = [process.disk.delay_s[1] for process in cluster.processes]
@@ -48,10 +41,7 @@ class SiteChecks:
                 self._slow_at = now
 
     def are_together(self, one: Name, other: Name) -> bool:
-        """
-        Return whether two nodes are configured for the same site (data center): they
-        have the same ``KVS_SITE``, or neither has one.
-        """
+        """Return whether two nodes have the same ``KVS_SITE``, or neither has one."""
         return self._cluster.sites.get(one) == self._cluster.sites.get(other)
 
     def is_remote(self, one: Name, other: Name) -> bool:
@@ -64,10 +54,7 @@ class SiteChecks:
         return by_distance or not self.are_together(one, other)
 
     def near(self, node: Name, names: Iterable[Name]) -> list[Name]:
-        """
-        Return the nodes of ``names``, other than ``node``, that are at its site (data
-        center) and within a round trip of ``FAR_S`` seconds of it.
-        """
+        """Return the other nodes that are at a node's site, and not far from it."""
         distance_s = self._cluster.network.distance_s
         return [
             name
@@ -87,11 +74,10 @@ class SiteChecks:
 
     def let_writes_arrive(self, keys: Iterable[str]) -> None:
         """
-        Run the simulation until all replicas have the writes of ``keys`` that any
-        running node has.
+        Wait until all replicas have the writes of ``keys`` that any running node has.
 
-        Redis commands are linearizable only within a site (data center), so a write
-        that arrives late from another site would fail that check.
+        Redis commands are linearizable only within a site, so a write that arrives late
+        from another site would fail that check.
         """
         cluster = self._cluster
         writes = [write for key in keys for write in self._oracle.by_key.get(key, ())]

@@ -1,9 +1,6 @@
 """
 Checks that compaction and catching up are safe (R9, R12, R15).
 
-A write is *stable* once every member has confirmed it.  A *seal* is the tombstone with
-which compaction replaces a deleted or expired key.
-
 * What is stable at a replica was made before every write of the same key that the
   replica lacks.  This is what makes it safe to forget history.  It is checked when it
   is claimed, so that a report which promises too much is found at once, and not only if
@@ -36,21 +33,15 @@ from .crdts import CrdtChecks
 from .facts import Facts
 
 _APART = (Cause.REMOVED, Cause.NOT_ADDED)
-"""The faults that excuse a new replica for serving without all writes because it is not
-a member, so that the other nodes do not wait for it."""
+"""A new replica is no member, so the other nodes do not wait for it."""
 _GONE = (Cause.LOST_DISK, Cause.DOWN, Cause.REMOVED)
-"""The faults after which the replicas that had a write may be gone, which can excuse a
-new replica for serving without that write."""
+"""The replicas that had a write may be gone."""
 _UNREACHED = (Cause.CUT, Cause.LOST_MESSAGE, Cause.STALL, Cause.PAUSE, Cause.SPLIT)
-"""The faults that may keep a new replica from reaching the remaining replicas, and so
-from catching up with them."""
+"""A new replica may not reach the remaining ones."""
 
 
 class StabilityChecks:
-    """
-    Checks that compaction forgets nothing too early, and that a new replica serves only
-    after it has caught up.
-    """
+    """Checks stable vectors, seals, and replicas that begin to serve."""
 
     def __init__(
         self,
@@ -59,48 +50,37 @@ class StabilityChecks:
         *,
         merges: CrdtChecks,
     ) -> None:
-        """
-        Start to check compaction and the catching up of replicas in a cluster.
-
-        :param exists: whether a write is still on a disk or in a running process.
-        """
+        """:param exists: whether a write is still on a disk or in a running process."""
         self._cluster, self._oracle = facts.cluster, facts.oracle
         self._timeline, self._verdicts = facts.timeline, facts.verdicts
         self._exists = exists
         self._merges = merges
         self._backdated: set[Dot] = set()
         self._stable_at: dict[int, VersionVector] = {}
-        """For each simulated process, by boot id: the writes that it took for confirmed
-        by all members (stable) at the last check, so that only new ones are checked."""
+        """By boot id: what was stable at the last check."""
         self._seen: dict[int, tuple[VersionVector | None, ...]] = {}
-        """By boot id: the process's version vector and those that its peers had
-        reported at the last check, so that an unchanged process is skipped.  Nodes
-        replace these vectors and never modify them, so they are compared by
-        identity."""
+        """By boot id: the version vector and the peers' reports at the last check.
+        Nodes replace these and never modify them, so they are compared by identity."""
         self._settled: VersionVector = {}
-        """The vector of the writes that all serving replicas have had at the same
-        moment; a new replica must get them before it serves."""
+        """What all serving replicas have had at the same moment."""
         self._owed: dict[int, VersionVector] = {}
-        """For each process that has become a replica, by its boot id: the version
-        vector of the writes that it must catch up with before it serves."""
+        """By boot id: what a new replica must get before it serves."""
         self._first_owed: dict[Name, tuple[int, VersionVector]] = {}
-        """For each node, the boot id of its first process as a new replica, and the
-        writes that this had to catch up with.  They still count if the node
-        restarts."""
+        """The boot id of each node's first process as a new replica, and what that
+        owed. It still counts if the node restarts."""
         self._served: dict[SimulatedDisk, VersionVector] = {}
-        """For the simulated disk of each replica, its version vector when it last
-        served clients: what the replica must still have after a mere restart."""
+        """What each disk had when its replica last served, and so has after a
+        restart."""
         self._promoted_at: dict[int, float] = {}
         self._serving: set[int] = set()
         self._last_served_at = 0.0
-        """The last simulated time at which the cluster had a serving replica.  A disk
-        lost since then may excuse a new replica for lacking writes."""
+        """When the cluster last had a serving replica.  A disk lost since then may
+        excuse a new replica for lacking writes."""
         self._views: dict[int, View] = {}
-        """The view of each process at the last check, by boot id, to notice a change of
-        membership."""
+        """By boot id: the view at the last check."""
         self._owed_by: dict[View, VersionVector] = {}
-        """For each view (list of members), the writes that all replicas had when it was
-        made.  A node that becomes a replica by that view must catch up with them."""
+        """What all replicas had when each view was made, and so its new replicas
+        owe."""
 
     def minted(self, write: Write) -> None:
         """Note whether a wrong clock has dated a new write before an earlier delete."""
@@ -119,10 +99,7 @@ class StabilityChecks:
         return Cause.WRONG_CLOCK if is_late else None
 
     def sealed(self, name: Name, seal: Version) -> None:
-        """
-        Check that a seal (compaction's tombstone) that a node is about to store hides
-        no value.
-        """
+        """Check that a seal which a node is about to store hides no value."""
         if seal.dot in self._oracle.evictions:
             return  # See ``evictions.py``.
         writers = [
@@ -147,10 +124,7 @@ class StabilityChecks:
                 )
 
     def look(self) -> None:
-        """
-        Check that no replica takes a write for stable (confirmed by all members) while
-        it lacks an earlier write of that key.
-        """
+        """Check that no write is stable at a replica that lacks an earlier one."""
         for process in self._cluster.processes:
             if process.node.replica.holds_all:
                 self._look_at(process)
@@ -251,10 +225,7 @@ class StabilityChecks:
     def _excuse_for_missing(
         self, process: Process, owed: VersionVector
     ) -> Cause | None:
-        """
-        Return the fault, if any, that excuses a new replica for serving without the
-        writes ``owed``, which it had to catch up with.
-        """
+        """Return the excuse, if any, for a new replica that serves without ``owed``."""
         since = self._promoted_at[process.boot_id] - SETTLED_S
         find = self._timeline.find
         excuse = find(_APART, since=since, node=process.name)
@@ -280,10 +251,7 @@ class StabilityChecks:
         return excuse
 
     def _common(self) -> VersionVector:
-        """
-        Return the version vector of the writes that every current replica has or is
-        catching up with; a node that becomes a replica now must get them, too.
-        """
+        """Return what every replica has or owes; a new replica must get it, too."""
         # A new replica may catch up with one that has only just caught up itself.
         least = [
             joined(self._owed[one.boot_id], one.node.replica.durable.vv)
@@ -294,9 +262,7 @@ class StabilityChecks:
 
     def _note_views(self) -> dict[int, VersionVector]:
         """
-        Find the processes whose view (list of members) has changed since the last
-        check.  Return, by boot id, the writes that each must catch up with if that view
-        makes it a replica.
+        Return by boot id what each process with a new view owes, if it is promoted.
         """
         owed = {}
         for process in self._cluster.processes:

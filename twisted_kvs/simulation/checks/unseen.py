@@ -19,30 +19,17 @@ from .sessions import Asking
 
 
 class UnseenChecks:
-    """
-    Checks that a write replaces the versions that its node had, and no unseen ones.
-    """
+    """Checks that a write replaces the versions that its node had, and no others."""
 
     def __init__(self, oracle: Oracle, events: Counter[str]) -> None:
-        """
-        Set up the check of which versions each write replaces; ``oracle`` is the record
-        of all writes of the simulation.
-
-        :param events: counts what has happened.
-        """
         self._oracle = oracle
         self._events = events
         self._had: dict[Dot, VersionVector] = {}
-        """For each write, the version vector of its node in the simulation step that
-        made it; the write may rightly replace what that covers.  If the node used its
-        second writer identity (actor), kept for writes that depend on ones it lacks,
-        the vector also covers that actor's previous write and its causal past."""
+        """What each write may replace: its node's version vector in that step.  For the
+        node's second actor, also that actor's previous write and its past."""
 
     def minted(self, node: Node, version: Version) -> None:
-        """
-        When a node makes a write, record which other writes it has, so that ``check``
-        can later tell whether the write replaces a version that the node never saw.
-        """
+        """Record what a node has when it makes a write."""
         had = node.replica.applied.vv
         before = version.actor, version.counter - 1
         if version.actor == node.replica.writers.second.actor and before[1]:
@@ -50,11 +37,7 @@ class UnseenChecks:
         self._had[version.dot] = had
 
     def check(self, asking: Asking, dots: Sequence[Dot]) -> None:
-        """
-        Check that the writes of an HTTP request replace all versions of their keys that
-        the asked node had, and none that neither the client nor a node that took part
-        could know.
-        """
+        """Check the writes of an HTTP request."""
         # A process takes another incarnation if one of its commits fails.
         if dots[0] not in self._had:
             return

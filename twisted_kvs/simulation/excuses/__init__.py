@@ -1,1 +1,1 @@
-"""Excuses: the simulated faults after which a checker accepts a broken guarantee."""
+"""Excuses: the faults after which a checker accepts a broken guarantee."""

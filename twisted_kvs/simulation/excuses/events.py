@@ -34,8 +34,7 @@ from twisted_kvs.simulation.world.sites import FAR_S
 STALL_S = 1.0
 """A process pause or a message delay above this many seconds counts as a partition."""
 SLOW_S = 0.05
-"""A disk or a network counts as slow if a commit or a message may take more than this
-many seconds."""
+"""A disk or network is slow if a commit or message may take longer than this."""
 CATCH_UP_S = 1.0
 """Seconds that a new replica of a healthy cluster may need to get all data."""
 TAKEOVER_S = 5.0
@@ -118,9 +117,7 @@ class Verdicts:
     def __init__(self, timeline: Timeline) -> None:
         self._timeline = timeline
         self.counts: Counter[tuple[str, Event | None]] = Counter()
-        """How many cases each checker of the simulator has met, by checker and by the
-        kind of fault that excused the case; None counts those that were really
-        checked."""
+        """The cases by checker and excusing event; None counts the judged ones."""
 
     def judges(self, checker: str, excuse: Cause | Event | None = None) -> bool:
         """Count a case of a strict history; return whether it must be judged."""
@@ -139,80 +136,58 @@ class Verdicts:
 
 
 class Timeline:
-    """
-    The record of when each fault or operator action last affected each simulated node.
-    """
+    """When each cause last affected each node; call ``stepped`` after every step."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
-        """
-        Record the faults of a simulated cluster from its start; call ``stepped`` after
-        every simulation step.
-        """
         self._cluster = cluster
         self.destroyed_by: Cause | None = None
         """What has made the history destructive; None while it is strict."""
         self._last: dict[Cause, dict[Name | None, float]] = {c: {} for c in Cause}
-        """When each kind of fault or operator action last affected each node; the node
-        None stands for all nodes."""
+        """The node None stands for all nodes."""
         self._delayed_at: dict[float, float] = {}
-        """For each longest round trip, in seconds, that a slow network has caused: the
-        last time at which the network was that slow."""
+        """For each longest round trip of a slow network: when it was last that slow."""
         self._disks: set[SimulatedDisk] = set()
         self._speaks: dict[Name, int] = {}
-        """The peer protocol version of each node's last process, to notice when the
-        node is downgraded to an older release."""
+        """The protocol version of each node's last process, to notice a rollback."""
         self._paused_at: dict[Name, float] = {}
-        """For each node, the simulated time at which its process was last suspended."""
+        """When each node's last pause began."""
         self._down: set[Name] = set()
         self._killed: set[Name] = set()
-        """The nodes that were killed in the current simulation step."""
+        """The nodes that were killed in the current step."""
         self._stopping: set[Process] = set()
         self._new: set[Process] = set()
-        """The processes that were started without a view (a list of members), and have
-        not got one yet."""
+        """The processes that were started without a view, and have not got one."""
         self._unsaved: set[Process] = set()
-        """The processes that were started without a view (a list of members), and have
-        none on disk yet.  They count as not added to the cluster, because a failed
-        commit takes a view back that is only in memory."""
+        """The same, but on disk.  They count as not added, because a failed commit
+        takes back a view that is only in memory."""
         self._removed: set[Name] = set()
         """Nodes whose removal an operator has ever asked for."""
         self._replica_since: dict[Process, float] = {}
-        """The running replicas that have all data, each with the time at which it had
-        caught up.  Only processes that every view lists among its first K members (the
-        replication factor) count."""
+        """When each running replica had caught up.  Only those count that every view
+        lists among its first K members."""
         self._primary_since: dict[Process, float] = {}
-        """The processes that act as the cluster's primary, each with the time at which
-        it took over."""
         self._cuts: set[tuple[Name, Name]] = set()
         self._lost = self._duplicated = 0
 
     @property
     def now(self) -> float:
-        """The current time of the simulation's virtual clock, in seconds."""
         return self._cluster.clock.seconds()
 
     @property
     def has_sites(self) -> bool:
-        """
-        Whether the simulated nodes are assigned to sites (data centers) by
-        ``KVS_SITE``.
-        """
+        """Whether the nodes have ``KVS_SITE``."""
         return bool(self._cluster.sites)
 
     @property
     def far_s(self) -> float:
-        """
-        The round trip between sites in seconds, by which the time limits of replies
-        grow; 0 if the sites are too near to count as far (R40).
-        """
+        """The round trip between sites; 0 if they are too near to be far (R40)."""
         round_trip_s = self._cluster.network.round_trip_s
         return round_trip_s if round_trip_s > FAR_S else 0.0
 
     def round_trip_s(self, *, since: float) -> float:
         """
-        Return the round trip between sites in seconds, plus the most that a slow
-        network has added since the time ``since``.  Time limits of replies grow with
-        it; it is 0 if the sum is at most ``FAR_S``.
+        Return the round trip between sites, plus the most that a slow network has added
+        since then; 0 if the sum is at most ``FAR_S``.
         """
         added = [trip_s for trip_s, at in self._delayed_at.items() if at >= since]
         round_trip_s = self._cluster.network.round_trip_s + max(added, default=0.0)
@@ -222,8 +197,7 @@ class Timeline:
         self, causes: Iterable[Cause], *, since: float, node: Name | None = None
     ) -> Cause | None:
         """
-        Return the first of ``causes`` that has happened or lasted since the time
-        ``since``; None if there is none.
+        Return the first of ``causes`` that has happened or lasted since then, if any.
 
         :param node: count only causes that have affected this node; None: any node.
         """
@@ -235,74 +209,57 @@ class Timeline:
         return None
 
     def has_all_data(self, process: Process) -> bool:
-        """
-        Return whether a process is a replica that has caught up, and that every view
-        lists among its first K members (the replication factor).
-        """
+        """Return whether a process has caught up, and is among every view's first K."""
         return process in self._replica_since
 
     def steady_primary(self, *, since: float) -> Name | None:
         """
-        Return the name of the primary if it is the only one, has been so since the time
-        ``since``, and has not been told to stop since then;
-        else None.
+        Return the only primary, if it has been so since then and was not told to stop.
         """
         if len(self._primary_since) != 1:
             return None
         [(process, began)] = self._primary_since.items()
         if process not in self._cluster.processes:
-            return None  # It has ended in this simulation step.
+            return None  # It has ended in this step.
         unsteady = self.find([Cause.STOP], since=since, node=process.name)
         return None if unsteady or began > since else process.name
 
     def is_near_steady_primary(self, node: Name, *, since: float) -> bool:
-        """
-        Return whether the primary has been the same since the time ``since``, and is
-        within a round trip of ``FAR_S`` seconds of ``node``.
-        """
+        """Return whether there is a steady primary within ``FAR_S`` of a node."""
         primary = self.steady_primary(since=since)
         distance_s = self._cluster.network.distance_s
         return primary is not None and distance_s(node, primary) <= FAR_S
 
     def last_at(self, cause: Cause, node: Name) -> float:
-        """Return when a fault last affected a node; minus infinity if it never has."""
+        """Return when a cause last affected a node; minus infinity if it never has."""
         times = self._last[cause]
         return max(times.get(node, -math.inf), times.get(None, -math.inf))
 
     def has_happened(self, cause: Cause, node: Name) -> bool:
-        """Return whether a kind of fault has ever affected a node."""
         return self.last_at(cause, node) > -math.inf
 
     def touched(self, cause: Cause, *, since: float) -> list[Name]:
         """
-        Return the nodes that a kind of fault has affected since the time ``since``.
-
-        Unlike ``find``, this uses only what has been recorded, and does not first
-        inspect the cluster for active faults.
+        Return the nodes that a cause has affected since then.  Unlike ``find``, this
+        does not first look for active faults.
         """
         return [name for name, at in self._last[cause].items() if name and at >= since]
 
     def all_since(self, since: float) -> list[tuple[Cause, Name | None]]:
-        """
-        Return each kind of injected fault that was recorded since the time ``since``,
-        paired with the affected node, or with None if it affected all nodes.
-        """
+        """Return each cause recorded since then, with its node; None: all nodes."""
         last = self._last.items()
         return [(c, n) for c, ats in last if ats for n in ats if ats[n] >= since]
 
     def awake_since(self, node: Name, since: float) -> float:
         """
-        Extend the period in which a fault excuses a node, because a suspended process
-        notices late that the fault is over: return the period's start ``since``, moved
-        back by the length of the node's last pause if that ended at or after ``since``.
+        Return ``since``, moved back by the length of the node's last pause if that
+        ended later: a suspended process notices late that a fault is over.
         """
         ended = self.last_at(Cause.PAUSE, node)
         return since if ended < since else since - (ended - self._paused_at[node])
 
     def note(self, cause: Cause, node: Name | None = None) -> None:
-        """
-        Record that a fault affects one node now, or all nodes if ``node`` is None.
-        """
+        """Record that a cause affects a node now; None: all nodes."""
         self._last[cause][node] = self._cluster.clock.rightNow
 
     def destroy(self, cause: Cause) -> None:
@@ -310,20 +267,14 @@ class Timeline:
         self.destroyed_by = self.destroyed_by or cause
 
     def change_view(self, at: Node, kind: str, name: Name) -> Deferred[ViewResult]:
-        """
-        Add, remove or move a member through the node ``at``, and record the view
-        change.
-        """
+        """Add, remove or move a member through the node ``at``, and record that."""
         self.view_changes(name)
         if kind == "remove":
             self._removed.add(name)
         return at.update_view(kind, name)
 
     def view_changes(self, name: Name) -> None:
-        """
-        Record that an operator adds, removes or moves the member ``name``, or restarts
-        it with another replication factor.
-        """
+        """Record that an operator adds, removes or moves a member, or changes its K."""
         self.note(Cause.VIEW_CHANGE, name)
 
     def stops(self, process: Process) -> None:
@@ -332,9 +283,7 @@ class Timeline:
         self.look()
 
     def started(self, process: Process) -> None:
-        """
-        Record a process start, and whether it is a restart, a rollback or a restore.
-        """
+        """Record a start, and whether it is a restart, a rollback or a restore."""
         name, speaks = process.name, process.node.runtime.speaks
         if process.disk not in self._disks and process.disk.serial:
             self.destroy(Cause.OLD_DISK)
@@ -350,7 +299,7 @@ class Timeline:
 
     def ends(self, process: Process, keep_disk: bool) -> None:
         """
-        Record that a process is about to end, and whether it crashes or loses its disk.
+        Record that a process is about to end, and if it crashes or loses its disk.
         """
         self.look()
         if not keep_disk:
@@ -364,10 +313,7 @@ class Timeline:
         self._unsaved.discard(process)
 
     def stepped(self) -> None:
-        """
-        Update the record of faults after a simulation step: nodes that are down, and
-        all other faults that still last.
-        """
+        """Record the nodes that are down, and all other faults that still last."""
         if self._down:
             self._down -= self._cluster.nodes.keys()
             for name in self._down:
@@ -385,10 +331,7 @@ class Timeline:
         }
 
     def _look_at_replicas(self) -> None:
-        """
-        Record a slow disk during a failover, and whether stops, crashes or view changes
-        have left no replica that has caught up.
-        """
+        """Record a slow disk during a failover, and that no replica has all data."""
         now, last = self._cluster.clock.rightNow, self._last
         if max(last[Cause.SLOW_DISK].values(), default=-1.0) == now:
             changed_at = [at for c in _CHANGES for at in last[c].values()]
@@ -417,10 +360,7 @@ class Timeline:
                 self.note(Cause.LAST_REPLICA_STOPS)
 
     def look(self) -> None:
-        """
-        Inspect disks, processes, clocks, network and views, and record the active
-        faults.
-        """
+        """Record the active faults of disks, processes, clocks, network and views."""
         cluster, note = self._cluster, self.note
         for process in cluster.processes:
             disk = process.disk

@@ -1,4 +1,4 @@
-"""The past faults of a simulation, for checkers that judge at the end of a run."""
+"""The past faults of a history, for checkers that judge at its end."""
 
 from __future__ import annotations
 
@@ -10,15 +10,11 @@ from twisted_kvs.core.causality import Name
 from .events import Cause, Timeline
 
 PERIOD_S = 0.05
-"""The time resolution of the log of faults, in seconds: the faults within one such
-period are recorded together."""
+"""The resolution of the log."""
 
 
 class FaultLog:
-    """
-    A log of the faults that were active in each short period of a simulation run.  A
-    ``Timeline`` keeps only the latest time of each fault.
-    """
+    """The causes that held in each period; a ``Timeline`` keeps only the latest."""
 
     def __init__(self, timeline: Timeline) -> None:
         self._timeline = timeline
@@ -26,10 +22,7 @@ class FaultLog:
         self._causes: list[list[tuple[Cause, Name | None]]] = [[]]
 
     def look(self) -> None:
-        """
-        Log the faults of the period that has just ended, if one has; call this after
-        every simulation step.
-        """
+        """Log the period that has just ended, if any; call this after every step."""
         if (now := self._timeline.now) >= self._ends[-1] + PERIOD_S:
             self._causes.append(self._timeline.all_since(self._ends[-1]))
             self._ends.append(now)
@@ -61,8 +54,7 @@ class FaultLog:
         nodes: Container[Name | None] | None = None,
     ) -> float:
         """
-        Return the end of the first stretch of ``seconds`` without any of the faults
-        ``causes``, from the time ``start`` on.
+        Return the end of the first ``seconds`` from ``start`` on without ``causes``.
 
         :param nodes: count only causes that have affected one of these; None: any node.
         """
@@ -78,8 +70,8 @@ class FaultLog:
         self, causes: Container[Cause], start: float, end: float, node: Name | None
     ) -> float:
         """
-        Return the time at which the last of the faults ``causes`` ended that affected a
-        node between ``start`` and ``end``; 0 if none did.
+        Return the end of the last of ``causes`` that affected a node between two times;
+        0 if none did.
         """
         ends = self._ends
         for at in reversed(ends[bisect_left(ends, start) : bisect_left(ends, end) + 1]):

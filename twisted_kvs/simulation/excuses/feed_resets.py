@@ -15,25 +15,17 @@ from twisted_kvs.simulation.model.oracle import Oracle, covered
 
 
 class LostGraves:
-    """Records when each node has last lost records of deletes (graves)."""
+    """Records when each node has last lost graves."""
 
     def __init__(self, oracle: Oracle, graves_min: int) -> None:
-        """
-        Start to track when nodes lose their records of compacted deletes (graves),
-        which the change feed needs.
-
-        :param graves_min: how many such records every node must be able to keep.
-        """
+        """:param graves_min: how many graves every node must be able to keep."""
         self._oracle, self._graves_min = oracle, graves_min
         self._writes_before: dict[Name, int] = {}
-        """For each node, how many writes the simulation had made when the node last
-        dropped records of deletes.  A reader of its change feed that lacks one of these
-        writes may be told to start over (a reset)."""
+        """How many writes had been made when each node last lost graves."""
 
     def committing(self, name: Name, commit: Commit, *, seals: int) -> None:
         """
-        Record whether a disk commit may make a node lose records of compacted deletes
-        (graves), which excuses later resets of its change feed.
+        Record whether a commit may make a node lose graves.
 
         :param seals: how many deletes all nodes have compacted so far.
         """
@@ -44,9 +36,8 @@ class LostGraves:
 
     def excuse_reset(self, name: Name, done: VersionVector) -> bool:
         """
-        Return whether a node may tell a reader of the change feed to start over (a
-        reset): the writes ``done`` that the reader has received lack one from before
-        the node last lost records of deletes.
+        Return whether a node may reset a reader: ``done``, which the reader has
+        received, lacks a write from before the node last lost graves.
         """
         earlier = islice(self._oracle.writes.values(), self._writes_before.get(name, 0))
         return not all(covered(write, done) for write in earlier)

@@ -119,17 +119,15 @@ CONFIRMED_S = 0.5
 """Seconds after the reply to a pop by which a healthy cluster has recorded that the
 reply was delivered, so that the popped elements are not put back (R43)."""
 REQUEUED_S = 2.0
-"""Seconds after a planned change of the primary by which the new primary knows all
-clients that are blocked in BLPOP or the like, in their order (R44)."""
+"""Seconds after a planned change of the primary by which the new one knows all blocked
+clients, in their order (R44)."""
 
 POPPED_TWICE = TWO_WINNERS
 """The faults that, near the time of a pop from a list, excuse handing its elements out
 a second time.  A kill of the client's node counts, too."""
 
 DELAYS = (Cause.PAUSE, Cause.SLOW_NETWORK, Cause.SLOW_DISK, Cause.BUSY)
-"""The faults that only slow down pops from job queues: the commands, their replies, and
-the confirmations that the replies were delivered."""
+"""The faults that only slow down pops, their replies and their confirmations."""
 
 NO_TURN = tuple(cause for cause in NO_ORDER if cause not in DELAYS)
-"""The faults after which clients blocked in BLPOP or the like may be served out of
-their order: partitions, and the faults that change the primary."""
+"""The faults after which blocked clients may be served out of their order."""

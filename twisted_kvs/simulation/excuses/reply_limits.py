@@ -7,25 +7,21 @@ from twisted_kvs.core.causality import Name
 from .events import Cause, Timeline, Verdicts
 
 REPLY_S = 1.0
-"""Seconds within which a Redis command gets its reply in a healthy cluster.  Reads and
-unconditional writes of plain values keep this limit during faults, unless a node is
-busy or behind."""
+"""The limit in a healthy cluster.  Reads and unconditional writes of plain values keep
+it during faults, unless a node is busy or behind."""
 FAILOVER_S = 12.0
-"""Seconds within which a conditional write or an increment gets its reply while the
-primary changes or cannot be reached."""
+"""For a conditional write or an increment while the primary changes or is
+unreachable."""
 BUSY_S = 60.0
-"""Seconds within which any Redis command must get its reply while a node is busy with
-CPU work or has a slow disk."""
+"""For any command while a node is busy with CPU work or has a slow disk."""
 TRIPS = 8
-"""The number of round trips between far nodes that is added to the time limit of a
-Redis reply while a node may have to wait for a new primary (R40)."""
+"""The round trips between far nodes that are added while a node may have to wait for a
+new primary (R40)."""
 STEADY_TRIPS = 3
-"""The number of round trips between far nodes that is added to the time limit of a
-Redis reply in a healthy cluster, and at a node that remains the primary."""
+"""The same in a healthy cluster, and at a node that remains the primary."""
 UNMEASURED_S = 0.3
-"""The round trip in seconds that a node assumes for another site until it has measured
-one.  It is also the longest round trip that counts for the time limit of a Redis
-reply."""
+"""The round trip that a node assumes for another site until it has measured one; also
+the longest that counts for a limit."""
 _NEW_PEERS = (Cause.START, Cause.VIEW_CHANGE)
 _RECENT_S = 5.0
 _BUSY = (Cause.SLOW_DISK, Cause.BUSY)
@@ -57,9 +53,6 @@ def reply_limit_s(timeline: Timeline, node: Name, sent: float, *, plain: bool) -
 
 
 def count_reply(timeline: Timeline, verdicts: Verdicts, sent: float) -> None:
-    """
-    Count one check of a Redis reply's time limit in the simulator's statistics: as
-    excused if a slow network has raised the limit, else as judged.
-    """
+    """Count a reply's case: as excused if a slow network has raised its limit."""
     is_slow = timeline.round_trip_s(since=sent - _RECENT_S) > timeline.far_s
     verdicts.judges("answers: round trips", Cause.SLOW_NETWORK if is_slow else None)

@@ -1,8 +1,8 @@
 """
-Splits as a fault: machines are restarted with more groups (shards) (G8).
+Splits as a fault: machines are restarted with more groups (G8).
 
 A machine that has split signs its messages with other keys, so it reaches only machines
-with as many groups.  Most splits run alongside the other operations, and hit the
+with as many groups. Most splits run alongside the other operations, and hit the
 machines in the middle of scenarios.
 """
 
@@ -34,8 +34,7 @@ MOMENTS: Mapping[str, Callable[[Process], object]] = {
     "demoted": lambda p: p.node.replica.holds_all and not p.node.members.is_replica,
     "removed": lambda p: p.node.members.removed,
 }
-"""The states of a simulated process in which a restart with more groups (shards) is
-risky, such as during a commit: each name with the predicate that detects it."""
+"""The states of a process in which a split is risky."""
 UNDISTURBED = frozenset(
     {
         "reconnect_and_read",
@@ -48,8 +47,7 @@ UNDISTURBED = frozenset(
         "cancel_job",
     }
 )
-"""The simulator operations whose clients do not expect a node to restart; restarts with
-more groups (shards) are postponed until these end."""
+"""The operations whose clients do not expect a restart; splits wait for their end."""
 UNDIVIDED = frozenset(
     {
         "remove_during_write",
@@ -58,9 +56,8 @@ UNDIVIDED = frozenset(
         "remove_all_replicas",
     }
 )
-"""The simulator scenarios that check the state after a healed partition.  All machines
-must have the same number of groups (shards) for them, or they cannot reach each
-other."""
+"""The scenarios that check the state after a healed partition.  All machines must have
+as many groups for them, or they cannot reach each other."""
 
 
 class _Due(NamedTuple):
@@ -70,9 +67,7 @@ class _Due(NamedTuple):
 
 
 class GroupSplits:
-    """
-    The operations that restart the machines of a simulation with more groups (shards).
-    """
+    """The operations that split machines."""
 
     def __init__(
         self, testbed: Testbed, clients: Clients, injector: FaultInjector
@@ -80,20 +75,15 @@ class GroupSplits:
         self._testbed, self._clients, self._injector = testbed, clients, injector
         self._cluster = testbed.cluster
         self._wanted = 1
-        """The number of groups (shards) that all machines have after the last split."""
+        """The number of groups that all machines have after the last split."""
         self._due: list[_Due] = []
         self._awaited: list[tuple[str, int, int]] = []
-        """The pending restarts with more groups (shards) that wait for a machine to
-        reach a risky state, such as a commit: the arguments of each
-        ``split_at_state``."""
+        """The arguments of each ``split_at_state`` that still waits."""
         self._held = False
 
     @operation
     def split_one(self, node: int, groups: int) -> None:
-        """
-        Reshard one simulated machine: restart it with more groups (shards).  If it is
-        down, it gets them at its next start.
-        """
+        """Split one machine; if it is down, at its next start."""
         cluster, name = self._cluster, self._testbed.at(node)
         self._wanted = max(self._wanted, groups)
         if cluster.groups.get(name, 1) >= groups:
@@ -109,10 +99,7 @@ class GroupSplits:
 
     @operation
     def split_all(self, node: int, groups: int, gap_ms: int) -> None:
-        """
-        Reshard the simulated cluster: restart all machines with more groups (shards),
-        ``gap_ms`` apart, while other operations go on.
-        """
+        """Split all machines, ``gap_ms`` apart, while other operations go on."""
         self._wanted, now = max(self._wanted, groups), self._cluster.clock.seconds()
         for offset in range(len(self._testbed.names)):
             at = now + offset * gap_ms / 1000
@@ -123,16 +110,13 @@ class GroupSplits:
     @operation
     def split_at_state(self, moment: str, groups: int, gap_ms: int) -> None:
         """
-        Restart all simulated machines with more groups (shards) as soon as one of them
-        is in the risky state named ``moment``, such as a commit; that one goes first.
+        Split all machines as soon as one is in a state of ``MOMENTS``; it is first.
         """
         self._wanted = max(self._wanted, groups)
         self._awaited.append((moment, groups, gap_ms))
 
     def look(self) -> None:
-        """
-        Carry out the scheduled splits that are due; called after every simulation step.
-        """
+        """Carry out the splits that are due; call this after every step."""
         if self._held:
             return
         names = self._testbed.names
@@ -150,10 +134,7 @@ class GroupSplits:
 
     @contextmanager
     def beside(self, operation: str) -> Iterator[None]:
-        """
-        Let scheduled splits into more groups (shards) happen during a simulator
-        operation, or postpone them if that operation does not expect a restart.
-        """
+        """Postpone splits during an operation, if it does not expect a restart."""
         if operation in UNDIVIDED:
             self._level(max(self._cluster.groups.values(), default=1))
         self._held = operation in UNDISTURBED or operation in UNDIVIDED
@@ -161,7 +142,7 @@ class GroupSplits:
         self._held = False
 
     def finish(self) -> None:
-        """Finish a resharding: restart the remaining machines with more shards."""
+        """Split the remaining machines."""
         self._due, self._awaited = [], []
         self._level(self._wanted)
 

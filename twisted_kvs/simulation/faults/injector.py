@@ -1,6 +1,5 @@
 """
-The fault injector: faults of links, messages, processes, clocks, disks and membership,
-as operations on a simulated cluster.
+Faults of links, messages, processes, clocks, disks and membership, as operations.
 
 ``events`` counts faults that have really had an effect.
 """
@@ -29,25 +28,21 @@ from twisted_kvs.simulation.world.disk import SimulatedDisk
 DELAY_S = (0.0002, 0.002)
 """Shortest and longest time of a message in a healthy cluster."""
 AMBUSH_S = 2.5
-"""The longest wait, in seconds, of a fault or scenario for the message or state at
-which it is to strike: some rounds of gossip."""
+"""The longest wait for the message or state at which a fault is to strike: some rounds
+of gossip."""
 RELIEVED_S = 3.6
-"""Seconds that a scenario waits for a proxy to be promoted after a replica's death."""
+"""The wait for a proxy to be promoted after a replica's death."""
 DEMOTED_S = 5.0
 """Seconds to wait after a replica's return, so that the proxy which stood in for it may
 drop its data again (with the settings ``histories.SMALL``)."""
 READD_TRIES = 60
-"""The number of tries, one each half second, to make all removed nodes members
-again."""
+"""The tries, one each half second, to make all removed nodes members again."""
 ONE_VIEW_S = 20.0
 """Seconds within which all nodes that can reach each other must have the same view."""
 
 
 class FaultInjector:
-    """
-    Injects faults into a simulated cluster: partitions, message loss, crashes, disk and
-    clock errors, and membership changes.
-    """
+    """Injects faults into a cluster, and ends them."""
 
     def __init__(self, testbed: Testbed, clients: Clients) -> None:
         self.testbed = testbed
@@ -56,7 +51,7 @@ class FaultInjector:
         self.events, self.monitor = testbed.events, testbed.monitor
         self.rots = self._keeps_only_copies = False
         self.rotten: set[Name] = set()
-        """The nodes whose disks will be corrupted at the end of the run, if they are
+        """The nodes whose disks are corrupted at the end of the history, if they are
         replicas then; else another replica's disk is."""
         self._backups: dict[Name, SimulatedDisk] = {}
 
@@ -133,7 +128,7 @@ class FaultInjector:
 
     @operation
     def delay(self, milliseconds: int) -> None:
-        """Make the simulated network delay each message by up to ``milliseconds``."""
+        """Delay each message by up to ``milliseconds``."""
         self.cluster.network.faults.delay_s = (DELAY_S[0], milliseconds / 1000)
 
     @operation
@@ -154,10 +149,7 @@ class FaultInjector:
         self.end(node, keep_disk=keep_disk)
 
     def end(self, node: int, *, keep_disk: bool = True) -> None:
-        """
-        Kill a node's process and tell its clients; crashes, restarts and stops end in
-        this.
-        """
+        """Kill a process and tell its clients; crashes, restarts and stops end here."""
         process = self.testbed.main(self.at(node))
         if process is None:
             return
@@ -210,10 +202,7 @@ class FaultInjector:
             self.restart(node)
 
     def _until_sent(self, node: int, other: int, kind: str) -> bool:
-        """
-        Run the simulation until a ``kind`` message is in flight between two nodes, so
-        that a fault can strike then; return False if none is sent in time.
-        """
+        """Wait until such a message is in flight; return whether one came in time."""
         one = self.at(node)
         two = self.at(other if self.at(other) != one else node + 1)
         last_sent = self.cluster.network.last_sent
@@ -253,20 +242,14 @@ class FaultInjector:
 
     @operation
     def reinstall(self, node: int) -> None:
-        """
-        Simulate a disk loss during a rolling upgrade: upgrade all nodes except
-        ``node``, then restart the next node with an empty disk.
-        """
+        """Upgrade all nodes but ``node``, then restart the next with an empty disk."""
         for offset in range(1, len(self.names)):
             self.update(node + offset)
         self.replace(node + 1)
 
     @operation
     def return_after_failover(self, node: int) -> None:
-        """
-        Kill a node, and restart it after a proxy has had time to replace it as a
-        replica.
-        """
+        """Kill a node, and restart it after a proxy has had time to replace it."""
         self.end(node)
         self.cluster.advance(RELIEVED_S)
         self.start(node)
@@ -274,16 +257,11 @@ class FaultInjector:
 
     @operation
     def stop(self, node: int, drains: bool = False) -> None:
-        """
-        Stop a process gracefully, and check that it answers all requests that it has
-        taken.
-        """
+        """Stop a process in order, and check that it answers all that it has taken."""
         self.stop_during(node, lambda: None, drains=drains)
 
     def stop_during(self, node: int, work: Callable[[], None], *, drains: bool) -> None:
-        """
-        Stop a process gracefully, and call ``work`` as soon as it was told to stop.
-        """
+        """Stop a process in order, and call ``work`` as soon as it was told to."""
         process = self.testbed.main(self.at(node))
         if process is None or process.paused_at is not None:
             return
@@ -299,9 +277,7 @@ class FaultInjector:
 
     @operation
     def pause(self, node: int, milliseconds: int) -> None:
-        """
-        Suspend a process for ``milliseconds``, as by SIGSTOP; its clock keeps running.
-        """
+        """Suspend a process, as by SIGSTOP; its clock keeps running."""
         self.suspend(node, milliseconds, frozen=False)
 
     def suspend(self, node: int, milliseconds: int, *, frozen: bool) -> None:
@@ -363,10 +339,7 @@ class FaultInjector:
 
     @operation
     def twin(self, node: int, clone: bool) -> None:
-        """
-        Simulate a node that runs twice by mistake: start a second process under its
-        name, on an empty disk or a copy of the node's.
-        """
+        """Start a twin, on an empty disk or a clone of the node's."""
         name = self.at(node)
         if name in self.cluster.twins or name in self.testbed.new_nodes:
             return
@@ -380,7 +353,7 @@ class FaultInjector:
 
     @operation
     def stop_twin(self, node: int) -> None:
-        """Kill the second process under a node's name, and lose its disk."""
+        """Kill a node's twin, and lose its disk."""
         name = self.at(node)
         if name in self.cluster.twins:
             twin = self.cluster.twins[name]
@@ -391,9 +364,7 @@ class FaultInjector:
 
     @operation
     def skew(self, node: int, seconds: int) -> None:
-        """
-        Set a node's wall clock to be wrong by ``seconds``, which may move it back.
-        """
+        """Set a wall clock to be wrong by ``seconds``, which may move it back."""
         self.monitor.note()
         self.cluster.set_skew(self.at(node), seconds * 1_000_000)
         self.monitor.skewed.add(self.at(node))
@@ -436,18 +407,13 @@ class FaultInjector:
 
     @operation
     def close_snapshots(self, node: int) -> None:
-        """
-        Close the read snapshots of a node's store, which aborts its transfers of data
-        in parts.
-        """
+        """Close the snapshots of a store, which aborts its deltas in parts."""
         for disk in self.testbed.disks(self.at(node)):
             self.events["snapshot closed"] += disk.close_snapshots()
 
     @operation
     def corrupt_disk(self, node: int) -> None:
-        """
-        Mark a node's disk for silent corruption, which happens at the end of the run.
-        """
+        """Mark a disk for silent corruption at the end of the history."""
         self.rots = True
         self.rotten.add(self.at(node))
 
@@ -455,10 +421,7 @@ class FaultInjector:
 
     @operation
     def view(self, at: int, target: int, *, add: bool = False) -> None:
-        """
-        Let an operator remove the member ``target``, or add it, through the node
-        ``at``.
-        """
+        """An operator removes or adds the member ``target`` at the node ``at``."""
         node = self.cluster.nodes.get(self.at(at))
         if node is None or not node.members.view.members or node.members.removed:
             return  # A node that was not added yet would start a cluster of its own.
@@ -484,10 +447,7 @@ class FaultInjector:
             self.join(at % (len(self.names) - 1), len(self.names) - 1)
 
     def new_name(self) -> Name | None:
-        """
-        Register and return the name of a node that is to join the simulated cluster;
-        None if ``NEW_NODES_MAX`` have been added.
-        """
+        """Register the name of a new node; None if ``NEW_NODES_MAX`` are added."""
         if len(self.testbed.new_nodes) >= NEW_NODES_MAX:
             return None
         name = parse_name(f"10.0.0.{100 - len(self.testbed.new_nodes)}:8080")
@@ -501,7 +461,7 @@ class FaultInjector:
 
     @operation
     def k(self, node: int, k: int) -> None:
-        """Restart a node with another replication factor K."""
+        """Restart a node with another K."""
         name = self.at(node)
         if name in self.testbed.new_nodes or name not in self.cluster.nodes:
             return
@@ -532,9 +492,7 @@ class FaultInjector:
             raise Violation("answers", f"{alive} of {len(self.names)} nodes are alive")
 
     def refused(self, failure: Failure) -> None:
-        """
-        Check that a refused view change has one of the expected errors, and count it.
-        """
+        """Check that a refused view change has an expected error, and count it."""
         failure.trap(BadRequest, Overloaded, DiskFull, Removed)
         self.events["view change refused"] += 1
 
@@ -542,10 +500,7 @@ class FaultInjector:
 
     @operation
     def repair_nodes(self) -> None:
-        """
-        End all faults of nodes: repair disks, kill second processes under a node's
-        name, and upgrade, start and resume all nodes.
-        """
+        """Repair disks, kill twins, and upgrade, start and resume all nodes."""
         for index in range(len(self.names)):
             self.stop_twin(index)
             self.full(index, False)

@@ -13,24 +13,18 @@ TRIES_S = 4.0
 
 
 class Joins:
-    """
-    The operations that start nodes with ``KVS_JOIN``, so that they join by themselves.
-    """
+    """The operations that start nodes with ``KVS_JOIN``."""
 
     def __init__(
         self, testbed: Testbed, clients: Clients, injector: FaultInjector
     ) -> None:
-        """Set up the simulator operations in which new nodes join through seeds."""
         self.testbed, self.cluster, self.names = testbed, testbed.cluster, testbed.names
         self.clients = clients
         self.injector = injector
 
     @operation
     def join_by_seeds(self, seed: int, key: int) -> None:
-        """
-        Start a new node with two of the initial nodes as seeds, and let a client write
-        there.
-        """
+        """Start a new node with two initial nodes as seeds; a client writes there."""
         first = [name for name in self.names if name not in self.testbed.new_nodes]
         name = self.injector.new_name()
         if name is None:
@@ -42,10 +36,7 @@ class Joins:
 
     @operation
     def rejoin_with_empty_disk(self, seed: int, key: int) -> None:
-        """
-        Check that a removed node stays out when it starts again with seeds and an empty
-        disk.
-        """
+        """Check that a removed node with seeds stays out, also with an empty disk."""
         cluster, injector = self.cluster, self.injector
         self.join_by_seeds(seed, key)
         if not cluster.seeds:

@@ -19,10 +19,7 @@ from .injector import FaultInjector
 
 
 class Moves:
-    """
-    The operations that move members to the end of the view, so that other nodes become
-    replicas.
-    """
+    """The operations that move members."""
 
     def __init__(
         self, testbed: Testbed, clients: Clients, injector: FaultInjector
@@ -30,14 +27,11 @@ class Moves:
         self._testbed, self._clients, self._injector = testbed, clients, injector
         self._cluster = testbed.cluster
         self._asked = 0
-        """The number of unanswered operator requests to move a member to the end of the
-        view."""
+        """The number of unanswered moves."""
 
     @operation
     def move(self, at: int, place: int) -> None:
-        """
-        Move the member at position ``place`` of a node's view to the end of the view.
-        """
+        """Move the member at position ``place`` of a node's view to the end."""
         process = self._testbed.main(self._testbed.at(at))
         if process is None or process.paused_at is not None:
             return
@@ -63,8 +57,7 @@ class Moves:
     @operation
     def rotate(self, at: int, key: int, times: int) -> None:
         """
-        Move the first replica to the end of the view (the list of members) ``times``
-        times, so that other nodes become replicas, while clients send requests.
+        Move the first replica to the end, repeatedly, while clients send requests.
         """
         for number in range(times):
             self._clients.write_at_same_time(number, at + number, key)
@@ -98,10 +91,8 @@ class Moves:
 
     def _move_twice(self, at: int, theirs: View) -> None:
         """
-        Check that reordering the view cannot undo a concurrent removal.  The node
-        ``at`` moves the first member and then itself to the end, so that its entry in
-        the view outranks a single change; merged with the view ``theirs``, which has
-        removed the node, it must stay removed.
+        The node ``at`` moves the first member and then itself, so that its entry
+        outranks a single change.  Joined with ``theirs``, it must stay removed.
         """
         name, nodes = self._testbed.at(at), self._cluster.nodes
         for last in (False, True):

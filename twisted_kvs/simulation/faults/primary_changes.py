@@ -1,7 +1,4 @@
-"""
-Simulator operations that restart, remove or move the primary while clients send
-concurrent requests for the same keys (R38).
-"""
+"""Restarts, removals and moves of the primary while clients race (R38)."""
 
 from __future__ import annotations
 
@@ -15,10 +12,7 @@ from .quiet_periods import QuietPeriods
 
 
 class PrimaryChanges:
-    """
-    The simulator operations that make another replica the primary in an otherwise
-    healthy cluster, while clients send concurrent requests for the same keys.
-    """
+    """The operations that change the primary in an otherwise healthy cluster."""
 
     def __init__(
         self,
@@ -87,12 +81,7 @@ class PrimaryChanges:
         self._end_race(draw)
 
     def _begin_race(self, draw: int) -> int:
-        """
-        Prepare a simulated change of the primary: pause the faults, and start
-        concurrent requests of Redis and HTTP clients.
-
-        Return the node index of the primary, or of any node if there is no primary.
-        """
+        """Suspend the faults and start a race; return the primary, or else any node."""
         self._redis_races.finish()
         self._quiet_periods.suspend_faults()
         self._race(draw)

@@ -1,7 +1,4 @@
-"""
-Faults, graceful stops and removals that hit a simulated node while producers and
-consumers of job queues are at work.
-"""
+"""Faults, stops and removals while the clients of job queues are at work."""
 
 from __future__ import annotations
 
@@ -19,10 +16,7 @@ from .injector import FaultInjector
 
 
 class QueueFaults:
-    """
-    The faults that the simulator injects only in runs whose clients use Redis lists and
-    sorted sets as job queues.
-    """
+    """The operations that only histories with job queues have."""
 
     def __init__(
         self, testbed: Testbed, injector: FaultInjector, clients: QueueClients
@@ -32,10 +26,7 @@ class QueueFaults:
 
     @operation
     def restart_at_work(self, after_primary: int, draw: int, drains: bool) -> None:
-        """
-        Stop the primary, or the node ``after_primary`` places after it, gracefully and
-        start it again, while clients push and pop jobs.
-        """
+        """Restart the node ``after_primary`` places after the primary, in order."""
         node = self._testbed.primary() + after_primary
         self._clients.work_queue(draw)
         self._injector.stop_during(
@@ -46,10 +37,7 @@ class QueueFaults:
 
     @operation
     def remove_at_work(self, after_primary: int, at: int, draw: int) -> None:
-        """
-        Remove the primary, or the node ``after_primary`` places after it, from the view
-        while clients push and pop jobs; then let time pass.
-        """
+        """Remove the node ``after_primary`` places after the primary."""
         node = self._testbed.primary() + after_primary
         self._clients.work_queue(draw)
         self._injector.view(at, node)
@@ -58,10 +46,7 @@ class QueueFaults:
 
     @operation
     def restore_at_work(self, node: int, draw: int) -> None:
-        """
-        Back up a node's disk, let clients push and pop jobs, and restart the node from
-        that backup.
-        """
+        """Back up a disk, let clients work, and restart the node from that backup."""
         self._injector.backup(node)
         self._clients.work_queue(draw)
         self._cluster.advance(draw % 5)
@@ -69,7 +54,7 @@ class QueueFaults:
 
     @operation
     def hold_primary(self, milliseconds: int) -> None:
-        """Block the primary with simulated CPU work, as a slow script does."""
+        """Block the primary with CPU work, as a slow script does."""
         process = self._testbed.main(self._testbed.at(self._testbed.primary()))
         if process is not None and process.paused_at is None:
             self._testbed.timeline.note(Cause.BUSY)

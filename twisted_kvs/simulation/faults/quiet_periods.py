@@ -9,9 +9,7 @@ from .injector import FaultInjector
 
 
 class QuietPeriods:
-    """
-    Pauses the faults of a simulation, so that checkers can demand all guarantees again.
-    """
+    """Suspends the faults, so that checkers can demand all guarantees again."""
 
     def __init__(self, testbed: Testbed, injector: FaultInjector) -> None:
         self._testbed, self._injector = testbed, injector
@@ -28,9 +26,7 @@ class QuietPeriods:
         self.settle()
 
     def settle(self) -> None:
-        """
-        Wait until Redis commands must be linearizable again; give up if a fault lasts.
-        """
+        """Wait until Redis commands must have an order; give up if a fault lasts."""
         cluster, find = self._testbed.cluster, self._testbed.timeline.find
         for _ in range(round(2 * SETTLED_S / LOOK_S)):
             if not find(NO_ORDER, since=cluster.clock.seconds() - SETTLED_S):

@@ -11,10 +11,7 @@ from .quiet_periods import QuietPeriods
 
 
 class SiteFaults:
-    """
-    The simulator's faults of a whole site: its partition from the other sites, and a
-    rolling restart of its nodes.
-    """
+    """The operations that only histories with sites have."""
 
     def __init__(
         self,
@@ -41,11 +38,7 @@ class SiteFaults:
 
     @operation
     def restart_site(self, node: int, draw: int) -> None:
-        """
-        Simulate a rolling restart at a site (data center): its first two nodes are
-        stopped gracefully and started again, one after the other.  The site's Redis
-        clients send concurrent commands during each stop and each start.
-        """
+        """Restart a site's first two nodes in order, while its Redis clients race."""
         self._redis_races.finish()
         self._quiet_periods.suspend_faults()
         for index in self._site_of(node)[:2]:
@@ -64,7 +57,7 @@ class SiteFaults:
         self._testbed.events["site restarted"] += 1
 
     def _site_of(self, node: int) -> list[int]:
-        """Return the indexes of all simulated nodes at the same site as ``node``."""
+        """Return the indexes of all nodes at the site of ``node``."""
         locations = self._testbed.cluster.network.locations
         sites = [locations.get(name) for name in self._testbed.names]
         return [i for i, site in enumerate(sites) if site == sites[node % len(sites)]]

@@ -1,14 +1,14 @@
 """
 The specification of CRDTs: what a value must show, given the commands that ran (R32).
 
-An addition or increment counts unless a removal has seen it (observed-remove).  A
-command has seen the commands that made the versions of its key at its node, and all
-that these had seen.  Nothing here knows how CRDTs are stored, and no code is shared
-with ``core/crdt``.
+An *effect* is an addition or increment. It counts unless a removal has seen it
+(observed-remove). A command has seen the commands that made the versions of its key at
+its node, and all that these had seen. Nothing here knows how CRDTs are stored, and no
+code is shared with ``core/crdt``.
 
-A *cell* is a field of a hash, a member of a set or sorted set, or a whole string.  Each
+A *cell* is a field of a hash, a member of a set or sorted set, or a whole string. Each
 increment of a cell is another power of two, and each written number a multiple of
-``WRITTEN``.  So a number says which commands are in it.
+``WRITTEN``. So a number says which commands are in it.
 """
 
 from __future__ import annotations
@@ -26,95 +26,73 @@ from .linearizability import Words
 from .oracle import Write, after
 
 INCREMENTS_MAX = 40
-"""The most increments that clients send for one counter, field or member.  Each is
-another power of two, and their sum must fit into a score."""
+"""The most increments of one cell: their sum must fit into a score."""
 WRITTEN = 2**INCREMENTS_MAX
 TIE_US = 1000
-"""If the timestamps of two concurrent writes to a CRDT differ by at most this many
-microseconds, the reference model accepts either as the last writer."""
+"""Of two concurrent writes that are at most this far apart, either may win."""
 _WHOLE = frozenset({"SET", "DEL"})
-"""The commands that replace a whole value, rather than one field or member."""
+"""The commands that replace a whole value."""
 _COUNTS = frozenset({"INCRBY", "HINCRBY", "ZINCRBY"})
 _REMOVES = frozenset({"HDEL", "SREM", "ZREM", "DEL"})
 
 Numbers: TypeAlias = Mapping[str, int]
-"""The content of a CRDT as numbers by field or member.  A string has the empty name,
-and a member of a set has the number 0."""
+"""The content of a CRDT by cell.  A string has the empty name, and a member of a set
+has the number 0."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Effect:
-    """
-    One execution of a command that sets or increments a string, field or member of a
-    CRDT.
-    """
+    """One execution of a command that sets or increments a cell."""
 
     cell: str
     number: int
     counts: bool
-    """Whether this change of a CRDT is an increment, such as HINCRBY, rather than a
-    write of a number, such as HSET."""
+    """Whether it is an increment."""
     origin: Write
     latest_us: int
-    """The latest timestamp, in microseconds, that this addition or increment may have
-    when last writer wins decides; the earliest is that of its write."""
+    """The latest timestamp that it may have; the earliest is that of its write."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ttl:
-    """
-    One change of a key's TTL in the model; ``crdt_ttl.py`` says which change holds.
-    """
+    """One change of a key's TTL; ``crdt_ttl.py`` says which change holds."""
 
     expires: int
-    """The wall-clock time in microseconds at which the key expires by this TTL change;
-    0: never."""
+    """By the wall clock, in microseconds; 0: never."""
     name: Dot | int | None = None
-    """What tells this change of a key's TTL from others in the reference model: the id
-    (dot) of the write that made it, or a plain value's timestamp."""
+    """Tells it from other changes: its write's dot, or a plain value's timestamp."""
     origin: Write | None = field(default=None, compare=False, repr=False)
 
 
 NO_TTL = Ttl(0)
-"""The TTL, in the reference model of CRDTs, of a value that has never been given
-one."""
+"""The TTL of a value that has never been given one."""
 
 
 @dataclass(slots=True, eq=False)
 class ModelVersion:
-    """
-    The model of one version of a CRDT: all additions, increments and removals it has
-    seen.
-    """
+    """One version of a CRDT: all effects and removals that it has seen."""
 
     write: Write
     latest_us: int = 0
-    """The latest timestamp, in microseconds, that the additions and increments of this
-    CRDT version may have when last writer wins decides."""
+    """The latest timestamp that its effects may have."""
     passed_us: int = 0
-    """The latest time that the wall clock of any simulated node had shown when this
-    version of a CRDT was written."""
+    """The latest time that any node's wall clock had shown when it was written."""
     is_behind: bool = True
-    """Whether the node that wrote this version of a CRDT may have had a lagging wall
-    clock: behind the latest time that any node's clock had shown (``passed_us``)."""
+    """Whether the wall clock of its node may have been behind ``passed_us``."""
     added: set[Effect] = field(default_factory=set)
     removed: set[Effect] = field(default_factory=set)
     unsure: set[Effect] = field(default_factory=set)
-    """The additions and increments that may be missing from this version of a CRDT
-    although no command has removed them, because a fault or an expiry excuses it."""
+    """The effects that may be missing without a removal, by a fault or an expiry."""
     undone: set[Effect] = field(default_factory=set)
-    """Removed additions and increments of a CRDT that may come back: a SET or DEL
-    replaced the versions that removed them, at a node that had not received those."""
+    """Removed effects that may come back: a SET or DEL replaced the versions that
+    removed them, at a node that had not received those."""
     evicted: set[Effect] = field(default_factory=set)
-    """If this version is a seal (a tombstone that loses against every write) by which a
-    node has evicted a plain value: that value."""
+    """For a seal that evicts a plain value: that value."""
     missed: set[ModelVersion] = field(default_factory=set)
-    """The versions of this CRDT that became stable (confirmed by all members) at a node
-    that lacked the version modeled here.  That node may have dropped the history that
-    is needed to merge them with it."""
+    """The versions that became stable at a node that lacked this one.  That node may
+    have dropped the history that is needed to join them with it."""
     ttls: set[Ttl] = field(default_factory=lambda: {NO_TTL})
-    """The TTLs that the model allows for this version of a CRDT; the real version must
-    have one of them."""
+    """The real version must have one of these."""
     ttls_seen: set[Ttl] = field(default_factory=set)
 
     @property
@@ -122,24 +100,17 @@ class ModelVersion:
         return self.added - self.removed
 
     def take(self, other: ModelVersion) -> None:
-        """
-        Merge into this model of a CRDT version all additions and removals that another
-        version has seen.
-        """
+        """Add all that another version has seen."""
         self.added |= other.added
         self.removed |= other.removed
         self.unsure |= other.unsure
         self.undone |= other.undone
 
     def remove(self, cell: str | None = None) -> None:
-        """
-        In this model of a CRDT version, remove the additions and increments that it has
-        certainly seen: those of one field or member, or with None, of the whole value.
-        """
+        """Remove the certainly seen effects of one cell; with None, of all."""
         self.removed |= {e for e in self.added - self.unsure if cell in (None, e.cell)}
 
     def run(self, words: Words) -> None:
-        """Apply a Redis command to this model of a CRDT version."""
         name, cell = words[0], cell_of(words)
         if name == "PEXPIRE":
             return
@@ -168,18 +139,14 @@ def evicted_for_good(known: Sequence[ModelVersion]) -> set[Effect]:
 
 
 class Bounds(NamedTuple):
-    """
-    The additions and increments that a CRDT must contain, and those that it may
-    contain.
-    """
+    """The effects that a CRDT must contain, and those that it may contain."""
 
     must: set[Effect]
     may: set[Effect]
 
     def demand(self, shown: Numbers) -> None:
         """
-        Check that each number which a real CRDT shows results from all the additions
-        and increments that it must contain, and some of those that it may contain.
+        Check that each number results from all of ``must`` and some of ``may``.
 
         :raises AssertionError: if no such choice adds up to the number.
         """
@@ -205,11 +172,7 @@ class Bounds(NamedTuple):
 
 
 def _is_sum(number: int, powers: Sequence[int]) -> bool:
-    """
-    Return whether ``number`` is the sum of some of ``powers``.  Each simulated
-    increment is another power of two, so this tells whether increments explain a
-    counter's value.
-    """
+    """Return whether ``number`` is the sum of some of these powers of two."""
     for power in sorted(powers, reverse=True):
         number -= power * (power <= number)
     return number == 0
@@ -225,42 +188,31 @@ def _spell(effects: Iterable[Effect]) -> str:
 
 
 def cell_of(words: Words) -> str:
-    """
-    Return the hash field or set member that a Redis command names; empty for a command
-    on a string or on the whole key.
-    """
+    """Return the cell that a command names; empty for a string or the whole key."""
     if words[0] in {*_WHOLE, "INCRBY", "PEXPIRE"}:
         return ""
     return words[-1 if words[0] in {"ZADD", "ZINCRBY"} else 2]
 
 
 def only_removes(words: Words) -> bool:
-    """
-    Return whether a command removes a field, a member or the value, and adds nothing.
-    """
+    """Return whether a command removes a cell or the value, and adds nothing."""
     return words[0] in _REMOVES
 
 
 def ends_whole(run: Sequence[Words]) -> bool:
-    """
-    Return whether a sequence of Redis commands on one CRDT key replaces the whole value
-    by SET or DEL, with no addition or increment after that.
-    """
+    """Return whether commands replace the whole value, with no effect after that."""
     idle = {"PEXPIRE", *_REMOVES} - _WHOLE
     names = [words[0] for words in run if words[0] not in idle]
     return bool(names) and names[-1] in _WHOLE
 
 
 def is_plain(write: Write) -> bool:
-    """
-    Return whether a write is a plain value or a delete, rather than a version of a CRDT
-    or the tombstone that compaction writes (a seal).
-    """
+    """Return whether a write is a plain value or a delete: no CRDT, and no seal."""
     return write.ts >= 0 and not merges(write.value)
 
 
 def numbers_of(value: bytes | None) -> Numbers:
-    """Decode a stored CRDT or plain value into its numbers by field or member."""
+    """Decode a stored CRDT or plain value."""
     if value is None:
         return {}
     items = msgspec.msgpack.decode(value[2:])[0] if merges(value) else {b"": value}
@@ -268,8 +220,5 @@ def numbers_of(value: bytes | None) -> Numbers:
 
 
 def number_of(text: bytes) -> int:
-    """
-    Parse the number that a simulated client has stored in a string, hash field or
-    score; empty text, as of a set member, counts as 0.
-    """
+    """Parse the number of a cell; empty text, as of a set member, counts as 0."""
     return int(text.strip(b'"') or 0)

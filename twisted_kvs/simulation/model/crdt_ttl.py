@@ -28,17 +28,12 @@ from .oracle import Write, covered, shown_of
 
 
 def plain_ttl(write: Write) -> Ttl:
-    """
-    Return the TTL of a plain value's write as the reference model of CRDTs records it.
-    Changes of one value's TTL to the same expiry compare equal (R31).
-    """
+    """Return a plain value's TTL; its renewals to one expiry compare equal (R31)."""
     return Ttl(write.expires, write.ts, write)
 
 
 def joined_siblings(siblings: Sequence[ModelVersion]) -> list[ModelVersion]:
-    """
-    Return the siblings that merge into a CRDT: all CRDT versions, and the plain winner.
-    """
+    """Return the siblings that are joined: all CRDT versions, and the plain winner."""
     won = shown_of([one.write for one in siblings if is_plain(one.write)])
     return [
         one
@@ -91,8 +86,8 @@ def _cells(sibling: ModelVersion) -> set[str]:
 
 def _is_left(sibling: ModelVersion, bounds: Bounds) -> bool:
     """
-    Return whether something of one concurrent version of a CRDT is certain to be left
-    in the merged value; only then must that version's TTL count.
+    Return whether something of a sibling is certain to be left in the join; only then
+    must its TTL count.
     """
     # Of concurrent writes of a string, only the later one is shown.
     strings = [e for e in bounds.may if not (e.cell or e.counts)]
@@ -103,20 +98,14 @@ def _is_left(sibling: ModelVersion, bounds: Bounds) -> bool:
 
 
 def _has_changed(other: ModelVersion, ttl: Ttl, holder: ModelVersion) -> bool:
-    """
-    Of two concurrent versions of a CRDT, return whether ``other`` has certainly seen
-    ``ttl``, the TTL of ``holder``, and changed it, so that ``ttl`` no longer counts.
-    """
+    """Return whether ``other`` has certainly seen and changed its sibling's TTL."""
     # Joins may have led each of two siblings to drop the TTL of the other one.
     is_mutual = any(_may_have_changed(holder, own) for own in other.ttls - {NO_TTL})
     return _has_seen(other, ttl) and ttl not in other.ttls and not is_mutual
 
 
 def _has_seen(other: ModelVersion, ttl: Ttl) -> bool:
-    """
-    Return whether the version ``other`` of a CRDT was written with knowledge of the TTL
-    change ``ttl``, or of a later change of the TTL of the same plain value.
-    """
+    """Return whether ``other`` has seen ``ttl``, or a later renewal of its value."""
     # A renewal is concurrent with its value if that comes after a lost write.
     renewed = ttl.origin
     return ttl in other.ttls_seen or (
@@ -143,18 +132,12 @@ def _length(ttl: Ttl) -> float:
 
 
 def has_expired(ttls: Iterable[Ttl], wall_us: int) -> bool:
-    """
-    Return whether a CRDT may have expired by the wall-clock time ``wall_us``, given the
-    TTLs that the reference model allows for it.
-    """
+    """Return whether a CRDT with one of these TTLs may have expired."""
     return any(0 < ttl.expires <= wall_us for ttl in ttls)
 
 
 class Before(NamedTuple):
-    """
-    What the reference model allows as the TTL and the content of a CRDT before a node
-    runs Redis commands on it; the TTL after them is derived from this.
-    """
+    """The allowed TTLs and content of a CRDT before a node runs commands on it."""
 
     ttls: set[Ttl]
     bounds: Bounds
@@ -163,10 +146,7 @@ class Before(NamedTuple):
 def ttls_after(
     run: Sequence[Words], before: Before, write: Write, wall_us: int
 ) -> set[Ttl]:
-    """
-    Return the TTLs that the reference model allows for a CRDT after the Redis commands
-    ``run``, which made the version ``write`` from the state ``before``.
-    """
+    """Return the allowed TTLs after the commands ``run``, which made ``write``."""
     ttls = before.ttls
     must, may = ({effect.cell for effect in some} for some in before.bounds)
     for words in run:

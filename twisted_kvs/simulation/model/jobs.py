@@ -1,4 +1,4 @@
-"""The record of what the producers and consumers of a simulation have sent and got."""
+"""The record of what the producers and consumers of job queues have sent and got."""
 
 from __future__ import annotations
 
@@ -10,31 +10,25 @@ from enum import Enum, auto
 from twisted_kvs.core.causality import Name
 
 QUEUE, LINE, MOVED, SCORED = "queue", "line", "moved", "scored"
-"""The keys of simulated job queues: a list with a backlog, a mostly empty list, the
-destination list of BLMOVE, and a sorted set."""
+"""The keys: a list with a backlog, a mostly empty list, the destination of BLMOVE, and
+a sorted set."""
 _JOB = re.compile(rb"<job (\d+)>")
 
 
 def job(number: int, size: int = 0) -> bytes:
-    """
-    Return the numbered element of a simulated job queue, padded to ``size`` bytes.
-    ``jobs_in`` recognizes it, also inside a stored value.
-    """
+    """Return a padded element, which ``jobs_in`` finds also inside a stored value."""
     return (b"<job %d>" % number).ljust(size, b".")
 
 
 def jobs_in(found: object) -> list[int]:
-    """
-    Return the numbers of the job queue elements in a reply or stored value.  They keep
-    their order.
-    """
+    """Return the numbers of the jobs in a reply or stored value, in their order."""
     if isinstance(found, list):
         return [number for one in found for number in jobs_in(one)]
     return [*map(int, _JOB.findall(found))] if isinstance(found, bytes) else []
 
 
 class Act(Enum):
-    """What a simulated client's Redis command or transaction does to a job queue."""
+    """What a call does to a queue."""
 
     PUSH = auto()
     POP = auto()
@@ -42,44 +36,35 @@ class Act(Enum):
     """A transaction that reads elements of a list and removes them.  Unlike a pop, it
     is not undone if its reply is lost."""
     CLEAR = auto()
-    """A command that removes elements of a list without reading them: DEL or LTRIM."""
+    """Removes elements without reading them: DEL or LTRIM."""
     FINISH = auto()
-    """The LREM with which a consumer removes a finished job from the list to which it
-    had moved the job with BLMOVE."""
+    """The LREM of a finished job from the list to which BLMOVE had moved it."""
     READ = auto()
 
 
 @dataclass(eq=False, slots=True)
 class QueueCall:
-    """
-    One Redis command or transaction of a simulated producer or consumer of a job queue,
-    with its reply.
-    """
+    """One command or transaction of a producer or consumer, with its reply."""
 
     act: Act
     key: str
     commands: list[list[bytes]] = field(repr=False)
     left: bool = True
-    """Whether this Redis command uses the left end of a job queue's list, as LPUSH and
-    LPOP do, rather than the right one."""
+    """Whether it uses the left end of the list."""
     timeout_s: float | None = None
-    """The timeout in seconds of a blocking call such as BLPOP, infinity if it waits
-    forever; None if the call does not block."""
+    """Infinity if it waits forever; None if it does not block."""
     connection: int = 0
     node: Name | None = None
     sent: float = 0.0
     ended: float = math.inf
-    """The simulated time at which this command on a job queue got its reply, or its
-    connection was closed; infinity until then."""
+    """When it got its reply, or its connection was closed."""
     answered: bool = False
-    """Whether this command on a job queue has got a reply that is no error."""
+    """Whether it has got a reply that is no error."""
     error: str = ""
     missed: bool = False
-    """Whether this command on a job queue, such as LREM, has got the reply 0: it has
-    found nothing to remove."""
+    """Whether its reply is 0, as when LREM has found nothing to remove."""
     jobs: list[int] = field(default_factory=list)
-    """The numbers of the jobs that this Redis command sends as arguments, as a push
-    does, or else of those in its reply, as for a pop."""
+    """The jobs in its arguments, as of a push, or else in its reply."""
 
     def __str__(self) -> str:
         names = " ".join([words[0].decode() for words in self.commands])

@@ -14,19 +14,16 @@ from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias
 
 LIFE_S = 10_000_000
-"""The unit of simulated TTLs in seconds: so large that no clock changes a rounded
-reply."""
+"""The unit of TTLs: so large that no clock changes a rounded reply."""
 FOREVER = -1
 QUERIES = frozenset({"GET", "TTL", "MGET", "EXISTS", "SMEMBERS"})
 STATES_MAX = 500_000
-"""The most states that the linearizability search visits; each call without a reply may
-double their number."""
+"""The most states that the search visits; each call without a reply may double them."""
 NO_SUCH_KEY = "ERR no such key"
 """The only error reply that the model of Redis gives."""
 SUMS_FROM = 1_000_000
-"""The start value of the counter that a simulated client's Lua script increments.
-Values that scripts compute or copy may be written more than once, and are kept above
-this number, apart from the unique values of other writes."""
+"""Where the script ``add`` begins to count.  Values that scripts compute or copy may be
+written more than once, so they stay above the unique values of other writes."""
 LUA = {
     "release": (
         "if redis.call('GET', KEYS[1]) == ARGV[1] then "
@@ -46,8 +43,7 @@ LUA = {
         "return redis.call('PUBLISH', ARGV[2], ARGV[1])"
     ),
 }
-"""The Lua scripts of simulated clients, by the names that calls use in place of the
-source.  The model of Redis lacks ``announce``."""
+"""By the names that calls use in place of the source.  The model lacks ``announce``."""
 
 Words: TypeAlias = tuple[str, ...]
 Value: TypeAlias = bytes | frozenset[bytes]
@@ -55,35 +51,23 @@ Value: TypeAlias = bytes | frozenset[bytes]
 
 @dataclass(slots=True)
 class RaceCall:
-    """
-    A Redis command or transaction of a simulated client, with its reply and its times.
-    """
+    """A Redis command or transaction, with its reply and its times."""
 
     commands: tuple[Words, ...]
     is_transaction: bool = False
     reply: object = None
     sent: float = math.inf
-    """When a simulated client sent this Redis command: the earliest time at which it
-    may take effect in a linearizable order.  Minus infinity for a read that may be
-    stale, infinity if the command has not run."""
+    """The earliest time at which it may take effect: minus infinity for a read that may
+    be stale, infinity if it has not run."""
     answered: float = math.inf
-    """When a simulated client got the reply to this Redis command; infinity without a
-    reply, in which case the command may or may not have run."""
+    """Infinity without a reply; then it may or may not have run."""
 
     def __str__(self) -> str:
-        """
-        Return the times, Redis commands and reply of this call as one line, for the
-        report of a failed linearizability check.
-        """
         text = "; ".join(" ".join(words) for words in self._framed())
         return f"{self.sent} to {self.answered}: {text} -> {self.reply!r}"
 
     def wire(self) -> tuple[Words, ...]:
-        """
-        Return this call as the Redis commands that a simulated client sends: with MULTI
-        and EXEC for a transaction, and the source of scripts.  The reply to the last
-        one is that of the call.
-        """
+        """Return the commands to send; the reply to the last is that of the call."""
         return tuple(
             (name, LUA[rest[0]], *rest[1:]) if name == "EVAL" else (name, *rest)
             for name, *rest in self._framed()
@@ -99,9 +83,9 @@ class RedisState(NamedTuple):
     """The state of the model of a single Redis: its keys, and what clients WATCH."""
 
     held: frozenset[tuple[str, tuple[Value, int]]] = frozenset()
-    """The data in the model of a single Redis: each key with its value and its TTL."""
+    """Each key with its value and its TTL."""
     watches: frozenset[tuple[int, str]] = frozenset()
-    """The keys that clients WATCH in the model of Redis, as pairs of client and key."""
+    """Pairs of client and key."""
     spoilt: frozenset[int] = frozenset()
     """The clients whose next EXEC fails because a watched key has changed."""
 
@@ -114,9 +98,7 @@ _STORES: dict[str, Callable[..., frozenset[bytes]]] = {
 
 
 class _Keys:
-    """
-    The keyspace of the model of Redis: runs commands, and notes which keys they change.
-    """
+    """The keyspace of the model: runs commands, and notes which keys they change."""
 
     def __init__(self, state: RedisState) -> None:
         self.held = dict(state.held)
@@ -160,10 +142,7 @@ class _Keys:
         return self._change(words, value, life)
 
     def _script(self, name: str, arguments: Sequence[str]) -> object:
-        """
-        Apply a simulated client's Lua script, given by its name in ``LUA``, to the
-        model of Redis, and return its reply.  The scripts are imitated in Python.
-        """
+        """Imitate a script of ``LUA`` in Python."""
         key = arguments[0]
         old = self.run(("GET", key))
         assert old is None or isinstance(old, bytes)
@@ -180,10 +159,7 @@ class _Keys:
         return old
 
     def _across(self, words: Words) -> object:
-        """
-        Run EXISTS, MSETNX, RENAME, RENAMENX or COPY, whose results depend on several
-        keys, on the model of Redis; return the reply.
-        """
+        """Run a command whose result depends on several keys."""
         name, *rest = words
         if name == "EXISTS":
             return sum(key in self.held for key in rest)
@@ -231,10 +207,7 @@ class _Keys:
         return members
 
     def _change(self, words: Words, value: Value | None, life: int) -> object:
-        """
-        Run GETDEL, GETEX, EXPIRE or PERSIST on the model of Redis, and return the
-        reply.  They do nothing to a missing key.
-        """
+        """Run a command that does nothing to a missing key."""
         name, key, *_ = words
         assert name in {"GETDEL", "GETEX", "EXPIRE", "PERSIST"}, f"no model of {words}"
         wanted = FOREVER if "PERSIST" in words else words[-1]
@@ -272,10 +245,7 @@ def execute(
 
 
 def _spoilt(state: RedisState, client: int) -> RedisState:
-    """
-    Return the state of the model of Redis as if a key that the client watches had
-    changed, so that its next EXEC fails; unchanged if the client watches no key.
-    """
+    """Return the state as if a key that the client watches, if any, had changed."""
     watchers = {watcher for watcher, _ in state.watches if watcher == client}
     return state._replace(spoilt=state.spoilt | watchers)
 
@@ -283,10 +253,7 @@ def _spoilt(state: RedisState, client: int) -> RedisState:
 def _moves(
     state: RedisState, calls: Mapping[int, RaceCall], *, may_abort: bool
 ) -> list[tuple[int, RedisState]]:
-    """
-    Return the possible next moves of the search for a linearizable order: each client
-    whose call may take effect next, with the state of the model after it.
-    """
+    """Return each client whose call may take effect next, with the state after it."""
     moves = []
     for client, call in calls.items():
         later, reply = execute(state, client, call)

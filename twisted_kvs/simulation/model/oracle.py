@@ -16,23 +16,21 @@ from twisted_kvs.core.values import merges
 
 @dataclass(frozen=True)
 class Write:
-    """The oracle's record of one write: dot, key, value, timestamp and causal past."""
+    """The oracle's record of one write."""
 
     actor: Actor
     counter: int
     key: str
     value: bytes | None
-    """The value that this write gives its key; None for a tombstone."""
+    """None for a tombstone."""
     ts: int
-    """The timestamp of this write in microseconds, for last writer wins; below 0 for
-    compaction's tombstone (a seal), which never wins against a value."""
+    """In microseconds; below 0 for a seal, which never wins against a value."""
     past: VersionVector = field(hash=False)
     expires: int = 0
-    """The time in microseconds at which this write's value expires, by the wall clock
-    of the node that a client reads from; 0: never."""
+    """In microseconds, by the wall clock of the node that is read; 0: never."""
     evicted: tuple[tuple[Actor, int, int], ...] = ()
-    """If this write is the tombstone that a node leaves when it evicts a key: the
-    writer (actor), counter and timestamp of each evicted write that it records."""
+    """For the tombstone of an eviction: actor, counter and timestamp of each evicted
+    write that it records."""
 
     @property
     def dot(self) -> Dot:
@@ -41,8 +39,8 @@ class Write:
     @property
     def rank(self) -> tuple[int, tuple[int, ...], str, int]:
         """
-        The sort key of this write for last writer wins: the greatest wins.  The writing
-        node's address breaks ties of timestamps, and must be IPv4.
+        The greatest wins.  The address of the write's node breaks ties of timestamps,
+        and must be IPv4.
         """
         host, port = self.actor.partition("#")[0].split(":")
         address = (*(int(part) for part in host.split(".")), int(port))
@@ -51,9 +49,8 @@ class Write:
 
 def reaped(write: Write, seals: Iterable[Write], floor: VersionVector) -> bool:
     """
-    Return whether a write may be missing from a replica because its key was deleted and
-    compacted: it is, or was replaced by, compaction's final tombstone (a seal), and
-    ``floor``, the vector of compacted history, covers that (R9).
+    Return whether a replica may lack a write because it is, or was replaced by, a seal
+    that ``floor`` covers (R9).
     """
     return any(
         (seal is write or after(seal, write))
@@ -84,9 +81,7 @@ def covered(write: Write, vector: VersionVector) -> bool:
 
 
 def shown_of(live: Sequence[Write]) -> Write | None:
-    """
-    Return the sibling that a read shows by last writer wins; None if it is a tombstone.
-    """
+    """Return the sibling that a read shows; None if it is a tombstone."""
     won = max(live, key=lambda w: (_ts_among(w, live), w.rank), default=None)
     if won is None or won.value is None:
         return None
@@ -96,9 +91,8 @@ def shown_of(live: Sequence[Write]) -> Write | None:
 
 def _ts_among(write: Write, live: Sequence[Write]) -> int:
     """
-    Return the timestamp with which a write competes against its siblings by last writer
-    wins.  The tombstone of an eviction ranks just below the latest evicted write that
-    no other sibling has replaced (R45).
+    Return the timestamp with which a write competes against its siblings.  An eviction
+    ranks just below the latest evicted write that no other sibling has replaced (R45).
     """
     stamps = [-1 if write.evicted else write.ts]
     for named in write.evicted:
@@ -125,17 +119,13 @@ def joined(*vectors: VersionVector) -> dict[Actor, int]:
 
 
 class Oracle:
-    """
-    The record of every write in a simulation, from which it derives what reads must
-    show.
-    """
+    """The record of every write, from which it derives what reads must show."""
 
     def __init__(self) -> None:
         self.writes: dict[Dot, Write] = {}
         self.by_key: dict[str, list[Write]] = {}
         self.unfinished: dict[Dot, Dot] = {}
-        """For each write of an atomic batch of several keys but the last, the id (dot)
-        of the batch's last write, with which the batch is complete."""
+        """For each write of an atomic batch but the last, the dot of the last."""
         self.renewals: set[Dot] = set()
         """Writes that change only the expiry of a value, as a client asked (R31)."""
         self.evictions: set[Dot] = set()
@@ -177,11 +167,10 @@ class Oracle:
         self, vector: VersionVector, foreign: Container[str] = ()
     ) -> None:
         """
-        Check that a version vector is causally closed: with every write, it covers the
-        causal past of that write (R3, H7).
+        Check that a vector covers the past of each write that it covers (R3, H7).
 
-        :param foreign: keys of other groups (shards).  Their versions have left with a
-            split, so a node may cover one and never hear of its past.
+        :param foreign: keys of other groups. Their versions have left with a split, so
+            a node may cover one and never hear of its past.
         :raises AssertionError: if it is not closed.
         """
         for write in self.writes.values():
@@ -195,11 +184,9 @@ class Oracle:
         self, key: str, vector: VersionVector, *, seals: bool = True
     ) -> list[Write]:
         """
-        Return the siblings (concurrent versions) that a key has if exactly the writes
-        in the version vector ``vector`` are known.
+        Return the siblings of a key if exactly the writes in ``vector`` are known.
 
-        :param seals: False: as if compaction had written none of its own tombstones
-            (seals), and no key had been evicted.
+        :param seals: False: as if there were no seals and no evictions.
         """
         known = [
             w
@@ -212,20 +199,11 @@ class Oracle:
     def winner(
         self, key: str, vector: VersionVector, *, seals: bool = True
     ) -> Write | None:
-        """
-        Return the write that a read of ``key`` shows if exactly the writes in the
-        version vector ``vector`` are known; None if the key has no value.
-
-        :param seals: False: as if compaction had written none of its own tombstones
-            (seals).
-        """
+        """Return what a read shows of ``live``; None if the key has no value."""
         return shown_of(self.live(key, vector, seals=seals))
 
     def beats(self, one: Write, other: Write) -> bool:
-        """
-        Return whether the write ``one`` may win against the concurrent write ``other``
-        of the same key, so that a read shows it.
-        """
+        """Return whether ``one`` may win against its sibling ``other``."""
         if twins(one, other):
             return _lasting(one) > _lasting(other)
         same = [write for write in self.by_key[one.key] if twins(write, one)]
@@ -242,10 +220,7 @@ class Oracle:
         return write.value is None or 0 < write.expires <= self.latest_us()
 
     def upto(self, dots: Iterable[Dot]) -> dict[Actor, int]:
-        """
-        Return the smallest version vector that covers the writes ``dots`` and their
-        causal pasts: what a client knows once it has seen them.
-        """
+        """Return the smallest vector that covers these writes and their pasts."""
         writes = [self.writes[dot] for dot in dots]
         return joined({}, *(w.past for w in writes), *(dict([w.dot]) for w in writes))
 

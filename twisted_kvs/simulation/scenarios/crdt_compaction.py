@@ -10,15 +10,11 @@ from twisted_kvs.simulation.workloads.crdt_clients import CrdtClients
 from .replication import COMPACTED_S, HEARD_S, REPORTED_S
 
 PULLED_S = 2.0
-"""Seconds that a scenario waits after it has healed a partition, so that the replicas
-fetch by gossip the writes that a proxy made while it was cut off."""
+"""The wait after a partition until the replicas have pulled a proxy's writes."""
 
 
 class CrdtScenarios:
-    """
-    Scenarios in which nodes change a CRDT while others compact it or forget its old
-    writers.
-    """
+    """Nodes change a CRDT while others compact it or forget its old writers."""
 
     def __init__(
         self, testbed: Testbed, injector: FaultInjector, crdt_clients: CrdtClients
@@ -58,10 +54,7 @@ class CrdtScenarios:
 
     @operation
     def restart_and_count(self, key: int, times: int) -> None:
-        """
-        Restart all nodes ``times`` times and add to a CRDT each time, so that it has
-        many writers.
-        """
+        """Restart all nodes and add to a CRDT, repeatedly, to give it many writers."""
         for _ in range(times):
             for node in range(len(self._testbed.names)):
                 self._injector.restart(node)
@@ -72,9 +65,8 @@ class CrdtScenarios:
     @operation
     def fold_in_partition(self, node: int, key: int) -> None:
         """
-        Scenario: one side of a partition compacts a CRDT by merging the entries of its
-        old writers (ended processes) into one, while the other side restarts and adds
-        to it.
+        One side of a partition folds the old writers of a CRDT into one, while the
+        other side restarts and adds to it.
         """
         self.restart_and_count(key, 2)
         self._cut_off(node)
@@ -132,9 +124,8 @@ class CrdtScenarios:
     @operation
     def empty_with_dead_member(self, node: int, other: int) -> None:
         """
-        Scenario: each side of a partition removes one of a set's two elements, after a
-        dead node was removed from the cluster.  That node may return, so compaction
-        must keep the set's record of the two removals.
+        Each side of a partition removes one of a set's two elements, after a dead node
+        was removed.  That node may return, so compaction must keep both removals.
         """
         last = len(self._testbed.names) - 1
         self._injector.kill(last)
@@ -144,10 +135,7 @@ class CrdtScenarios:
 
     @operation
     def change_in_old_backup(self, node: int, key: int) -> None:
-        """
-        A node is restored from an old backup, and changes a CRDT that was deleted
-        since.
-        """
+        """A node starts from an old backup, and changes a CRDT deleted since."""
         self._crdt_clients.add(node, key)
         self._advance(HEARD_S)
         self._injector.backup(node)

@@ -34,14 +34,12 @@ class EvictionScenarios:
 
     @operation
     def evict(self, node: int, key: int) -> None:
-        """
-        Make a simulated node evict one key that is not a CRDT, as if it were full.
-        """
+        """A node evicts one plain key, as if it were full."""
         self._evict(node, self._clients.key(key))
 
     @operation
     def evict_crdts(self, node: int) -> None:
-        """Make a simulated node evict all CRDT keys, as if it were full."""
+        """A node evicts all CRDTs, as if it were full."""
         for key in KEYS:
             self._evict(node, key)
 

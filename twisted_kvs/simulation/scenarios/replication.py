@@ -21,40 +21,34 @@ from twisted_kvs.simulation.violation import Violation, checking
 from twisted_kvs.simulation.workloads.clients import Clients
 
 HEARD_S = 0.3
-"""Seconds a scenario waits for a write to be acknowledged and reach connected nodes."""
+"""The wait for a write to be acknowledged and reach connected nodes."""
 READ_MS = 60
-"""Milliseconds that a scenario waits for the answer to a read."""
+"""The wait for the answer to a read."""
 SLOW_MS = 250
 SLOW_DISK_MS = 900
 FROZEN_MS = 2000
 SUCCEEDED_S = 2.0
-"""Seconds that a scenario waits until a new replica has asked all other nodes for their
-writes, even over slow links."""
+"""The wait until a new replica has asked all other nodes, even over slow links."""
 REPLACED_S = 5.0
-"""Seconds a scenario waits for unreachable replicas to be believed dead and
-replaced."""
+"""The wait for unreachable replicas to be believed dead and replaced."""
 REPORTED_S = 3.0
-"""Seconds that a scenario waits until all members have reported their writes to every
-node that they can reach."""
+"""The wait until all members have reported to every node that they can reach."""
 COMPACTED_S = 6.0
-"""Seconds that a scenario waits for the nodes to compact a delete's tombstone."""
+"""The wait for a tombstone to be compacted."""
 COPIED_PARTS = 6
 """How often the snapshots are closed while a node copies all data from its peers."""
 WHOLE = 2
-"""The index of the simulated change feed reader that gets all keys in large pages."""
+"""The reader of the feed that gets all keys in large pages."""
 PAGES = 3
-"""The number of pages that a scenario lets a change feed reader fetch to catch up."""
+"""The number of pages that it gets to catch up."""
 
 
 class Scenarios:
-    """
-    Scenarios that test the replication rules with faults and requests in a fixed order.
-    """
+    """Faults and requests in a fixed order."""
 
     def __init__(
         self, testbed: Testbed, clients: Clients, injector: FaultInjector
     ) -> None:
-        """Bind the scenarios to a simulated cluster, its clients and its faults."""
         self.testbed = testbed
         self.clients = clients
         self.injector = injector
@@ -77,10 +71,11 @@ class Scenarios:
     @operation
     def remove_each_other(self, alone: int, dead: int) -> None:
         """
-        Scenario: each side of a partition removes the other's nodes from the view, and
-        then a dead node.  After the partition, some running node must still be a
-        member.  That need not hold if one side lacks an earlier view change: the sides
-        then number their changes differently (R16).
+        Each side of a partition removes the other's nodes, and then a dead node.
+
+        Afterwards some running node must still be a member. That need not hold if one
+        side lacks an earlier view change: the sides then number their changes
+        differently (R16).
         """
         views = {node.members.view for node in self.cluster.nodes.values()}
         if len(self.names) < 3 or len(views) > 1:
@@ -131,7 +126,7 @@ class Scenarios:
 
     @operation
     def lose_only_copy(self, target: int, key: int, found: bool = False) -> None:
-        """Scenario: the only disk with a write is lost; ``found`` restores it (R28)."""
+        """The only disk with a write is lost; ``found`` restores it (R28)."""
         self.injector.partition(1 << target % len(self.names))
         self.clients.put(0, target, key)
         self.cluster.advance(1.0)
@@ -148,8 +143,8 @@ class Scenarios:
     @operation
     def give_up_on_both_sides(self, alone: int, key: int) -> None:
         """
-        Scenario: the sides of a partition remove each other from the view, and declare
-        writes lost that only the other side has, such as a delete (R28).
+        The sides of a partition remove each other, and give up writes that only the
+        other side has, such as a delete (R28).
         """
         self.clients.put(1, alone + 1, key)
         self.cluster.advance(HEARD_S)
@@ -194,9 +189,7 @@ class Scenarios:
 
     @operation
     def isolate_proxies(self, key: int) -> None:
-        """
-        Scenario: clients read at proxies that are cut off from all replicas (R15).
-        """
+        """Clients read at proxies that are cut off from all replicas (R15)."""
         proxies = [n for n in self.names if self._is_running_proxy(n)]
         at = self._least_replica()
         if len(proxies) < 2 or at is None:
@@ -265,7 +258,7 @@ class Scenarios:
     @operation
     def remove_all_replicas(self, at: int, key: int) -> None:
         """
-        Scenario: all replicas are removed from the view in turn, while they run.
+        All replicas are removed in turn, while they run.
 
         The nodes that replace them must not serve before they have what all old
         replicas had (R15).
@@ -315,10 +308,7 @@ class Scenarios:
 
     @operation
     def pull_from_twins(self, node: int, other: int) -> None:
-        """
-        Scenario: two processes with the same node name accept writes, and a node that
-        was cut off from them then fetches these writes by gossip.
-        """
+        """Twins accept writes, which a node that was cut off from them then pulls."""
         self.injector.twin(node, True)
         self.injector.cut(node, other if self.at(node) != self.at(other) else node + 1)
         for client in range(6):
@@ -360,9 +350,8 @@ class Scenarios:
     @operation
     def hear_of_missing_write(self, node: int, key: int) -> None:
         """
-        Scenario: a replica is about to compact a tombstone when a client's causal
-        payload names a write of that key which the replica cannot fetch: the client has
-        made it at a node that is cut off (H18).
+        A replica is about to compact a tombstone when a payload names a write of that
+        key which it cannot fetch: the client has made it at a cut-off node (H18).
         """
         name, at = self.at(node), self._least_replica(but=self.at(node))
         if at is None or name not in self.cluster.nodes:
@@ -411,9 +400,9 @@ class Scenarios:
     @operation
     def write_at_isolated_proxy(self, node: int, key: int) -> None:
         """
-        Scenario: at a cut-off proxy, a client finds no value for a key that the
-        replicas have, and writes one.  Just before, a client whose causal payload
-        covers the replicas' value has written another key at that proxy (R13).
+        At a cut-off proxy, a client finds no value for a key that the replicas have,
+        and writes one.  Just before, a client whose payload covers the replicas' value
+        has written another key at that proxy (R13).
         """
         index, at = self._proxy(node), self._least_replica()
         if index is None or at is None:
@@ -432,9 +421,8 @@ class Scenarios:
     @operation
     def drop_writes_at_proxy(self, node: int, key: int) -> None:
         """
-        Scenario: a proxy stores writes while it is cut off, and discards its copies
-        once all replicas but one have fetched them.  That replica is unreachable
-        meanwhile, and returns afterwards (R12).
+        A cut-off proxy stores writes, and drops them once all replicas but one have
+        fetched them.  That replica is unreachable meanwhile, and then returns (R12).
         """
         proxies = [n for n in self.names if self._is_running_proxy(n)]
         at = self._least_replica()
@@ -459,11 +447,11 @@ class Scenarios:
     @operation
     def seal_without_loser(self, node: int, key: int) -> None:
         """
-        Scenario: a tombstone is compacted without the older, concurrent write of a node
-        that was removed long before.  That node returns, and its write is shown (R9).
+        A tombstone is compacted without the older, concurrent write of a node that was
+        removed long before.  That node returns, and its write is shown (R9).
 
-        A change feed reader had received the write and the delete from that node, and
-        is disconnected until the tombstone is gone (R26).
+        A reader of the feed had received the write and the delete from that node, and
+        is away until the tombstone is gone (R26).
         """
         at = self._delete_without(node, key)
         sealer = None if at is None else self.cluster.nodes.get(self.at(at))
@@ -483,9 +471,9 @@ class Scenarios:
     @operation
     def remove_during_write(self, node: int, key: int) -> None:
         """
-        Scenario: a node is removed from the view before its last write has reached the
-        others, which have deleted that key later.  When the write arrives, the key must
-        stay deleted (R12).
+        A node is removed before its last write has reached the others, which have
+        deleted that key later.  When the write arrives, the key must stay deleted
+        (R12).
         """
         at = self._delete_without(node, key)
         if at is None:
@@ -513,8 +501,7 @@ class Scenarios:
 
     def _delete_without(self, node: int, key: int) -> int | None:
         """
-        Set up a conflict for a scenario: ``node`` writes a key while all that it sends
-        is lost; then a replica deletes the key without knowing of that write.
+        ``node`` writes a key while all that it sends is lost; a replica deletes it.
 
         :returns: the index of that replica; None if there is none or ``node`` is down.
         """
@@ -549,19 +536,14 @@ class Scenarios:
         self.cluster.advance(HEARD_S)
 
     def _leave(self, at: int) -> None:
-        """
-        Let a reader of the change feed receive what a node has, and then fall behind.
-        """
+        """Let a reader of the feed receive what a node has, and then fall behind."""
         for _ in range(PAGES):
             self.clients.watch(WHOLE, at, False)
             self.clients.readers.read()
 
     @property
     def _forgets_s(self) -> float:
-        """
-        Seconds until compaction has replaced the tombstone of a delete, which all
-        members have confirmed, by its final one (a seal).
-        """
+        """The time until a stable tombstone is sealed."""
         return 2 * self.cluster.settings.compact_interval_s
 
     def _proxy(self, node: int) -> int | None:
@@ -573,10 +555,7 @@ class Scenarios:
         return name in self.cluster.nodes and self.testbed.is_proxy(name)
 
     def _least_replica(self, *, but: Name | None = None) -> int | None:
-        """
-        Return the replica that compacts deletes (lowest name), or would without
-        ``but``.
-        """
+        """Return the replica that compacts deletes, or would without ``but``."""
         nodes = self.cluster.nodes.values()
         replicas = [n.me for n in nodes if n.members.is_replica and n.me != but]
         if not replicas:

@@ -10,15 +10,11 @@ from .replication import COMPACTED_S, REPORTED_S
 
 
 class ReturnScenarios:
-    """
-    The scenario in which a removed node returns with a write that was deleted
-    elsewhere.
-    """
+    """A removed node returns with a write that was deleted elsewhere."""
 
     def __init__(
         self, testbed: Testbed, clients: Clients, injector: FaultInjector
     ) -> None:
-        """Bind the scenario to a simulated cluster, its clients and its faults."""
         self.cluster, self.names = testbed.cluster, testbed.names
         self.clients = clients
         self.injector = injector
@@ -26,9 +22,8 @@ class ReturnScenarios:
     @operation
     def return_deleted_write(self, node: int, key: int) -> None:
         """
-        Scenario: a client writes a value at a node that is cut off, and deletes it at
-        another.  The first node is removed from the view, and returns with the value
-        after the others have declared that write lost (H27).
+        A client writes a value at a cut-off node, and deletes it at another.  The first
+        node is removed, and returns after the others have given that write up (H27).
         """
         clients, injector, settings = self.clients, self.injector, self.cluster.settings
         injector.partition(1 << node % len(self.names))

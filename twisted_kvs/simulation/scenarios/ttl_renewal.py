@@ -7,8 +7,7 @@ from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.redis_races import RedisRaces
 
 FORGOTTEN_S = 12.0
-"""Seconds that a scenario waits so that a healthy cluster compacts the tombstone of a
-delete."""
+"""The wait for a healthy cluster to compact a tombstone."""
 
 
 class RenewalScenarios:
@@ -50,10 +49,7 @@ class RenewalScenarios:
         ask(node, "EXPIRE key life", key)
 
     def _carry(self, node: int, other: int) -> None:
-        """
-        Copy the causal session of the Redis clients at ``node`` to those at ``other``,
-        with ``KVS.SESSION``.
-        """
+        """Take the Redis session from ``node`` to ``other``, with ``KVS.SESSION``."""
         session = self._redis_races.ask(node, "KVS.SESSION", 0)
         if isinstance(session, bytes):
             self._redis_races.ask(other, f"KVS.SESSION {session.decode()}", 0)

@@ -1,1 +1,1 @@
-"""Simulated clients: of HTTP, of Redis, of pub/sub and of the change feed."""
+"""Clients: of HTTP, of Redis, of pub/sub and of the change feed."""

@@ -1,6 +1,5 @@
 """
-The HTTP clients of a simulated cluster: they change nodes, keep their causal payload,
-and retry.
+HTTP clients: they change nodes, keep their payload, and retry.
 
 The ``Monitor`` checks every answer.
 """
@@ -45,24 +44,16 @@ PATIENCE_S = 1.5
 
 
 class Clients:
-    """
-    The simulated HTTP clients: each operation sends requests, and has the answers
-    checked.
-    """
+    """The operations of HTTP clients."""
 
     def __init__(self, testbed: Testbed, *, keys: int, clients: int) -> None:
-        """
-        Set up ``clients`` simulated HTTP clients with empty sessions, and the names of
-        the ``keys`` keys that they use.
-        """
         self.testbed = testbed
         self.cluster, self.names, self.at = testbed.cluster, testbed.names, testbed.at
         self.events, self.monitor = testbed.events, testbed.monitor
         self.keys = [f"k{i}" for i in range(keys)]
         self.sessions = [Session() for _ in range(clients)]
         self.observe: Callable[[str], None] | None = None
-        """If set, receives the simulation's trace: a line of text for each operation,
-        and for the requests and answers of clients."""
+        """Receives a line of the trace for each operation, request and answer."""
         self.converged_at = -math.inf
         """When the cluster was last seen to have converged, after all faults."""
         self.readers = Readers(testbed, self._tell)
@@ -70,10 +61,7 @@ class Clients:
         self._ids = 0
 
     def may_be_stale(self, since: float) -> Cause | None:
-        """
-        Return the fault that allows a stale answer to a request sent at ``since``, or
-        None.
-        """
+        """Return the excuse, if any, for a stale answer to a request sent then."""
         since = max(since - CONVERGE_S, math.nextafter(self.converged_at, math.inf))
         return self.testbed.timeline.find(STALE, since=since)
 
@@ -110,10 +98,7 @@ class Clients:
 
     @operation
     def list(self, client: int, node: int, key: int) -> None:
-        """
-        A simulated HTTP client lists the keys: all of them if ``key`` is 0, else those
-        that sort after that key.
-        """
+        """A client lists the keys: all if ``key`` is 0, else those after that key."""
         selection = Selection(after=self.key(key) if key else "")
         self._ask(
             client,
@@ -135,10 +120,7 @@ class Clients:
 
     @operation
     def repeat(self, client: int, node: int) -> None:
-        """
-        A simulated HTTP client sends an earlier write again with the same request id,
-        to test that retries are idempotent (R22).
-        """
+        """A client sends an earlier write again with the same request id (R22)."""
         at = self._serving(self.at(node))
         able = [s for s in self.sessions if s.repeatable and s.asking is None]
         if able and at is not None:
@@ -148,9 +130,7 @@ class Clients:
 
     @operation
     def delete_and_compact(self, client: int, key: int) -> None:
-        """
-        A client reads and deletes a key; the nodes get time to compact the tombstone.
-        """
+        """A client reads and deletes a key; the nodes get time to compact that."""
         self.get(client, client, key)
         self.advance(60)
         self.delete(client, client, key)
@@ -158,10 +138,7 @@ class Clients:
 
     @operation
     def batch(self, client: int, node: int, key: int) -> None:
-        """
-        A client writes all keys in one atomic batch, which sometimes deletes one of
-        them.
-        """
+        """A client writes all keys in one atomic batch, and sometimes deletes one."""
         names = [*self.keys, SPARE_KEYS[0]]
         writes = []
         for at, name in enumerate(names):
@@ -173,11 +150,7 @@ class Clients:
 
     @operation
     def import_siblings(self, client: int, node: int, key: int) -> None:
-        """
-        A simulated HTTP client writes all keys in one batch, as the import of a backup
-        does; one key comes with concurrent versions (siblings) that reads do not show
-        (R21).
-        """
+        """A client imports all keys in one batch, one with hidden siblings (R21)."""
         name, writes = self.key(key), []
         for one in self.keys:
             self.serial += 1
@@ -190,9 +163,7 @@ class Clients:
 
     @operation
     def use_any_group(self, client: int, node: int, draw: int) -> None:
-        """
-        A client reads, writes or deletes a key that a split may move to another group.
-        """
+        """A client uses a key that a split may move to another group."""
         rng = Random(draw)
         self.serial += 1
         key = rng.choice(("k1", "k2", *SPARE_KEYS[:2]))
@@ -204,9 +175,7 @@ class Clients:
 
     @operation
     def compare_and_set(self, client: int, node: int, key: int) -> None:
-        """
-        A client writes a key on the condition that it still has the ETag last read.
-        """
+        """A client writes a key if it still has the ETag last read."""
         session, name = self.sessions[client % len(self.sessions)], self.key(key)
         etag = session.etags.get(name)
         self.serial += 1
@@ -215,10 +184,7 @@ class Clients:
 
     @operation
     def race_compare_and_set(self, client: int, key: int) -> None:
-        """
-        Clients at all nodes send conditional writes of one key at once, with the same
-        ETag.
-        """
+        """Clients at all nodes write one key at once, if it has the same ETag."""
         node = self._serving(self.at(0))
         if node is None:
             return
@@ -251,10 +217,7 @@ class Clients:
 
     @operation
     def write_in_one_turn(self, client: int, node: int, draw: int) -> None:
-        """
-        All clients write at one node in one reactor turn, with random kinds of writes
-        (R3).
-        """
+        """All clients make random writes at one node in one reactor turn (R3)."""
         rng, names = Random(draw), [*self.keys, *SPARE_KEYS]
         if draw % 2:
             # In a partition, their payloads then name different missing writes.
@@ -285,10 +248,7 @@ class Clients:
             self.get(client, node + offset, key)
 
     def finish(self) -> None:
-        """
-        Let virtual time pass until each simulated HTTP client has its answer, for at
-        most ``ROAM_STEPS_MAX`` steps per client.
-        """
+        """Wait for the answer of each client, at most ``ROAM_STEPS_MAX`` steps each."""
         for session in self.sessions:
             self.until_answered(session)
 
@@ -300,37 +260,28 @@ class Clients:
 
     @operation
     def write_at_all_nodes(self, key: int) -> None:
-        """
-        Clients with new sessions write one key at every node, to make concurrent
-        versions.
-        """
+        """Clients with new sessions write one key at every node, to make siblings."""
         for index in range(len(self.names)):
             self.forget(index)
             self.put(index, index, key)
 
     @operation
     def forget(self, client: int) -> None:
-        """Replace a client's session with a new one that has no causal payload."""
+        """A client begins a new session."""
         index = client % len(self.sessions)
         if self.sessions[index].asking is None:
             self.sessions[index] = Session()
 
     @operation
     def watch(self, reader: int, node: int, waits: bool) -> None:
-        """
-        A simulated reader of the change feed disconnects, and resumes from its
-        checkpoint at ``node`` if that node runs.
-        """
+        """A reader of the feed disconnects, and resumes at ``node`` if that runs."""
         self.readers.move(reader, self._serving(self.at(node)), waits=waits)
 
     def key(self, number: int) -> str:
         return self.keys[number % len(self.keys)]
 
     def narrow(self, foreign: Container[str]) -> None:
-        """
-        After the cluster was split into groups (shards), make the clients stop using
-        the keys outside the simulated group; only ``use_any_group`` still uses them.
-        """
+        """Stop using the keys of other groups, except in ``use_any_group``."""
         self.keys[:] = [key for key in self.keys if key not in foreign]
 
     def _ask(
@@ -356,10 +307,7 @@ class Clients:
             self._send(session, process.node, operation, writes, options)
 
     def _serving(self, at: Name) -> Node | None:
-        """
-        Return the node that gets a client's request to the address ``at``: a random one
-        if two processes run under that address, None if none does.
-        """
+        """Return the node that gets a request: one of twins at random; None if down."""
         nodes = [self.cluster.nodes[at]] if at in self.cluster.nodes else []
         if at in self.cluster.twins:
             nodes.append(self.cluster.twins[at].node)
@@ -476,9 +424,7 @@ class Clients:
                 return
 
     def lost_with(self, process: Process) -> None:
-        """
-        Let the clients that wait for a dead process give up, or retry at another node.
-        """
+        """Let the clients that wait for a dead process give up, or retry elsewhere."""
         for session in self.sessions:
             asking = session.asking
             if asking is not None and asking.node is process.node:
@@ -489,17 +435,12 @@ class Clients:
                     self.try_again(asking)
 
     def is_asked(self, process: Process) -> bool:
-        """
-        Return whether a simulated HTTP client waits for an answer of this process.
-        """
+        """Return whether a client waits for an answer of this process."""
         asked = [s.asking for s in self.sessions if s.asking is not None]
         return any(asking.node is process.node for asking in asked)
 
     def resumed(self, process: Process, paused_s: float) -> None:
-        """
-        After a node's process was suspended for ``paused_s``, extend the time limits of
-        the HTTP requests that wait for it by that much.
-        """
+        """Extend the time limits of the requests that wait for a resumed process."""
         for session in self.sessions:
             if session.asking is not None and session.asking.node is process.node:
                 session.asking.since += paused_s

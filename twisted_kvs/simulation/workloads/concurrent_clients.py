@@ -1,4 +1,4 @@
-"""Simulated Redis clients that send pipelines concurrently, until all are answered."""
+"""Redis clients that send pipelines concurrently, until all are answered."""
 
 from __future__ import annotations
 
@@ -24,8 +24,7 @@ from .redis_races import RedisRaces
 LIMIT_S = 2 * BUSY_S
 """Seconds within which all calls of one set of concurrent clients must end."""
 _HARMLESS = frozenset({"GET", "PUBLISH", "READONLY"})
-"""The Redis commands that need neither a disk nor the primary, so that every running
-member must serve them."""
+"""The commands that need neither a disk nor the primary."""
 
 
 class _RacingClient(NamedTuple):
@@ -48,10 +47,8 @@ class ConcurrentClients:
         tick: Callable[[], int] | None = None,
     ) -> None:
         """
-        Start an empty set of concurrent simulated Redis clients.
-
-        :param tick: a counter that stamps when each call is sent and answered; None: a
-            new one, so these calls are not ordered against those of other clients.
+        :param tick: stamps when each call is sent and answered; None: a new counter, so
+            these calls are not ordered against those of other clients.
         """
         self._testbed, self._redis_races = testbed, redis_races
         self._tick = tick or count().__next__
@@ -62,20 +59,14 @@ class ConcurrentClients:
         why EXEC will be aborted."""
 
     def awake(self) -> list[Process]:
-        """
-        Return the processes that run and are not suspended.  Leave out second processes
-        that run under the name of another node.
-        """
+        """Return the processes that run and are not suspended, without twins."""
         processes = map(self._testbed.main, self._testbed.names)
         return [one for one in processes if one is not None and one.paused_at is None]
 
     def add(
         self, process: Process, pipelines: Iterable[Sequence[RaceCall]]
     ) -> RacingClient:
-        """
-        Connect a simulated Redis client that will send ``pipelines`` to a node's
-        process.  More pipelines may be appended to the returned client during ``run``.
-        """
+        """Connect a client; more pipelines may be appended to it during ``run``."""
         racer = RacingClient(pipelines, self._tick)
         self._clients.append(
             _RacingClient(process, self._redis_races.line(process), racer)
@@ -84,10 +75,9 @@ class ConcurrentClients:
 
     def run(self, look: Callable[[], None], *, least_s: float = 0.0) -> None:
         """
-        Let virtual time pass until the Redis clients have sent all their pipelines and
-        got the replies; then disconnect them.
+        Let time pass until all pipelines are answered; then disconnect the clients.
 
-        :param look: called after every step of time, before the clients send.
+        :param look: called after every step, before the clients send.
         :param least_s: the clients stay at least this long.
         """
         cluster = self._testbed.cluster
@@ -118,10 +108,7 @@ class ConcurrentClients:
             self._testbed.monitor.note()
 
     def _receive(self, one: _RacingClient) -> bool:
-        """
-        Receive the new replies of a simulated Redis client, and check that any error is
-        allowed; return whether the client is still connected.
-        """
+        """Receive and check new replies; return whether the client is connected."""
         for reply in one.line.received():
             call = one.racer.receive(reply)
             if call is None and isinstance(reply, RefusedCommand):

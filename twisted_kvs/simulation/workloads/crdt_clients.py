@@ -1,6 +1,5 @@
 """
-Simulated clients of CRDTs (counters, hashes, sets, sorted sets); faults hit their
-commands in flight.
+Clients of counters, hashes, sets and sorted sets; faults hit their commands in flight.
 
 ``checks/crdts.py`` judges what nodes make of the commands.  These clients check the
 rest:
@@ -64,8 +63,7 @@ FORMS = {
     SET: (*["SADD key name"] * 3, *["SREM key name"] * 2),
     ZSET: (*["ZINCRBY key power name"] * 3, "ZADD key number name", "ZREM key name"),
 }
-"""The templates of the write commands for each CRDT key; the first one adds
-something."""
+"""The writes of each CRDT; the first one adds something."""
 _READS = {
     COUNTER: "GET key",
     HASH: "HGETALL key",
@@ -81,29 +79,24 @@ class _Connection:
     process: Process
     line: SimulatedRedisClient
     awaited: deque[tuple[Words, Sequence[Words]]] = field(default_factory=deque)
-    """The commands of this client that have no reply yet, each with the commands that
-    run when it does: itself, none within MULTI, or the whole transaction for EXEC."""
+    """The commands without a reply, each with the commands that run when it does:
+    itself, none within MULTI, or the whole transaction for EXEC."""
     since: float = 0.0
     pauses: int = 0
-    """How often the node's process had been suspended when this simulated Redis client
-    sent its commands.  If that number changes, the client stops waiting for replies."""
+    """The pauses of its process when it sent; after another one it stops waiting."""
     reply: object = None
     began: float = 0.0
     needs: Requires = Requires.NOTHING
-    """What the client's unanswered commands need, such as a working disk; this decides
-    which errors they may get.  Their needs are combined, because they may run as one
-    request."""
+    """Of all unanswered commands together, because they may run as one request."""
 
 
 class CrdtClients:
-    """The simulated Redis and HTTP clients that change CRDTs, and check the replies."""
+    """Redis and HTTP clients that change CRDTs, and check the replies."""
 
     def __init__(
         self, testbed: Testbed, clients: Clients, redis_races: RedisRaces
     ) -> None:
-        """
-        Use as many CRDT keys as ``clients`` has plain keys; the seed picks their types.
-        """
+        """Use as many CRDTs as ``clients`` has keys; the seed picks their types."""
         self._testbed, self._clients, self._redis_races = testbed, clients, redis_races
         self._cluster, self._monitor = testbed.cluster, testbed.monitor
         self.keys = Random(testbed.seed).sample(KEYS, len(clients.keys[: len(KEYS)]))
@@ -113,15 +106,12 @@ class CrdtClients:
         self._replies: dict[Words, object] = {}
         """The reply to each increment that was sent; None while it has none."""
         self._token = ""
-        """The causal payload (``KVS.SESSION``) that a client last took from one node to
-        another; HTTP writes of CRDT keys send it, too."""
+        """The payload that a client last took to another node; HTTP writes send it,
+        too."""
 
     @operation
     def change_crdt(self, node: int, draw: int) -> None:
-        """
-        A client sends CRDT changes as a command, pipeline or transaction, and does not
-        wait.
-        """
+        """A client sends a command, pipeline or transaction, and does not wait."""
         rng = Random(f"{node} {draw}")
         commands = []
         for key in rng.choices(self.keys, k=rng.choice((1, 1, 2, 3))):
@@ -197,14 +187,12 @@ class CrdtClients:
         return connection and connection.reply
 
     def finish(self) -> None:
-        """Let virtual time pass until no Redis client of CRDTs waits for a reply."""
+        """Let time pass until no client waits for a reply."""
         if self._busy:
             self._cluster.advance(2 * BUSY_S, until=lambda: not self._busy)
 
     def _fill(self, form: str, key: str, rng: Random | None = None) -> Words:
-        """
-        Return a command made from a template, with numbers that no other command has.
-        """
+        """Fill in a form, with numbers that no other command has."""
         self._clients.serial += 1
         name = rng.choice("xxy") if rng else form.partition("key ")[2].strip("power ")
         words = {"key": key, "name": name, "number": self._clients.serial * WRITTEN}
@@ -265,15 +253,12 @@ class CrdtClients:
         return Requires.CRDT | Requires.RENEWAL if renews(words) else Requires.CRDT
 
     def look(self) -> None:
-        """Receive and check the replies that have come in this simulation step."""
+        """Receive and check the replies that have come in this step."""
         if self._busy:
             self._busy = [one for one in self._busy if self._receive(one)]
 
     def _receive(self, one: _Connection) -> bool:
-        """
-        Receive the new replies of a simulated CRDT client, and check that none is late
-        or a forbidden error; return whether the client waits for more.
-        """
+        """Receive and check new replies; return whether the client waits for more."""
         process, now = one.process, self._cluster.clock.seconds()
         # A pause may have passed without a step.
         has_paused = self._testbed.pauses.get(process.boot_id, 0) != one.pauses
@@ -336,11 +321,7 @@ class CrdtClients:
         return keys
 
     def _check_count(self, words: Words, reply: object) -> None:
-        """
-        Check how often an increment of a CRDT took effect: once if it was acknowledged,
-        at most once after ``UNKNOWN`` or no reply, never after another error.
-        A request that the network has duplicated may count once more.
-        """
+        """Check how often an increment took effect; a duplicate may count again."""
         monitor, known = self._monitor, self._testbed.known()
         made = monitor.merges.executions.get(words, [])
         kept = [w.dot for _, w in made if known.get(w.actor, 0) >= w.counter]
@@ -360,8 +341,8 @@ class CrdtClients:
 
     def _check_shown(self, key: str) -> None:
         """
-        Check that a read of a CRDT key at every node returns what one replica stores,
-        and that this replica's list of keys has the key exactly if it has a value.
+        Check that every node reads what one replica stores, and that this replica lists
+        the key exactly if it has a value.
         """
         nodes = [self._cluster.nodes[name] for name in self._testbed.names]
         antichains = next(n for n in nodes if n.members.is_replica).replica.antichains
@@ -378,11 +359,7 @@ class CrdtClients:
 
 
 def _numbers(key: str, reply: object) -> Numbers:
-    """
-    Parse the Redis reply to a read of a CRDT into the form of the simulator's model:
-    the number of each hash field or sorted set member, 0 for each set member, or a
-    counter's value under the name "".
-    """
+    """Parse the reply to a read of a CRDT."""
     if isinstance(reply, bytes):
         return {"": number_of(reply)}
     assert isinstance(reply, list | None), f"{key}: {reply!r}"

@@ -1,12 +1,11 @@
 """
-Simulated readers of the change feed: they follow a node, disconnect, and resume at
-another one (R26).
+Readers of the change feed: they follow a node, leave, and resume at another (R26).
 
 Each keeps a copy of the keys and its last checkpoint, and receives a page after every
 operation of a history.  It is away while its node is dead, suspended or not serving.
 
 Each time that a reader moves, another one with the same copy stays away.  At the end of
-a run, all of them continue at every replica.
+a history, all of them continue at every replica.
 
 After a split a reader goes on with the keys of its group, so it needs their graves.
 
@@ -40,9 +39,7 @@ PAGES_MAX = 1000
 
 @dataclass(slots=True)
 class Reader:
-    """
-    A reader of the change feed: its copy of the keys, its checkpoint and its page size.
-    """
+    """A reader's copy of the keys, its checkpoint and its page size."""
 
     number: int
     prefix: str = ""
@@ -51,28 +48,20 @@ class Reader:
     copy: dict[str, bytes | None] = field(default_factory=dict)
     checkpoint: Checkpoint | None = None
     groups: int = 1
-    """The number of groups (shards) at the node where this change feed reader last
-    resumed.  Its checkpoint is not valid at a node with fewer groups."""
+    """Those of the node where it last resumed; its checkpoint is not valid with
+    fewer."""
     node: Node | None = None
     """The node whose feed the reader follows; None while it is disconnected."""
     feed: Feed = field(default_factory=lambda: Feed(""))
-    """The cursor with which this reader pages through its node's change feed."""
     waits: bool = True
-    """Whether this change feed reader gets no page until its node has all writes that
-    the reader may have received before."""
+    """Whether it gets no page until its node has all that it may have received."""
 
 
 class Readers:
-    """
-    The readers of a simulated cluster's change feed, and the checks of what they get.
-    """
+    """Three readers, and the checks of what they get."""
 
     def __init__(self, testbed: Testbed, tell: Callable[[str], None]) -> None:
-        """
-        Create three simulated change feed readers that have received nothing.
-
-        :param tell: called with a line for the trace whenever a reader gets a page.
-        """
+        """:param tell: called with a line of the trace for each page."""
         self._cluster, self._oracle = testbed.cluster, testbed.monitor.oracle
         self._events, self._verdicts = testbed.events, testbed.verdicts
         self._timeline = testbed.timeline
@@ -87,7 +76,7 @@ class Readers:
 
     def move(self, number: int, node: Node | None, *, waits: bool) -> None:
         """
-        Let a reader of the change feed resume at another node.
+        Let a reader resume at another node.
 
         :param node: None: the reader disconnects.
         :param waits: False: the reader gets pages even if the node lacks writes.
@@ -116,9 +105,7 @@ class Readers:
         )
 
     def read(self) -> None:
-        """
-        Give one page of the feed to every reader whose node is running and serves.
-        """
+        """Give one page to every reader whose node runs and serves."""
         for reader in self._readers:
             if reader.node is None:
                 continue
@@ -129,10 +116,7 @@ class Readers:
                 self._read(reader, reader.node)
 
     def read_all(self) -> None:
-        """
-        Let a copy of each change feed reader resume from its checkpoint at every
-        serving replica, and check that it catches up there.
-        """
+        """Check that a copy of each reader catches up at every serving replica."""
         nodes = [node for node in self._cluster.nodes.values() if serves(node)]
         for kept in (*self._readers, *self._away):
             for node in nodes:
@@ -144,9 +128,7 @@ class Readers:
                     )
 
     def _read(self, reader: Reader, node: Node) -> bool:
-        """
-        Read and check one page of the feed; return whether the reader has caught up.
-        """
+        """Read and check one page; return whether the reader has caught up."""
         replica = node.replica
         if reader.waits and reader.feed.lacks(replica.durable.vv):
             self._events["feed waited"] += 1
@@ -192,10 +174,7 @@ class Readers:
         return {key: version.value for key, version in found if version is not None}
 
     def _demand_need(self, since: Checkpoint, node: Node) -> None:
-        """
-        Check that a reset of the feed was needed: the node cannot resume at the
-        checkpoint.
-        """
+        """Check that a reset was needed: the node cannot resume at the checkpoint."""
         writes, durable = self._oracle.writes.values(), node.replica.durable
         if any(covered(w, since.seen) and not covered(w, durable.vv) for w in writes):
             self._events["feed reset: write missing"] += 1

@@ -30,14 +30,12 @@ from .concurrent_clients import ConcurrentClients
 from .redis_races import RedisRaces
 
 RIVALS = 6
-"""The most clients that share a key in the overload workload.  Each one that gets no
-result may double the search for a linearizable order."""
+"""The most clients of one key: each without a result may double the search for an
+order."""
 
 
 class Overload:
-    """
-    Redis clients that overload nodes with slow scripts, and the checks under that load.
-    """
+    """Redis clients that overload nodes, and the checks under that load."""
 
     def __init__(
         self, testbed: Testbed, clients: Clients, redis_races: RedisRaces
@@ -45,8 +43,7 @@ class Overload:
         self._testbed, self._clients, self._redis_races = testbed, clients, redis_races
         self._serial = count(1).__next__
         self._suspected: set[tuple[Name, Name]] = set()
-        """The pairs of a node and a running peer that the node has believed dead while
-        slow scripts overloaded the cluster.  Without a fault there must be none."""
+        """The pairs of a node and a running peer that it has believed dead."""
 
     @operation
     def busy(self, clients: int, ms: int, draw: int) -> None:
@@ -85,21 +82,14 @@ class Overload:
         self._check([races[key] for key in kept], since)
 
     def _with_primary_of(self, home: Process, some: list[Process]) -> list[Process]:
-        """
-        Return the processes in ``some`` that share a primary with the process ``home``,
-        so that their Lua scripts are ordered with its scripts: those at its site if
-        each site has a primary, else all.
-        """
+        """Return those of ``some`` whose scripts have one order with ``home``'s."""
         cluster, sites = self._testbed.cluster, self._testbed.monitor.sites
         if cluster.settings.redis_local or not cluster.sites:
             return some
         return [one for one in some if sites.are_together(one.name, home.name)]
 
     def _members(self, crowd: ConcurrentClients) -> list[Process]:
-        """
-        Return the running processes that are not suspended, except nodes that are not
-        yet added to the cluster.
-        """
+        """Return the awake processes, except those that are not added yet."""
         timeline = self._testbed.timeline
         return [
             process
@@ -122,10 +112,7 @@ class Overload:
                     demand_order([_without_errors(one.calls) for one in racers])
 
     def _script(self, key: str, ms: int, rounds: int) -> list[list[RaceCall]]:
-        """
-        Return one client's calls: ``rounds`` slow Lua scripts that increment the number
-        in ``key``, and then a ``SET NX`` that tries to take a lock.
-        """
+        """Return one client's calls: slow increments, and then a try for a lock."""
         adding = [("EVAL", "add", "1", key, str(ms))] * rounds
         locking = ("SET", f"{key}.lock", f"holder {self._serial()}", "NX")
         return [[RaceCall((words,))] for words in (*adding, locking)]
@@ -147,10 +134,7 @@ class Overload:
 
 
 def _without_errors(calls: Sequence[RaceCall]) -> Sequence[RaceCall]:
-    """
-    Prepare a Redis client's calls for the linearizability check: mark one that got the
-    error ``UNKNOWN`` as not answered, and one with another error as never sent.
-    """
+    """Mark calls with ``UNKNOWN`` as not answered, and with other errors as unsent."""
     for call in calls:
         if isinstance(call.reply, RefusedCommand):
             if kind_of(call.reply) == ErrorKind.UNKNOWN:

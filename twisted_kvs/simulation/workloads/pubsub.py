@@ -1,5 +1,5 @@
 """
-Simulated pub/sub: Redis clients that publish and subscribe at all nodes (R36).
+Redis clients that publish and subscribe at all nodes (R36).
 
 Subscribers stay for the rest of a history, so they also get what comes late.
 """
@@ -27,11 +27,9 @@ from .redis_races import RedisRaces
 CHANNEL, PATTERN = "news", "n*"
 SUBSCRIPTIONS = (("SUBSCRIBE", CHANNEL), ("PSUBSCRIBE", PATTERN))
 PUBLISHERS, PIPELINES = 3, 3
-"""The number of publishing clients in one pub/sub operation of the simulator, and the
-number of pipelines that each of them sends."""
+"""The clients of one ``publish``, and the pipelines that each sends."""
 ARRIVAL_S = 0.5
-"""Seconds within which a message must arrive if its publisher does not wait for
-that."""
+"""The time in which a message must arrive if its publisher does not wait for that."""
 _FORMS = (
     "alone",
     "alone",
@@ -51,20 +49,17 @@ class _Subscription:
 
 
 class PubSubClients:
-    """
-    Simulated pub/sub publishers and subscribers, and the checks of their messages.
-    """
+    """Publishers and subscribers, and the checks of their messages."""
 
     def __init__(self, testbed: Testbed, redis_races: RedisRaces) -> None:
         self._testbed, self._redis_races = testbed, redis_races
         self._tick, self._serial = count().__next__, count(1).__next__
         self._subscriptions: dict[tuple[int, Words], _Subscription] = {}
-        """The open subscriptions, by the boot id of their process and the subscribing
-        command."""
+        """By boot id and subscribing command."""
         self._messages: dict[str, Message] = {}
         self._readers: dict[Process, RacingClient] = {}
-        """For each process, the client that reads a key as soon as a subscriber there
-        gets a pub/sub message which announces a write of that key."""
+        """The client of each process that reads a key as soon as a message announces
+        it."""
         self._reads: list[tuple[Message, RaceCall]] = []
 
     @operation
@@ -98,10 +93,7 @@ class PubSubClients:
         self.check()
 
     def check(self) -> None:
-        """
-        Check what no fault excuses: subscribers get each message at most once, in
-        order.
-        """
+        """Check what no fault excuses: each message comes at most once, in order."""
         self._listen()
         with checking("messages"):
             heard = [one.heard for one in self._subscriptions.values()]
@@ -144,9 +136,7 @@ class PubSubClients:
         return [*(RaceCall((words,)) for words in before), call]
 
     def _listen(self) -> None:
-        """
-        Receive this step's pub/sub messages, and read the keys that they announce.
-        """
+        """Receive this step's messages, and read the keys that they announce."""
         for one in self._subscriptions.values():
             for reply in one.line.received():
                 if not isinstance(reply, list) or not reply[0].endswith(b"message"):
@@ -163,8 +153,8 @@ class PubSubClients:
 
     def _check_round(self, messages: list[Message], began: float) -> None:
         """
-        Check the pub/sub guarantees that hold without faults: every subscriber gets
-        every message, and can then read what the publisher wrote before publishing it.
+        Check what holds without faults: every subscriber gets every message, and can
+        then read what the publisher wrote before.
         """
         testbed, since = self._testbed, began - SETTLED_S
         excuse = testbed.timeline.find(STALE, since=since)

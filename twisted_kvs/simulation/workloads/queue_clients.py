@@ -1,8 +1,8 @@
 """
-Producers and consumers of job queues, at the Redis ports of simulated nodes.
+Producers and consumers of job queues, at the Redis ports.
 
 Each client is a generator with a connection of its own, and runs beside the later
-operations of the history.  ``checks/queues.py`` judges the record of their calls.
+operations of the history. ``checks/queues.py`` judges the record of their calls.
 """
 
 from __future__ import annotations
@@ -36,27 +36,24 @@ from twisted_kvs.simulation.world.redis_client import (
 from .clients import Clients
 
 Script: TypeAlias = Generator[QueueCall | float, object, None]
-"""The behaviour of a producer or consumer, as a generator: it yields a Redis call and
-is sent the reply, or yields the seconds of a pause."""
+"""A client: it yields a call and is sent the reply, or yields the seconds of a
+pause."""
 SIZES = (0, 0, 200, 200, 900, 900, 2100)
-"""The sizes in bytes to which pushed elements are padded: some from each size class in
-which lists store elements.  The largest does not fit into the value under the list's
-own key (its head), and so always goes to an internal key (R42)."""
+"""The bytes of elements, from each size class of lists.  The largest does not fit into
+a list's head, and so always goes to a row (R42)."""
 PAUSES_S = (0, 0, 0.002, 0.02, 0.15, 0.6)
 TIMEOUTS_S = (0, 0, 0.01, 0.2, 1.5)
 BURST = 12
-"""The number of jobs that the simulator operation ``work_off`` pushes at once.  It runs
-before any fault, so the checker of job queues gets, at little cost, jobs for which all
-guarantees must hold."""
+"""The jobs that ``work_off`` pushes at once.  It runs before any fault, so the checker
+gets cheap cases without an excuse."""
 FINISH_S = 70.0
-"""Seconds within which a producer or consumer must finish its commands in a healed
-cluster, unless it is blocked in a pop without a timeout."""
+"""The time in which a client must finish in a healed cluster, unless it blocks
+forever."""
 
 
 def call_of(act: Act, key: str, *commands: str, left: bool = True) -> QueueCall:
     """
-    Return the call of a producer or consumer, made from commands whose arguments are
-    separated by spaces.  Several commands become one MULTI/EXEC transaction.
+    Return a call of commands with spaces between words; several are a transaction.
     """
     lines = commands if len(commands) == 1 else ("MULTI", *commands, "EXEC")
     return QueueCall(act, key, [line.encode().split() for line in lines], left)
@@ -69,20 +66,15 @@ class _Worker:
     process: Process
     line: SimulatedRedisClient
     patience_s: float
-    """Seconds that this producer or consumer waits for a reply before it closes its
-    connection."""
+    """How long it waits for a reply before it closes its connection."""
     due: float = 0.0
-    """The time at which this client's pause ends, or at which it gives up waiting for a
-    reply."""
+    """When its pause ends, or it gives up waiting for a reply."""
     call: QueueCall | None = None
     replies: list[object] = field(default_factory=list)
 
 
 class QueueClients:
-    """
-    The simulator operations that start producers and consumers of job queues, and the
-    record of all their calls.
-    """
+    """The operations that start clients, and the record of their calls."""
 
     def __init__(self, testbed: Testbed, clients: Clients) -> None:
         self._testbed, self._cluster, self._http = testbed, testbed.cluster, clients
@@ -111,10 +103,7 @@ class QueueClients:
 
     @operation
     def line_up(self, draw: int) -> None:
-        """
-        Three clients block in pops of one list, one after the other; later, two
-        elements are pushed.  This tests that waiting clients are served in order.
-        """
+        """Three clients block on one list in turn; later, two elements are pushed."""
         rng, trip_s = Random(draw), self._cluster.network.round_trip_s
 
         def trickle() -> Script:
@@ -203,10 +192,7 @@ class QueueClients:
             yield QueueCall(Act.FINISH, MOVED, [words], jobs=call.jobs)
 
     def connect(self, node: int, script: Script, patience_s: float = math.inf) -> None:
-        """
-        Connect a producer or consumer to a node, or to a second process under its name.
-        Do nothing if that process does not run or is suspended.
-        """
+        """Connect a client to a node or its twin, unless that is down or suspended."""
         name, number = self._testbed.at(node), next(self._numbers)
         running = [p for p in self._cluster.processes if p.name == name]
         if running and (process := running[number % len(running)]).paused_at is None:
@@ -215,10 +201,7 @@ class QueueClients:
             self.look()
 
     def look(self) -> None:
-        """
-        Let all producers and consumers take their replies and send their next calls;
-        call this after every simulation step.
-        """
+        """Let all clients take replies and send calls; call this after every step."""
         now = self._cluster.clock.seconds()
         for client in tuple(self._clients):
             self._receive(client)
@@ -271,20 +254,14 @@ class QueueClients:
         client.line.hang_up()
 
     def lost_with(self, process: Process) -> None:
-        """
-        End the producers and consumers of a process that is about to end; they still
-        get the replies that it has sent.
-        """
+        """End the clients of a process that ends; they get the replies it has sent."""
         for client in [one for one in self._clients if one.process is process]:
             self._receive(client)
             self._end_call(client)
             self._clients.remove(client)
 
     def finish(self, linger_s: float = 0.0) -> None:
-        """
-        Wait until all producers and consumers have finished; those that are blocked in
-        a pop without a timeout disconnect after ``linger_s``.
-        """
+        """Wait for all clients; those that block forever leave after ``linger_s``."""
 
         def all_block() -> bool:
             return all(c.call and c.call.timeout_s == math.inf for c in self._clients)

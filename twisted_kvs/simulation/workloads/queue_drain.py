@@ -54,8 +54,7 @@ class QueueDrain:
 
     def _await(self, obstacle: Callable[[], object]) -> None:
         """
-        Let time pass until ``obstacle`` returns a false value; raise ``Violation`` with
-        its result if that takes longer than ``TIDY_S``.
+        Wait until ``obstacle`` returns nothing; after ``TIDY_S`` it is a violation.
         """
         for _ in range(round(TIDY_S / LOOK_S)):
             if not obstacle():
@@ -67,10 +66,7 @@ class QueueDrain:
         return [p for p in self.cluster.processes if p.node.members.is_replica]
 
     def _unsettled(self) -> str | None:
-        """
-        Return why the healed cluster is not yet ready for the final reads of the job
-        queues; None if it is ready.
-        """
+        """Return why the cluster is not ready for the final reads; None if it is."""
         nodes, timeline = self.cluster.nodes.values(), self.testbed.timeline
         if timeline.find([Cause.FULL_DISK], since=timeline.now - DISK_RETRY_S):
             return "a node may not have noticed that its disk has room again"
@@ -86,12 +82,10 @@ class QueueDrain:
 
     def _left(self, kinds: str, *, seals: bool) -> str | None:
         """
-        Check Redis lists for leaks: describe an internal key that a replica still
-        stores; None if there is none.
+        Describe an internal key that a replica still stores; None if there is none.
 
-        :param kinds: the first characters of the keys to look for: ``ROWS`` for chunks
-            of elements, ``RECEIPTS`` for records of pops.
-        :param seals: whether the tombstone of such a key counts as a leak, too.
+        :param kinds: the first characters of the keys: ``ROWS``, ``RECEIPTS`` or both.
+        :param seals: whether the seal of such a key counts, too.
         """
         for process in self._replicas():
             for one in process.disk.content.records:
@@ -100,9 +94,7 @@ class QueueDrain:
         return None
 
     def _compare_replicas(self) -> None:
-        """
-        Check that all replicas show the same lists, and that LLEN agrees with LRANGE.
-        """
+        """Check that all replicas show the same lists, and that LLEN counts them."""
         shown: dict[str, object] = {}
 
         def read() -> Script:

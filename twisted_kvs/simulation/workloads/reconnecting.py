@@ -35,10 +35,6 @@ class ReconnectingClients:
     def __init__(
         self, testbed: Testbed, clients: Clients, redis_races: RedisRaces
     ) -> None:
-        """
-        Set up the Redis clients that check read-your-writes; they share the keys of the
-        simulated HTTP clients in ``clients``.
-        """
         self._testbed, self._clients, self._redis_races = testbed, clients, redis_races
         self._cluster, self._monitor = testbed.cluster, testbed.monitor
 
@@ -71,10 +67,7 @@ class ReconnectingClients:
     def _ask(
         self, lines: Sequence[tuple[Process, SimulatedRedisClient]], *words: str
     ) -> Iterator[object]:
-        """
-        Send one Redis GET or SET over each connection, and yield the replies; check
-        that each comes in time, and is no error unless a fault allows that.
-        """
+        """Send a GET or SET over each connection; check and yield the replies."""
         now = self._cluster.clock.seconds
         sent, needs = now(), Requires.NOTHING if words[0] == "GET" else Requires.DISK
         self._monitor.repeats.sent_command(words)
@@ -108,18 +101,12 @@ class ReconnectingClients:
         return process, SimulatedRedisClient(self._cluster, port)
 
     def _dots(self, value: bytes) -> list[Dot]:
-        """
-        Return the dots (ids) of the writes that have stored a value; more than one if a
-        node has executed its request again.
-        """
+        """Return the dots of a value; several if its request was executed again."""
         stored = msgspec.json.encode(value.decode())
         return self._monitor.reads.values.get(stored, [])
 
     def _check(self, key: str, knows: list[Dot], found: object) -> None:
-        """
-        Check read-your-writes: ``found``, the reply to a GET, must not be older than
-        the client's own write of the key, whose ids are in ``knows``.
-        """
+        """Check that a reply is not older than the client's own write, ``knows``."""
         with checking("sessions"):
             assert found is None or isinstance(found, bytes), f"{key}: {found}"
             shown = [None] if found is None else self._dots(found)

@@ -47,17 +47,14 @@ from twisted_kvs.simulation.world.redis_client import (
 from .clients import Clients
 
 PIPELINES, POLLS = 4, 20
-"""The number of pipelines that each concurrent Redis client sends in a race, and the
-number of reads of the one client that only polls the keys."""
+"""The pipelines of each client in a race, and the reads of the one that only polls."""
 RACE_S = 600.0
-"""Seconds within which a race of Redis clients must end; each reply has its own
-limit."""
+"""The time in which a race must end; each reply has its own limit."""
 OWN_KEYS = ("r0", "r1")
 """The keys that only racing Redis clients write, and no HTTP client."""
 SCRIPTED_KEYS = ("x0", "x1")
-"""The keys that concurrent simulated Redis clients use with Lua scripts.  Commands copy
-values between them, so they are exempt from the check that takes a value written twice
-for a request that was executed twice."""
+"""The keys of Lua scripts.  Commands copy values between them, so a value that is
+written twice shows no repeated request here."""
 _OUTSIDERS = Cause.REMOVED, Cause.NOT_ADDED, Cause.PAUSE
 _INTERRUPTIONS = (*NO_ANSWER, *NO_REPLICA, Cause.STOP, Cause.REMOVED)
 """The faults that may leave a Redis client without a result; ``checks/refusals.py``
@@ -70,53 +67,39 @@ class _Connected:
     process: Process
     line: SimulatedRedisClient
     since: float
-    """The time at which this Redis client last sent or received something; its wait for
-    a reply is measured from then."""
+    """When it last sent or received something."""
     pauses: int
-    """How often the client's process had been suspended when it connected, to tell
-    whether it was suspended since."""
+    """How often its process had been suspended when it connected."""
     sent: float = 0.0
-    """The virtual time at which this Redis client sent its last pipeline; it decides
-    which faults may explain an error reply."""
+    """When it sent its last pipeline."""
     lacked_at: float = -1.0
-    """The last time at which this client's node was a proxy or a new replica.  Such a
-    node may wait for data, so its replies may get a longer time limit (R15)."""
+    """When its node was last a proxy or a new replica, which may wait for data
+    (R15)."""
 
 
 class RedisRaces:
-    """
-    Runs races of concurrent Redis clients, one at a time, and checks them for
-    linearizability.
-    """
+    """Runs one race at a time, and checks it for linearizability."""
 
     def __init__(self, testbed: Testbed, clients: Clients) -> None:
-        """
-        Set up the races of concurrent Redis clients.  They use the keys of the
-        simulated HTTP clients in ``clients``, and some keys of their own.
-        """
         self._testbed, self._clients = testbed, clients
         self._cluster, self._monitor = testbed.cluster, testbed.monitor
         self._tick = count().__next__
         self._stages: deque[list[tuple[Name, RacingClient]]] = deque()
-        """The remaining phases of the current race of Redis clients.  Each is a list of
-        clients with their nodes, which begin when those of the previous phase are
-        done."""
+        """The remaining phases of the race; each begins when the one before is done."""
         self._connected: list[_Connected] = []
         self._calls: list[list[RaceCall]] = []
-        """The commands and replies of each concurrent Redis client in the current race,
-        for the linearizability check; empty if that check is skipped."""
+        """The calls of each client in the race; empty if their order is not checked."""
         self._began = -ANSWER_S
         self._keys: Sequence[str] = ()
 
     @operation
     def race(self, draw: int, key: int, apart: bool) -> None:
         """
-        Simulated Redis clients at all nodes use a key or two concurrently; the replies
-        must be linearizable unless a fault excuses them.
+        Clients at all nodes race for a key or two.
 
         :param draw: seeds the commands; every third value adds increments.
         :param apart: use keys that no HTTP client writes, and return early, so that the
-            simulation's next operations overlap with these clients.
+            next operations overlap with the race.
         """
         self.finish()
         clients = self._clients
@@ -135,12 +118,10 @@ class RedisRaces:
     @operation
     def script(self, draw: int, apart: bool) -> None:
         """
-        Simulated Redis clients concurrently use Lua scripts, locks, and commands across
-        two keys; the replies must be linearizable unless a fault excuses them.
+        Clients race with Lua scripts, locks, and commands across two keys.
 
         :param draw: seeds the commands; for every third value the keys hold sets.
-        :param apart: return early, so that the simulation's next operations overlap
-            with these clients.
+        :param apart: return early, so that the next operations overlap with the race.
         """
         self.finish()
         rng, sets = Random(f"{draw} {self._clients.serial}"), draw % 3 == 2
@@ -149,10 +130,7 @@ class RedisRaces:
         self._begin(rng, scripts, apart=apart, quiet=True)
 
     def race_beside(self, node: Name, draw: int) -> None:
-        """
-        Start a race of concurrent Redis clients at the site of a node, and return at
-        once, so that it runs beside the next operations.
-        """
+        """Start a race at the site of a node; it runs beside the next operations."""
         self.finish()
         rng = Random(f"{draw} {self._clients.serial}")
         keys = SCRIPTED_KEYS if draw % 2 else OWN_KEYS
@@ -169,8 +147,6 @@ class RedisRaces:
         beside: Name | None = None,
     ) -> None:
         """
-        Start a race of Redis clients at all nodes, with commands from ``scripts``.
-
         :param quiet: whether no HTTP client writes the keys meanwhile.
         :param beside: a node of the site that races, if each site has its own order.
         """
@@ -203,17 +179,13 @@ class RedisRaces:
 
     @operation
     def renew(self, key: int) -> None:
-        """
-        A simulated Redis client at each node in turn sends EXPIRE for the same key,
-        each with a different TTL.
-        """
+        """A client at each node in turn sends EXPIRE for one key, with another TTL."""
         for node in range(len(self._testbed.names)):
             self.ask(node, "EXPIRE key life", key)
 
     def ask(self, node: int, form: str, key: int) -> object:
         """
-        Send one Redis command to a simulated node over a new connection; return its
-        reply, or None without one.
+        Send one command over a new connection; return its reply, or None without one.
 
         :param form: the command with placeholders, such as ``EXPIRE key life``.
         """
@@ -228,7 +200,7 @@ class RedisRaces:
         return call.reply
 
     def finish(self) -> None:
-        """Let time pass until the current race of Redis clients has ended."""
+        """Let time pass until the race has ended."""
         if self._connected:
             self._cluster.advance(RACE_S, until=lambda: not self._connected)
 
@@ -247,8 +219,7 @@ class RedisRaces:
 
     def look(self) -> None:
         """
-        Drive the concurrent Redis clients after a step of virtual time: check their
-        replies, send their next commands, and check linearizability once all are done.
+        Check this step's replies, send the next commands, and judge a finished race.
         """
         if not (self._connected or self._stages):
             return
@@ -294,10 +265,7 @@ class RedisRaces:
         self._monitor.note()
 
     def _receive(self, one: _Connected) -> bool:
-        """
-        Receive the new replies of a racing Redis client, and check that none is late or
-        a forbidden error; return whether it is still connected and has work left.
-        """
+        """Receive and check new replies; return whether the client goes on."""
         racer, process, now = one.racer, one.process, self._cluster.clock.seconds()
         since, waited = one.since, now - one.since
         if process not in self._cluster.processes:
@@ -357,10 +325,7 @@ class RedisRaces:
         ]
 
     def _excuse(self) -> Cause | None:
-        """
-        Return a recent fault that suspends the guarantee of linearizability for the
-        current race of Redis clients; None if there is none.
-        """
+        """Return the excuse, if any, for a race without an order."""
         timeline, since = self._testbed.timeline, self._began - SETTLED_S
         return timeline.destroyed_by or timeline.find(NO_ORDER, since=since)
 
@@ -401,11 +366,10 @@ def _needs(call: RaceCall) -> Requires:
 
 def _executed(calls: Sequence[RaceCall]) -> list[RaceCall] | None:
     """
-    Return those calls of a Redis client that were executed or may have been, as input
-    for the linearizability check; the latter are marked as not answered.
+    Return the calls that were executed or may have been; the latter as not answered.
 
-    :returns: None if a call without a result comes before one with a result, which that
-        check cannot handle.
+    :returns: None if a call without a result comes before one with a result, which the
+        linearizability check cannot handle.
     """
     done = [*takewhile(_has_result, calls)]
     for call in calls[len(done) :]:

@@ -1,3 +1,1 @@
-"""
-The simulated environment that real nodes run in: cluster, clocks, network and disks.
-"""
+"""The environment that the nodes run in: cluster, clocks, network and disks."""

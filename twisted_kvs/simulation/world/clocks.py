@@ -19,8 +19,7 @@ from twisted.internet.base import DelayedCall
 from twisted.internet.task import Clock
 
 CALLS_MAX = 1000
-"""The most timers of a killed process that are still run, so that its operations
-end."""
+"""The most timers of a killed process that still run, so that its operations end."""
 
 
 class SimulatedClock(Clock):
@@ -63,16 +62,12 @@ def _stays(call: DelayedCall) -> None:
 
 
 class ProcessClock(SimulatedClock):
-    """
-    The clock of one simulated process; its timers fire only in ``run_due``, so that the
-    process can be suspended.
-    """
+    """A clock whose timers fire only in ``run_due``, so that it can be suspended."""
 
     behind_s = 0.0
-    """The seconds that this clock has stood still while its virtual machine was
-    paused."""
+    """How long it has stood still while its virtual machine was paused."""
     worked_s = 0.0
-    """The simulated CPU seconds that the clock's process has used."""
+    """The CPU time that the process has used."""
     _busy_until = -math.inf
 
     def __init__(self, time: Clock) -> None:
@@ -82,21 +77,15 @@ class ProcessClock(SimulatedClock):
         """The end time and the length of each pause in which this clock stood still."""
 
     def has_stood(self, seconds: float) -> None:
-        """
-        Record that this clock has stood still for ``seconds``, and so is behind the
-        common time.
-        """
         self.behind_s += seconds
         self._stops.append((self._time.rightNow, seconds))
 
     def stood_s(self, since: float) -> float:
         """
-        Return for how many seconds pauses of the virtual machine have stopped this
-        clock since a past moment.
+        Return for how long this clock has stood still since a past moment.
 
         :param since: that moment as the process would estimate it, unaware of the
-            pauses: the simulation's present time, less what this clock has counted
-            since.
+            pauses: the common time, less what this clock has counted since.
         """
         stood_s = 0.0
         for ended, seconds in reversed(self._stops):
@@ -109,22 +98,17 @@ class ProcessClock(SimulatedClock):
         return now if now >= self._busy_until else self._busy_until
 
     def work(self, seconds: float) -> None:
-        """
-        Simulate CPU work: let time pass for this process alone, within one reactor
-        turn.
-        """
+        """Let time pass for this process alone, within one reactor turn."""
         self.worked_s += seconds
         self._busy_until = self.seconds() + seconds
 
     @property
     def lead_s(self) -> float:
-        """The seconds for which simulated CPU work still keeps the process busy."""
+        """For how long CPU work still keeps the process busy."""
         return self.seconds() - (float(self._time.rightNow) - self.behind_s)
 
     def next_at(self) -> float:
-        """
-        Return when the next timer is due, in the common time; infinity without timers.
-        """
+        """Return when the next timer is due, in the common time; infinity if none."""
         return self.calls[0].time + self.behind_s if self.calls else math.inf
 
     def due(self) -> bool:

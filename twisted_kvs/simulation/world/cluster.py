@@ -54,7 +54,7 @@ class Died(AssertionError):
 
 @dataclass(slots=True, eq=False)
 class Process:
-    """One running process of a simulated node, with its clock, disk and ports."""
+    """One running process of a node, with its clock, disk and ports."""
 
     name: Name
     boot_id: int
@@ -65,14 +65,13 @@ class Process:
     ports: SimulatedPorts
     gossip: SimulatedGossip
     foreign: frozenset[str]
-    """The keys that belong to other groups (shards) than this process's."""
+    """The keys of other groups."""
     paused_at: float | None = None
     """Since when the process is suspended; None if it runs."""
     frozen: bool = False
-    """Whether the process's clock stands still during its suspension, as in a paused
-    VM."""
+    """Whether its clock stands still during the suspension, as in a paused VM."""
     busy_until: float = 0.0
-    """Until when simulated CPU work blocks the process; 0 if none does."""
+    """Until when CPU work blocks the process; 0 if none does."""
 
     @property
     def slot_range(self) -> SlotRange:
@@ -80,10 +79,7 @@ class Process:
 
 
 class Client:
-    """
-    A blocking client for tests, which sends its latest causal payload with every
-    request.
-    """
+    """A blocking client for tests, which sends its latest payload with each request."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         self._cluster = cluster
@@ -122,10 +118,7 @@ class Client:
 
 
 class SimulatedCluster:
-    """
-    A cluster of real nodes in virtual time, which tests can kill, restart, pause and
-    partition.
-    """
+    """Nodes that tests can kill, restart, pause and partition."""
 
     def __init__(
         self,
@@ -135,12 +128,7 @@ class SimulatedCluster:
         settings: Settings | None = None,
         disk_s: tuple[float, float] = (0.0002, 0.003),
     ) -> None:
-        """
-        Make an empty cluster.
-
-        :param seed: decides every draw of the network, the disks and the nodes.
-        :param disk_s: shortest and longest time that a commit takes.
-        """
+        """:param disk_s: shortest and longest time that a commit takes."""
         self.rng = random.Random(seed)
         self.clock = SimulatedClock()
         self.network = Network(self.clock, self.rng)
@@ -149,10 +137,8 @@ class SimulatedCluster:
         self.nodes: dict[Name, Node] = {}
         self.disks: dict[Name, SimulatedDisk] = {}
         self.processes: list[Process] = []
-        """All running processes in the order of their starts, including second ones
-        under a name."""
+        """The running processes, twins too, in the order of their starts."""
         self.twins: dict[Name, Process] = {}
-        """The twins: second processes that run under the name of another node."""
         self.disk_s = disk_s
         self.skew_us: dict[Name, int] = {}
         self.set_back: dict[Name, list[tuple[float, float]]] = {}
@@ -160,15 +146,13 @@ class SimulatedCluster:
         self.latest_us: dict[Name, int] = {}
         """The latest time that the wall clock of each node has shown."""
         self.k_given: dict[Name, int] = {}
-        """For each node that is started with a replication factor K other than the
-        cluster's, that factor."""
+        """The K of each node that is started with another one than the cluster."""
         self.speaks: dict[Name, int] = {}
         """The protocol version of each node that is started with an older release."""
         self.seeds: dict[Name, tuple[Name, ...]] = {}
         """The seeds (``KVS_JOIN``) of each node that joins the cluster by itself."""
         self.groups: dict[Name, int] = {}
-        """The number of groups (``KVS_GROUPS``) of each machine that is started with
-        one."""
+        """``KVS_GROUPS`` of each machine that is started with it."""
         self.sites: dict[Name, str] = {}
         """The site (``KVS_SITE``) of each node that is started with one."""
         self.placement = Placement(seed)
@@ -176,17 +160,14 @@ class SimulatedCluster:
         """Fatal errors and failed checks; the first one is raised by the step in which
         it came."""
         self.after_step: Callable[[], None] = lambda: None
-        """A hook that the simulated cluster calls after every step of virtual time."""
         self.committing: Callable[[Name, Commit], None] = lambda name, commit: None
-        """A hook that is called whenever a node begins a commit to its disk."""
+        """Called when a node begins a commit."""
         self.started: Callable[[Process], None] = lambda process: None
-        """A hook that is called with each newly started process of a node."""
         self.minted: Callable[..., None] = lambda process, batch, before: None
-        """A hook that is called when a node has made a batch of writes, with the
-        process, the batch, and the versions that the batch's keys had before."""
+        """Called with a process, a batch of writes that it has made, and the siblings
+        that their keys had before."""
         self.ends: Callable[[Process, bool], None] = lambda process, keep_disk: None
-        """A hook that is called with each process of a node just before it ends, and
-        with whether its disk is kept."""
+        """Called just before a process ends, with whether its disk is kept."""
 
     def locate(
         self, sites: Mapping[Name, str], *, round_trip_s: float, named: bool = True
@@ -205,8 +186,8 @@ class SimulatedCluster:
         self, names: Iterable[Name], *, view: Iterable[Name] | None = None
     ) -> None:
         """
-        Start simulated nodes as if with the variables ``VIEW`` (the members; by default
-        ``names``) and ``K`` set.  A node that ran before keeps its disk.
+        Start nodes with ``K`` and ``VIEW``, which is ``names`` by default.  A node that
+        ran before keeps its disk.
         """
         started = list(names)
         first = tuple(started if view is None else view)
@@ -214,20 +195,13 @@ class SimulatedCluster:
             self._start(name, first, self.k_given.get(name, self.k))
 
     def start_alone(self, name: Name) -> None:
-        """
-        Start a node without ``VIEW`` and ``K``, as a new node that is still to be
-        added.
-        """
+        """Start a node without ``VIEW`` and ``K``, as one that is still to be added."""
         self._start(name, (), None)
 
     def start_twin(
         self, name: Name, *, view: Iterable[Name], disk: SimulatedDisk | None
     ) -> None:
-        """
-        Start a twin: a second process under a node's name, on a disk of its own.
-
-        :param disk: a copy of another disk; None for an empty one.
-        """
+        """:param disk: a copy of another disk; None for an empty one."""
         disk = disk or self._new_disk(name)
         k = self.k_given.get(name, self.k)
         self.twins[name] = self._run(name, tuple(view), k, disk=disk, beside=True)
@@ -329,25 +303,17 @@ class SimulatedCluster:
 
     @property
     def is_divided(self) -> bool:
-        """
-        Whether a split is under way: running processes have different numbers of
-        groups.
-        """
+        """Whether running processes have different numbers of groups."""
         return bool(self.groups) and len({p.slot_range for p in self.processes}) > 1
 
     def wall_us(self, name: Name) -> int:
-        """
-        Return a node's wall clock in microseconds: virtual time plus the node's skew.
-        """
+        """Return a node's wall clock: virtual time plus the node's skew."""
         passed = int(self.clock.seconds() * 1_000_000)
         now = EPOCH_US + passed + self.skew_us.get(name, 0)
         self.latest_us[name] = max(now, self.latest_us.get(name, 0))
         return now
 
     def set_skew(self, name: Name, skew_us: int) -> None:
-        """
-        Set a node's wall clock to differ from virtual time by ``skew_us`` microseconds.
-        """
         back_s = (self.skew_us.get(name, 0) - skew_us) / 1_000_000
         if back_s > 0:
             self.set_back.setdefault(name, []).append((self.clock.seconds(), back_s))
@@ -384,7 +350,7 @@ class SimulatedCluster:
         return process.service.stopService()
 
     def kill_twin(self, name: Name) -> None:
-        """Kill the second process under a node's name, and lose its disk."""
+        """Kill a node's twin, and lose its disk."""
         self._end(self.twins.pop(name), keep_disk=False)
 
     def _end(self, process: Process, *, keep_disk: bool) -> None:
@@ -403,9 +369,7 @@ class SimulatedCluster:
         process.clock.run_out()
 
     def work(self, process: Process, seconds: float) -> None:
-        """
-        Block a process with CPU work: its timers and messages wait, other nodes go on.
-        """
+        """Block a process: its timers and messages wait, while other nodes go on."""
         process.clock.work(seconds)
         process.busy_until = self.clock.seconds() + process.clock.lead_s
         self.network.busy_until[process.name] = process.busy_until
@@ -481,10 +445,7 @@ class SimulatedCluster:
         process.node.beat()
 
     def _step_s(self, end: float) -> float:
-        """
-        Return the seconds by which virtual time can jump to the next timer or other
-        event, but at least ``STEP_S``; nothing happens in between.
-        """
+        """Return the time to the next timer or other event, at least ``STEP_S``."""
         coming = end
         if self.clock.calls:
             coming = min(coming, self.clock.calls[0].time)
@@ -529,10 +490,7 @@ class SimulatedCluster:
         return Client(self)
 
     def versions(self, name: Name) -> dict[str, str | None]:
-        """
-        Return the value that a local read gives for each key on a node's disk; None for
-        a deleted key.
-        """
+        """Return what a local read gives for each key on a disk; None if deleted."""
         shown: dict[str, str | None] = {}
         snapshot = self.disks[name].snapshot()
         rows, _ = snapshot.missing({}, START, versions_max=10**9, bytes_max=10**12)

@@ -21,7 +21,7 @@ from twisted_kvs.storage.memory import MemoryStorage
 from twisted_kvs.storage.narrowing import narrow_memory
 
 SLOW_S = 0.02
-"""A simulated commit that takes at least this many seconds is counted as slow."""
+"""A commit that takes at least this long is counted as slow."""
 
 
 class SimulatedDisk(MemoryStorage):
@@ -36,30 +36,23 @@ class SimulatedDisk(MemoryStorage):
         on_commit: Callable[[Commit], None],
     ) -> None:
         """
-        Make an empty disk.
-
-        :param rng: draws how long each commit takes.
-        :param delay_s: shortest and longest time of a commit.
-        :param on_commit: called with every commit when it begins, before any other node
-            can know of its writes.
+        :param on_commit: called when a commit begins, before any other node can know of
+            its writes.
         """
         super().__init__(manual=True)
         self.clock = clock
-        """Clock of the process that uses the disk: no commit ends while it is
-        suspended."""
+        """That of the disk's process: no commit ends while it is suspended."""
         self._rng = rng
         self.delay_s = delay_s
         """Shortest and longest time of a commit; can be raised for a while."""
         self._on_commit = on_commit
         self.full = False
-        """Whether commits fail because the disk is full."""
         self.refused = 0
         """The number of commits that failed because the disk was full."""
         self.slow = 0
-        """The number of commits to this simulated disk that took at least
-        ``SLOW_S``."""
+        """The number of commits that took at least ``SLOW_S``."""
         self.slot_range = WHOLE
-        """The slots of the group (shard) whose store is on this disk."""
+        """The slots of the group whose store is on this disk."""
 
     def commit(self, commit: Commit) -> Deferred[CommitResult]:
         self._on_commit(commit)
@@ -70,10 +63,7 @@ class SimulatedDisk(MemoryStorage):
         return done
 
     def close_snapshots(self) -> int:
-        """
-        Close all read snapshots, as SQLite's store does when its log is too long;
-        return their number.
-        """
+        """Close all snapshots, as SQLite's store does for a long log; count them."""
         snapshots = list(self._snapshots)
         for snapshot in snapshots:
             snapshot.close()
@@ -85,9 +75,7 @@ class SimulatedDisk(MemoryStorage):
         return self._tally.serial
 
     def copied(self) -> SimulatedDisk:
-        """
-        Return a copy of what is durable: a backup, or the disk of a cloned machine.
-        """
+        """Return a copy of what is durable: a backup, or a cloned machine's disk."""
         made = SimulatedDisk(
             self.clock, self._rng, delay_s=self.delay_s, on_commit=self._on_commit
         )
@@ -103,10 +91,7 @@ class SimulatedDisk(MemoryStorage):
         return made
 
     def narrow(self, slot_range: SlotRange, keeps: Callable[[str], bool]) -> None:
-        """
-        Simulate a split of the cluster into groups (shards) on this disk: keep only the
-        keys that ``keeps`` accepts, those of the group with ``slot_range``.
-        """
+        """Split the store: keep only the keys of the group with ``slot_range``."""
         super().__init__(manual=True, content=narrow_memory(self, keeps).content)
         self.slot_range = slot_range
 

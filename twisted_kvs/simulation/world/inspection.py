@@ -1,4 +1,4 @@
-"""Functions that inspect simulated nodes and describe their answers."""
+"""Inspects nodes, and describes their answers."""
 
 from __future__ import annotations
 
@@ -14,12 +14,7 @@ from .cluster import SimulatedCluster
 
 
 def is_idle(node: Node) -> bool:
-    """
-    Return whether a node has no work under way.
-
-    It has no open request, commit, data transfer or gossip exchange, and it avoids no
-    peer because of a recent failure.
-    """
+    """Return whether a node has no work under way, and skips no peer."""
     return (
         not node.in_flight.count
         and node.replica.idle
@@ -37,8 +32,7 @@ def still_kept(
     cluster: SimulatedCluster, keys: Iterable[str], *, deletes: bool = True
 ) -> str | None:
     """
-    Describe a tombstone or causal history that a replica still keeps although
-    compaction should remove it; None if there is none.
+    Describe a tombstone or past that a replica has not compacted; None if none.
 
     :param deletes: False: look only for pasts.
     """

@@ -21,25 +21,16 @@ from .network import Network, SimulatedTransport
 
 
 class SimulatedPorts(Service):
-    """
-    The stand-in for a simulated node's listening ports: the one for peers, on the
-    simulated network, and the one for Redis clients.
-    """
+    """A node's ports for peers and for Redis clients."""
 
     def __init__(self, node: Node, network: Network, *, beside: bool) -> None:
-        """
-        Create the ports of a simulated process.
-
-        :param beside: whether another process answers under the same node name.
-        """
+        """:param beside: whether another process answers under the same name."""
         self.node, self._network, self._beside = node, network, beside
         self.state = PortState(node.settings, node.runtime.clock)
 
     @cached_property
     def redis(self) -> RedisPort:
-        """
-        The node's Redis port, created at its first use; most processes never need one.
-        """
+        """Made at its first use, because most processes never need it."""
         return RedisPort(self.node, state=self.state)
 
     def startService(self) -> None:
@@ -59,19 +50,14 @@ class SimulatedPorts(Service):
         self._network.close_port(self.node.runtime.boot_id)
 
     def close_connections(self) -> Deferred[None]:
-        """
-        At shutdown, close the node's Redis connections, each after its next reply.
-        """
+        """Close the Redis connections, each after its next reply."""
         if "redis" not in vars(self):
             return succeed(None)
         return self.redis.close(grace_s=ANSWER_S)
 
 
 class SimulatedGossip(Service):
-    """
-    The gossip schedule of a simulated node; the cluster starts each round, to save
-    timers.
-    """
+    """When a node gossips next; the cluster starts each round, to save timers."""
 
     due_at = math.inf
 
@@ -83,7 +69,7 @@ class SimulatedGossip(Service):
 def assemble(
     ports: SimulatedPorts, gossip: SimulatedGossip, transport: SimulatedTransport
 ) -> Parts:
-    """Return the parts of a simulated process that ``KVSService`` starts and stops."""
+    """Return the parts that ``KVSService`` starts and stops."""
     return Parts(
         port=ports,
         node=NodeService(ports.node, start_lines=()),

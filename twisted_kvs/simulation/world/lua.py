@@ -20,7 +20,7 @@ from twisted_kvs.simulation.model.linearizability import LUA
 _SOURCES = frozenset(source.encode() for source in LUA.values())
 _ADD = LUA["add"].encode()
 _sandbox = lru_cache(1)(load_sandbox)
-"""The Lua sandbox that all simulated nodes share; no state passes between scripts."""
+"""All nodes share one; no state passes between scripts."""
 
 
 class _Ended(Exception):
@@ -46,10 +46,7 @@ class SimulatedLua(LuaProcess):
         *,
         since_s: float,
     ) -> object:
-        """
-        Run a Lua script.  The simulator's script ``add`` blocks the node for as many
-        virtual milliseconds as its argument says.
-        """
+        """Run a script; ``add`` takes as many milliseconds as its argument says."""
         source, _, _, arguments = script
         if source not in _SOURCES:
             return super().run(script, call, since_s=since_s)
@@ -63,11 +60,7 @@ class SimulatedLua(LuaProcess):
     def _converse(
         self, first: bytes, call: Callable[[list[bytes], int], object]
     ) -> object:
-        """
-        Run one script in the Lua sandbox (``sandbox.lua``) within this process: send it
-        the message ``first``, answer its requests as a node does, and return the
-        result.
-        """
+        """Send ``first`` to the sandbox, serve its requests, and return the result."""
         waiting = [first]
         results: list[object] = []
         errors: list[Exception] = []

@@ -2,7 +2,7 @@
 A simulated network: virtual time, messages as bytes, faults as settings.
 
 All random decisions are drawn from one generator in the order of events, so a seed
-replays a run.  A cut link drops messages silently, as a disconnected network does; a
+replays a history. A cut link drops messages silently, as a disconnected network does; a
 name without a running process refuses connections.
 """
 
@@ -37,16 +37,14 @@ PROGRESS_S = Settings().gossip_progress_s
 """Seconds without progress after which the sender of a lost message gives up."""
 
 REORDER_S = 0.1
-"""The most seconds that the network holds a message back, so that others overtake
-it."""
+"""The longest that a message is held back, so that others overtake it."""
 LATE_S = 0.015
-"""A simulated message that takes at least this many seconds is counted as delayed; a
-healthy network is faster."""
+"""A message that takes this long counts as delayed; a healthy network is faster."""
 
 _FORWARDING = frozenset({Forward.__name__, ForwardGets.__name__})
 
 Answerer = Callable[..., Deferred[PeerAnswer]]
-"""The function with which a node answers requests of peers: ``Node.answer_peer``."""
+"""``Node.answer_peer``."""
 Link = tuple[Name, Name]
 """One direction of the connection between two nodes: sender, receiver."""
 
@@ -67,23 +65,19 @@ class Faults:
     cuts: set[Link] = field(default_factory=set)
     """Directed links that carry nothing."""
     causes: dict[Link, str] = field(default_factory=dict)
-    """For each broken link, the name of the fault that has broken it.  The statistics
-    count the link's lost messages under that name."""
+    """The fault that has cut each link, under which its lost messages count."""
 
 
 @dataclass(slots=True)
 class MessageCounts:
-    """
-    Statistics of the simulated network: the messages sent, and how many of them each
-    kind of fault has hit.
-    """
+    """The messages sent, and how many of them each kind of fault has hit."""
 
     messages: int = 0
     bytes_carried: int = 0
     lost: int = 0
-    """The number of messages that were lost at random."""
+    """Messages lost at random."""
     unplugged: int = 0
-    """The number of messages that were lost with the machine that had sent them."""
+    """Messages lost with the machine that had sent them."""
     duplicated: int = 0
     garbage: int = 0
     cut: int = 0
@@ -109,25 +103,16 @@ class _Port:
 
 @dataclass(slots=True)
 class _Order:
-    """
-    The sequence numbers of the last message that was sent over a link, and of the last
-    that has arrived, to notice reordering.
-    """
+    """The numbers of a link's last sent and arrived messages, to notice reordering."""
 
     sent: int = 0
     arrived: int = 0
 
 
 class Network:
-    """Carries messages between the nodes of one simulated cluster."""
+    """Carries messages between the nodes of one cluster."""
 
     def __init__(self, clock: Clock, rng: random.Random) -> None:
-        """
-        Make a network without nodes or faults.
-
-        :param clock: the virtual time of all nodes.
-        :param rng: decides every delay and loss.
-        """
         self.clock = clock
         self.rng = rng
         self.codec = Codec()
@@ -138,13 +123,12 @@ class Network:
         """The seconds that distance adds to a round trip between two sites."""
         self.traffic = MessageCounts()
         self.observe: Callable[[str], None] | None = None
-        """If set, receives a trace line for each message on the simulated network."""
+        """Receives a line of the trace for each message."""
         self.reaches_older: Callable[[Link, bool], None] = lambda link, refused: None
         """Called when gossip arrives at a process of the last release, with the link
         and whether the process refuses it."""
         self.doubled: list[bytes] = []
-        """The encoded requests that the network has delivered twice; checkers allow for
-        their second execution."""
+        """The requests that were delivered twice, and so may be executed twice."""
         self.heard: set[int] = set()
         """The boot ids of the processes that have received a message from a peer.  A
         checker demands that the others mark their answers as stale, unless alone."""
@@ -189,9 +173,8 @@ class Network:
 
     def silence(self, name: Name, boot_id: int) -> None:
         """
-        Take a dead process off the simulated network, and fail the requests that it has
-        not answered.  Its address then refuses connections, unless a second process
-        listens there.
+        Take a dead process off the network, and fail its unanswered requests.  Its
+        address then refuses connections, unless a twin listens there.
         """
         self._closed.pop(boot_id, None)
         left = [p for p in self._ports.get(name, ()) if p.boot_id != boot_id]
@@ -202,10 +185,7 @@ class Network:
                 asking.reset()
 
     def close_port(self, boot_id: int) -> None:
-        """
-        Close the peer port of a simulated process that is shutting down: it refuses new
-        requests, but still answers those that it has received.
-        """
+        """Refuse new requests to a process; it still answers those that it has."""
         self._closed[boot_id] = self.clock.seconds()
 
     def closed_at(self, port: _Port) -> float | None:
@@ -213,9 +193,7 @@ class Network:
         return self._closed.get(port.boot_id)
 
     def unplug(self, name: Name, boot_id: int) -> None:
-        """
-        Take a process off the network, and lose its messages that are still in flight.
-        """
+        """Take a process off the network, and lose its messages in flight."""
         self._unplugged.add((name, boot_id))
         self.silence(name, boot_id)
 
@@ -229,9 +207,7 @@ class Network:
             arrive()
 
     def held_up(self, boot_id: int, arrive: Callable[[], None]) -> bool:
-        """
-        Queue a message if its receiver is suspended, and return whether it was queued.
-        """
+        """Queue a message if its receiver is suspended; return whether it is."""
         if boot_id not in self._held:
             return False
         self.traffic.held += 1
@@ -239,9 +215,7 @@ class Network:
         return True
 
     def unplugged(self, name: Name, boot_id: int) -> bool:
-        """
-        Return whether a message is lost because the machine of its sender was lost.
-        """
+        """Return whether a message is lost with the machine of its sender."""
         lost = (name, boot_id) in self._unplugged
         self.traffic.unplugged += lost
         return lost
@@ -262,7 +236,7 @@ class Network:
         self.faults.causes.clear()
 
     def count(self, link: Link, packed: bytes, kind: str) -> None:
-        """Record a sent message in the simulated network's statistics and trace."""
+        """Record a sent message in the statistics and the trace."""
         traffic = self.traffic
         traffic.messages += 1
         self.last_sent[link] = kind
@@ -287,10 +261,7 @@ class Network:
         return True
 
     def spoils(self) -> bool:
-        """
-        Decide whether a message arrives with a bad signature; call this once per
-        message.
-        """
+        """Decide whether a signature arrives bad; call this once per message."""
         spoiled = bool(self.faults.garbage) and self.rng.random() < self.faults.garbage
         self.traffic.garbage += spoiled
         return spoiled
@@ -341,22 +312,17 @@ class Network:
         return ports[0] if len(ports) == 1 else self.rng.choice(ports)
 
     def listens(self, name: Name, port: _Port) -> bool:
-        """
-        Return whether the process behind ``port`` is still on the simulated network
-        under the address ``name``: it has neither died nor been replaced.
-        """
+        """Return whether a port's process has neither died nor been replaced."""
         return port in self._ports.get(name, ())
 
 
 class SimulatedTransport:
-    """
-    The ``PeerTransport`` of a simulated node: it sends requests over a ``Network``.
-    """
+    """A ``PeerTransport`` over a ``Network``."""
 
     def __init__(
         self, network: Network, source: tuple[Name, int], clock: IReactorTime
     ) -> None:
-        """Make the transport of the process ``source``: its node's name and boot id."""
+        """:param source: the name and boot id of the process."""
         self.network = network
         self.source = source
         self.clock = clock
@@ -371,10 +337,6 @@ class SimulatedTransport:
         total_s: float,
         version: int = PROTOCOL_VERSION,
     ) -> Deferred[Reply]:
-        """
-        Send a request to a peer over the simulated network; the result fires with its
-        reply, or fails as ``PeerTransport.ask`` specifies.
-        """
         asking = _Asking(self, peer, version)
         if self.closed:
             asking.fail(PeerUnreachable("this node has stopped"))
@@ -388,9 +350,7 @@ class SimulatedTransport:
 
 
 class _Asking:
-    """
-    One request between two simulated nodes, from sending it to its answer or timeout.
-    """
+    """One request to a peer, from sending it to its answer or timeout."""
 
     def __init__(self, transport: SimulatedTransport, peer: Name, version: int) -> None:
         self._transport = transport
@@ -483,17 +443,11 @@ class _Asking:
         answering.addCallback(self._back, port)
 
     def reset(self) -> None:
-        """
-        Fail this request to a simulated peer as if the peer had closed the connection
-        without answering.
-        """
+        """Fail as if the peer had closed the connection without an answer."""
         self._refuse(PeerTimedOut(f"{self._peer} closed the connection"))
 
     def _refuse(self, error: Exception) -> None:
-        """
-        Let a request to a peer fail with a connection error instead of an answer,
-        unless the network loses that error on its way back.
-        """
+        """Fail with a connection error, unless the network loses it on its way."""
         if self._network.carries(self._peer, self._me):
             self._return(lambda: self.fail(error))
 
@@ -508,9 +462,7 @@ class _Asking:
             self._return(lambda: self._finish(packed, port))
 
     def _return(self, arrive: Callable[[], None]) -> None:
-        """
-        Let an answer come back to a process that may be suspended or dead by then.
-        """
+        """Send an answer back to a process that may be suspended or dead by then."""
 
         def come() -> None:
             closed = self._transport.closed

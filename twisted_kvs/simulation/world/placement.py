@@ -1,8 +1,8 @@
 """
-The one group (shard) that a simulation follows when its machines are split (G8).
+The one group that a history follows when its machines are split (G8).
 
 Groups exchange nothing, so a machine that has split runs only the process of this
-group.  The group has all keys of the simulation but a few, which leave with a split.
+group. The group has all keys of the history but a few, which leave with a split.
 """
 
 from __future__ import annotations
@@ -16,16 +16,12 @@ from twisted_kvs.groups.parts import GroupParts
 from twisted_kvs.slots import SLOTS, SlotRange
 
 SPARE_KEYS = ("spare", "spare1", "spare2")
-"""Keys that simulated clients use besides the scenario's own, because writes share a
-batch only if their keys differ.  Two of them move out of the one simulated group
-(shard) when the cluster is split into more groups."""
+"""Further keys, because writes share a batch only if their keys differ.  Two of them
+leave the followed group with a split."""
 
 
 class Placement:
-    """
-    Gives each simulated key a slot, and picks the group (shard) to simulate by the
-    seed.
-    """
+    """Gives each key a slot, and chooses the followed group by the seed."""
 
     def __init__(self, seed: int) -> None:
         rng = Random(f"placement {seed}")
@@ -35,26 +31,17 @@ class Placement:
         self._slots = {key: self._slot ^ SLOTS // n for key, n in leaves_at.items()}
 
     def slot_range(self, groups: int) -> SlotRange:
-        """
-        Return the hash slots of the one group (shard) that the simulator runs, when the
-        cluster is split into ``groups`` groups.
-        """
+        """Return the slots of the followed group, as one of ``groups``."""
         return SlotRange(SlotRange(0, groups).owner(self._slot), groups)
 
     def foreign(self, groups: int) -> frozenset[str]:
-        """
-        Return the simulation's keys that belong to other groups (shards) than the one
-        that the simulator runs, when the cluster is split into ``groups`` groups.
-        """
+        """Return the keys that the followed group lacks, as one of ``groups``."""
         own = self.slot_range(groups).slots
         return frozenset(key for key, slot in self._slots.items() if slot not in own)
 
 
 class GroupPayloads(PayloadCodec):
-    """
-    The simulator's codec for clients' causal payloads in a sharded cluster: as at real
-    nodes, the token has a separate part for each group (shard) (G5).
-    """
+    """Payloads with a part for each group, as at real nodes (G5)."""
 
     def __init__(self, slot_range: SlotRange, secrets: Secrets) -> None:
         own = secrets.labelled(slot_range.label)

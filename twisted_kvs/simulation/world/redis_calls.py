@@ -54,15 +54,12 @@ SETS = (
     "DEL keys",
 )
 CONDITIONS = ("SET key value NX", "SET key value NX", "SET key value XX", "DEL key")
-"""The forms of the Redis commands that an HTTP client can imitate with ``If-None-Match:
-*`` and ``If-Match: *``."""
+"""What an HTTP client can imitate with ``If-None-Match: *`` and ``If-Match: *``."""
 _COMMANDS = (*READS, *WRITES, *RENEWALS, *DECISIONS)
 
 
 class CallGenerator:
-    """
-    Generates random Redis commands and transactions; no value or TTL occurs twice.
-    """
+    """Generates random commands and transactions; no value or TTL occurs twice."""
 
     def __init__(
         self,
@@ -75,9 +72,6 @@ class CallGenerator:
         sets: bool = False,
     ) -> None:
         """
-        Prepare to generate random Redis commands on ``keys`` for a linearizability
-        test.
-
         :param serial: returns a new positive number each time, for values and TTLs.
         :param counts: whether to generate increments, too.
         :param scripts: whether to also generate Lua, locks, and commands across keys.
@@ -94,47 +88,32 @@ class CallGenerator:
             self._weights += [4] * len(COUNTS)
 
     def call(self, form: str) -> RaceCall:
-        """
-        Return one Redis command for a linearizability test, made by filling in a
-        template such as ``SET key value`` with a random key and a new value.
-        """
+        """Fill in a form such as ``SET key value``: a random key, a new value."""
         return RaceCall((self._fill(form),))
 
     def opening(self) -> list[list[RaceCall]]:
-        """
-        Return the first Redis pipelines of a linearizability test, which reset its keys
-        to a known state.
-        """
+        """Return the pipelines that reset the keys to a known state."""
         first = "SADD key member" if self._sets else "SET key value"
         return [[self.call("DEL keys")], [self.call(first)]]
 
     def closing(self) -> list[list[RaceCall]]:
-        """
-        Return the last Redis pipeline of a linearizability test, which reads the value
-        and the TTL of every key.
-        """
+        """Return a pipeline that reads the value and the TTL of every key."""
         lives = [RaceCall((("TTL", key),)) for key in self.keys]
         return [[*self._read_all(), *lives]]
 
     def polling(self, count: int) -> list[list[RaceCall]]:
         """
-        Return ``count`` Redis pipelines that each read all keys of a linearizability
-        test, so that one may come just after another client's write and be stale.
+        Return pipelines that read all keys, so that one may come just after another
+        client's write and be stale.
         """
         return [self._read_all() for _ in range(count)]
 
     def conditions(self, count: int) -> list[list[RaceCall]]:
-        """
-        Return ``count`` random Redis commands for a linearizability test, of the kinds
-        that an HTTP client can send as conditional writes, such as ``SET NX``.
-        """
+        """Return random commands that an HTTP client can imitate."""
         return [[self.call(form)] for form in self._rng.choices(CONDITIONS, k=count)]
 
     def draw(self, count: int, *, watches: bool = True) -> list[list[RaceCall]]:
-        """
-        Return at least ``count`` random Redis pipelines for one client of a
-        linearizability test; most have a single command or transaction.
-        """
+        """Return at least ``count`` pipelines for one client; most have one call."""
         rng, pipelines = self._rng, []
         for _ in range(count):
             chance = rng.random()
@@ -157,19 +136,12 @@ class CallGenerator:
         return [self.call("MGET keys")]
 
     def _lock(self) -> list[list[RaceCall]]:
-        """
-        Return two Redis pipelines for a linearizability test: one takes a lock with
-        ``SET NX``, the other releases it with a Lua script if it is still held.
-        """
         taking = self._fill("SET key value NX EX life")
         releasing = ("EVAL", "release", "1", *taking[1:3])
         return [[RaceCall((taking,))], [RaceCall((releasing,))]]
 
     def _flag(self) -> list[RaceCall]:
-        """
-        Return a Redis pipeline that sets one key and then reads another, so that a
-        linearizability test notices if the read overtakes the write.
-        """
+        """Set one key and read another, to notice a read that overtakes a write."""
         own, other, value = self._fill("both value")
         return [RaceCall((("SET", own, value),)), RaceCall((("GET", other),))]
 
@@ -205,7 +177,7 @@ class CallGenerator:
 
 
 def only_reads(call: RaceCall) -> bool:
-    """Return whether a test client's Redis command or transaction only reads."""
+    """Return whether a command or transaction only reads."""
     return all(words[0] in QUERIES for words in call.commands)
 
 
@@ -216,8 +188,7 @@ def renews(words: Words) -> bool:
 
 def is_plain(call: RaceCall) -> bool:
     """
-    Return whether a test client's Redis request is one read, or one write that depends
-    on no stored value (a blind write); a transaction is neither.
+    Return whether a call is one read or one blind write; a transaction is neither.
     """
     words = call.commands[0]
     blind = words[0] in {"SET", "MSET", "DEL"} and not {"NX", "XX", "GET"} & set(words)
@@ -225,10 +196,7 @@ def is_plain(call: RaceCall) -> bool:
 
 
 class RacingClient:
-    """
-    A Redis client in a linearizability test: it sends one pipeline at a time, and
-    records when each call was sent and answered.
-    """
+    """Sends one pipeline at a time, and records the times of each call."""
 
     def __init__(
         self,
@@ -238,30 +206,21 @@ class RacingClient:
         readonly: bool = False,
     ) -> None:
         """
-        Prepare a Redis client of a linearizability test to send ``pipelines`` in order.
-
-        :param tick: the logical clock that all clients of the test share; returns a
-            greater number each time.
-        :param readonly: whether its connection has said READONLY, so that its reads may
-            be stale.
+        :param tick: the logical clock of all clients; returns ever greater numbers.
+        :param readonly: whether it has said READONLY, so that its reads may be stale.
         """
         self.pipelines = deque(pipelines)
         self.calls = [call for pipeline in self.pipelines for call in pipeline]
         self.awaited: deque[RaceCall | None] = deque()
-        """For each reply that the Redis client still awaits, the call that it
-        completes; None for the replies to MULTI and to the commands queued before
-        EXEC."""
+        """For each awaited reply, the call that it completes; None for the replies to
+        MULTI and to queued commands."""
         self.sent: Sequence[RaceCall] = ()
-        """The Redis commands and transactions of the pipeline that this test client
-        sent last."""
+        """The last pipeline."""
         self.readonly = readonly
         self._tick = tick
 
     def send(self) -> bytes:
-        """
-        Return this test client's next Redis pipeline as bytes, and record its send time
-        for the linearizability check; the caller must send it now.
-        """
+        """Return the next pipeline, which the caller must send now."""
         data, now = [], self._tick()
         self.sent = self.pipelines.popleft()
         for call in self.sent:
@@ -272,12 +231,7 @@ class RacingClient:
         return b"".join(data)
 
     def receive(self, reply: object) -> RaceCall | None:
-        """
-        Record a Redis reply and its time for the linearizability check.
-
-        :returns: the command or transaction that it completes; None for the replies
-            within a transaction, before that to EXEC.
-        """
+        """Record a reply; return the call that it completes, if any."""
         call = self.awaited.popleft()
         if call is not None:
             if call.is_transaction and isinstance(reply, list):
@@ -290,11 +244,7 @@ class RacingClient:
 
 
 def _as_modelled(words: Words, reply: object) -> object:
-    """
-    Normalise a node's Redis reply, so that the linearizability checker can compare it
-    with its model's: sort the members of a set, round a TTL, and turn the error for a
-    missing key into its text.
-    """
+    """Normalise a reply, so that it can be compared with the model's."""
     if isinstance(reply, RefusedCommand) and str(reply) == NO_SUCH_KEY:
         return NO_SUCH_KEY
     if words[0] == "SMEMBERS" and isinstance(reply, list):

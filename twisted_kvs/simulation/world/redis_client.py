@@ -15,13 +15,11 @@ LOOK_S = 0.001
 
 
 class RefusedCommand(Exception):
-    """An error reply that a simulated Redis client has got."""
+    """An error reply."""
 
 
 class SimulatedRedisClient:
-    """
-    A Redis client's connection to the port of one simulated node, without a socket.
-    """
+    """A connection to the Redis port of one node."""
 
     def __init__(
         self, cluster: SimulatedCluster, port: RedisPort, *, at: IAddress | None = None
@@ -35,21 +33,17 @@ class SimulatedRedisClient:
 
     @property
     def closed(self) -> bool:
-        """Whether the node has closed this simulated Redis client's connection."""
+        """Whether the node has closed the connection."""
         return bool(self.transport.disconnecting or self.transport.disconnected)
 
     def write(self, data: bytes) -> None:
-        """Send raw bytes to the node, without encoding them as a command."""
         self.protocol.dataReceived(data)
 
     def send(self, *args: str | bytes | int) -> None:
         self.write(encode_command(*args))
 
     def received(self) -> list[object]:
-        """
-        Return the complete replies that this simulated Redis client has received since
-        the last call, parsed.
-        """
+        """Return the complete replies that have come since the last call."""
         data, replies = self.transport.value(), []
         while self._at < len(data):
             try:
@@ -60,18 +54,12 @@ class SimulatedRedisClient:
         return replies
 
     def ask(self, *args: str | bytes | int, limit_s: float = 1.5) -> object:
-        """
-        Send a Redis command to the simulated node, and run the simulation until its
-        reply comes.  Return that; an error reply is returned, not raised.
-        """
+        """Send a command and wait for its reply; an error is returned, not raised."""
         self.send(*args)
         return self.answer(limit_s=limit_s)
 
     def answer(self, *, limit_s: float = 1.5) -> object:
-        """
-        Run the simulation until this Redis client has a reply, and return it.  Exactly
-        one must come within ``limit_s`` of virtual time.
-        """
+        """Let time pass until a reply comes.  Exactly one must, within ``limit_s``."""
         found: list[object] = []
 
         def look() -> bool:
@@ -84,7 +72,7 @@ class SimulatedRedisClient:
         return found[0]
 
     def hang_up(self) -> None:
-        """Close this simulated Redis client's connection; safe to call twice."""
+        """Close the connection; safe to call twice."""
         if not self._has_hung_up:
             self._has_hung_up = True
             self.protocol.connectionLost(Failure(ConnectionDone()))

@@ -1,4 +1,4 @@
-"""The sites of a simulated cluster, and the distance between them (R39)."""
+"""The sites of a cluster, and the distance between them (R39)."""
 
 from __future__ import annotations
 
@@ -11,15 +11,14 @@ not waited for another site must be faster than this."""
 
 @dataclass(frozen=True, slots=True)
 class Sites:
-    """The placement of one simulation run's machines at sites (data centers)."""
+    """The placement of a history's machines at sites."""
 
     letters: str
     """The site of each node as a letter, in the order of the first view: ``"aabb"`` is
     two sites of two nodes each.  Further nodes begin again with the first letter."""
     round_trip_ms: int
     named: bool = True
-    """Whether the nodes are told their sites by ``KVS_SITE``; if not, they only
-    experience the delay between the sites."""
+    """Whether the nodes get ``KVS_SITE``; if not, they only experience the delay."""
 
     def __str__(self) -> str:
         unnamed = "" if self.named else " without KVS_SITE"
