@@ -25,7 +25,7 @@ class FarRestartTests(SynchronousTestCase):
 
 
 class QueueTests(FailoverCase):
-    """All nodes agree on the first replica of the failover queue (R23)."""
+    """All nodes agree on the first replica of the failover order (R23)."""
 
     def test_an_overtaken_header(self) -> None:
         """A message from before a replica had its place does not take that away."""

@@ -1,1 +1,1 @@
-"""Sharding: several groups (shards) on a machine, with a process each (G1 to G9)."""
+"""Sharding: several groups on a machine, with a process each (G1 to G9)."""

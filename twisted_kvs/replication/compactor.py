@@ -1,6 +1,6 @@
 """
-Compaction: garbage collection of tombstones and of the causal history (pasts) of stable
-versions (R9 to R12).
+Compaction: garbage collection of tombstones and of the pasts of stable versions
+(R9 to R12).
 
 A write is stable when every member has reported that it has it.
 

@@ -1,5 +1,5 @@
 """
-The CRDT merge (join) of a key's siblings, of which at least one is a CRDT (R32).
+The join of a key's siblings, of which at least one is a CRDT (R32).
 
 The result depends only on their values and timestamps, so it is the same on all nodes.
 

@@ -147,7 +147,7 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     protocol: Protocol
     """The protocol version that the sender's cluster has agreed on."""
     place: Natural = 0
-    """The sender's place in the failover queue; 0: it has none (R23)."""
+    """The sender's place in the failover order; 0: it has none (R23)."""
     uses: Natural = 0
     """The protocol version that the sender uses, agreed or assumed (R29)."""
     redis: RedisAddress | None = None

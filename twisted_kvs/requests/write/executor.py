@@ -287,8 +287,8 @@ class WriteExecutor:
             return False
         size, holds = 0, self._runtime.holds
         for key, value, _ in accepted.values:
-            # The ports route keys of other groups (shards) elsewhere.  If one failed
-            # to, no read would find such a key.
+            # The ports route keys of other groups elsewhere.  If one failed to, no
+            # read would find such a key.
             if holds is not None and not holds(key):
                 raise BadRequest(f"{in_words(key)} does not belong to this node")
             size += len(value or b"")

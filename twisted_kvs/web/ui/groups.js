@@ -1,4 +1,4 @@
-// The groups (shards) of a machine: one row for each.  A node without groups has none.
+// The groups of a machine: one row for each.  A node without groups has none.
 
 const GROUP_COLUMNS = ["Group", "This machine", "Stored", "Replicas"];
 
