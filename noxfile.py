@@ -408,7 +408,8 @@ def containers(session: nox.Session) -> None:
 @with_tools
 def kubernetes(session: nox.Session) -> None:
     """Run chart and manifests on a new Kubernetes; needs Docker, root, micromamba."""
-    tests = (PYTHON, *TRIAL, *(session.posargs or ["tests.kubernetes"]))
+    # Each test has a namespace of its own, and mostly waits for pods.
+    tests = (PYTHON, *TRIAL, "-j3", *(session.posargs or ["tests.kubernetes"]))
     if not which("helm"):
         install_programs(session, "helm", HELM)
     # Uses the cluster of KUBECONFIG, but not by that alone: it may be for other work.
