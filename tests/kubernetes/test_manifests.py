@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import ast
 import re
 import secrets
+from pathlib import Path
+from zipfile import ZipFile
 
 from tests.process.harness import PROJECT
 from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
@@ -18,13 +21,19 @@ RELEASED_PROGRAM = {
 }
 
 
+class _NoDocstrings(ast.NodeTransformer):
+    def visit_Expr(self, node: ast.Expr) -> ast.AST:
+        return ast.Pass() if isinstance(node.value, ast.Constant) else node
+
+
 class ManifestTests(KubernetesCase):
     """A cluster that runs on the manifests and the program of the last release."""
 
     def test_update(self) -> None:
         """No request fails, and afterwards ``kubectl scale`` adds a member."""
         [wheel] = PROJECT.glob("tests/releases/*/*.whl")
-        self.kubectl("create", "configmap", "released", f"--from-file=kvs.zip={wheel}")
+        given = f"--from-file=kvs.zip={self.without_docstrings(wheel)}"
+        self.kubectl("create", "configmap", "released", given)
         entries = (
             f"--from-literal={n}={secrets.token_hex()}" for n in ("secrets", "auth")
         )
@@ -46,6 +55,19 @@ class ManifestTests(KubernetesCase):
 
         with self.step("kubectl scale", nodes=5):
             self.kubectl("scale", "statefulset/kvs", "--replicas=5")
+
+    def without_docstrings(self, wheel: Path) -> Path:
+        """Return a copy of a wheel that fits into a ConfigMap, which holds 1 MiB."""
+        smaller = Path(self.mktemp()).absolute()
+        with ZipFile(wheel) as whole, ZipFile(smaller, "w") as copy:
+            for entry in whole.infolist():
+                content = whole.read(entry)
+                if entry.filename.endswith(".py"):
+                    content = ast.unparse(
+                        _NoDocstrings().visit(ast.parse(content))
+                    ).encode()
+                copy.writestr(entry, content)
+        return smaller
 
     def apply(self, manifests: str) -> None:
         given = manifests.replace("image: twisted-kvs\n", f"image: {IMAGE}\n")
