@@ -197,6 +197,18 @@ class ReturnTests(LostWriteCase):
         self.assertEqual(self.shown("key"), {"new"})
         self.assertFalse(any(node.replica_set.hash_mismatches for node in self.nodes()))
 
+    def test_h22_also_after_a_split(self) -> None:
+        """The store of each group keeps the cuts (G8)."""
+        client = self.lose()
+        disk = self.replace_disk()
+        self.assertTrue(self.flags(client))
+        self.cluster.advance(HEALED_S)
+        self.simulation.group_splits.split_all(0, 2, 0)
+        self.cluster.advance(2)
+        self.assertEqual(self.shown("key"), {"old"})
+        self.put_back(disk)
+        self.assertEqual(self.shown("key"), {"new"})
+
     def test_h23_a_removed_node_returns_with_its_writes(self) -> None:
         """Also with writes that no replica has missed."""
         client = self.lose()

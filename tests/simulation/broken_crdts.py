@@ -14,8 +14,8 @@ PROXY_REPORTS_CLOCK = (
 )
 
 
-def _broken(rule: str, says: str, old: str, new: str) -> Mutation:
-    return Mutation(rule, says, ((old, new),), merging=True)
+def _broken(rule: str, says: str, old: str, new: str, *, test: str = "") -> Mutation:
+    return Mutation(rule, says, ((old, new),), test=test, merging=True)
 
 
 MERGES = (
@@ -108,6 +108,8 @@ MERGES = (
         "nothing is kept for a node that does not know of its removal",
         "if not (self._members.unaware() or self._lacks_last_writes()):",
         "if self._members:",
+        test="tests.protocol.test_crdts.RemovedNodeTests"
+        ".test_a_deleted_set_stays_deleted",
     ),
     _broken(
         "R11",

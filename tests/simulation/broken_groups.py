@@ -19,9 +19,11 @@ def _broken(rule: str, says: str, old: str, new: str) -> Mutation:
     return Mutation(rule, says, ((old, new),), groups=True)
 
 
-def _without(says: str, change: str) -> Mutation:
+def _without(says: str, change: str, *, test: str = "") -> Mutation:
     copy = _COPY.replace("state", f"state and msgspec.structs.replace(state, {change})")
-    return _broken("G8", f"a split does not copy {says}", _COPY, copy)
+    return Mutation(
+        "G8", f"a split does not copy {says}", ((_COPY, copy),), test, groups=True
+    )
 
 
 GROUPS = (
@@ -71,7 +73,11 @@ GROUPS = (
     _without("VV", "vv=dict(sorted(r.version.dot for r in records))"),
     _without("the clock", "clock={}"),
     _without("the floor", "floor={}"),
-    _without("the cuts", "cuts={}"),
+    _without(
+        "the cuts",
+        "cuts={}",
+        test="tests.protocol.test_lost_writes.ReturnTests.test_h22_also_after_a_split",
+    ),
     _broken(
         "R16",
         "a member is moved while another one is silent",

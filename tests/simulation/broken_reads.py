@@ -274,6 +274,8 @@ READS = (
         "R28",
         "the delete of a write that was given up is sealed (H27)",
         (("if value is None and self.after_missing:", "if not self.actor:"),),
+        test="tests.protocol.test_lost_writes.DeletedMeanwhileTests"
+        ".test_h27_the_value_stays_deleted",
     ),
     Mutation(
         "R29",

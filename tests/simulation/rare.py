@@ -27,12 +27,10 @@ SCENARIOS = {
     "suspend_vm": "virtual machine",
     "give_up_on_both_sides": "had deleted",
     "lose_only_copy": "(H26)",
-    "return_deleted_write": "(H27)",
     "renew_deleted_value": "exceeds VV",
     "renew_compacted_value": "any node may renew",
     "count_during_delete": "forgotten before they are stable",
     "fold_in_partition": "folding does not raise",
-    "change_at_removed_member": "nothing is kept for a node",
     "empty_with_dead_member": "emptied each other",
     "count_at_isolated_proxy": "a proxy that stores writes",
     "join_by_seeds": "before it has joined",
@@ -150,6 +148,11 @@ WRITTEN = {
     "of a READONLY client": "race 0 0 False; race 1 0 False; race 2 0 True",
     "does not see the earlier": "race 0 0 False; race 1 0 False; change_crdts_at_all 2",
     "a renewal gets a new": "put 0 0 0; advance 200; renew 0",
+    "stopping primary goes on": "restart_primary 0 True; restart_primary 1 True",
+    "increment without an answer": (
+        "change_crdts_at_all 0; cut_one_way 0 1; cut_one_way 0 2; cut_one_way 0 3; "
+        "change_crdts_at_all 1; change_crdts_at_all 2"
+    ),
     "does not copy fences": "split_at_state 'fence' 2 0; restore_deleted_key 0 0",
     "does not copy graves": (
         "put 0 0 0; advance 200; watch 2 0 True; watch 2 0 True; watch 2 2 True; "
