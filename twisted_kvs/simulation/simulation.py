@@ -101,7 +101,7 @@ class Simulation:
         self.oracle = self.monitor.oracle
         self.clients = Clients(testbed, keys=keys, clients=clients)
         self.redis_races = RedisRaces(testbed, self.clients)
-        self.reconnecting = ReconnectingClients(testbed, self.clients, self.redis_races)
+        self.reconnecting = ReconnectingClients(testbed, self.clients)
         self.pubsub = PubSubClients(testbed, self.redis_races)
         self.overload = Overload(testbed, self.clients, self.redis_races)
         self.injector = FaultInjector(testbed, self.clients)

@@ -59,8 +59,6 @@ class Invariants:
     def __init__(self, oracle: Oracle) -> None:
         """:param oracle: must be told of every write in the step that makes it."""
         self.oracle = oracle
-        self.checks = 0
-        """How often a changed replica was checked."""
         self._last: dict[
             Replica, tuple[VersionVector, VersionVector, VersionVector, Frontier]
         ] = {}
@@ -97,7 +95,6 @@ class Invariants:
             replica._floor,
             replica.durable,
         )
-        self.checks += 1
         pending = replica.antichains
         self._check_state(replica.applied, pending.applied, foreign)
         self._check_state(replica.durable, pending.durable, foreign)

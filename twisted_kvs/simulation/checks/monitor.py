@@ -373,7 +373,8 @@ class Monitor:
         """
         session, headers = asking.session, dict(answer.headers)
         stale = "KVS-Stale" in headers
-        payload = self._payload(asking.node.payloads, headers["KVS-Causal-Payload"])
+        token = headers.get("KVS-Causal-Payload", "")
+        payload = self._payload(asking.node.payloads, token)
         fields = msgspec.json.decode(answer.body)
         dots = [headers["KVS-Dot"]] if "KVS-Dot" in headers else []
         dots += [write["dot"] for write in fields.get("writes", ()) if "dot" in write]
@@ -395,7 +396,7 @@ class Monitor:
             assert leq(session.knows, payload.vector), "a payload lacks known writes"
         with checking("invariants"):
             self.invariants.demand_closed(payload.vector, asking.process.foreign)
-        session.payload, session.token = payload, headers["KVS-Causal-Payload"]
+        session.payload, session.token = payload, token
         session.groups = asking.process.slot_range.groups
         if wrote:
             self._wrote(asking, dots, headers, payload)

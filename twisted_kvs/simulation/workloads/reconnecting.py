@@ -26,16 +26,13 @@ from twisted_kvs.simulation.world.redis_client import (
 )
 
 from .clients import Clients
-from .redis_races import RedisRaces
 
 
 class ReconnectingClients:
     """Redis clients that check read-your-writes across reconnections to other nodes."""
 
-    def __init__(
-        self, testbed: Testbed, clients: Clients, redis_races: RedisRaces
-    ) -> None:
-        self._testbed, self._clients, self._redis_races = testbed, clients, redis_races
+    def __init__(self, testbed: Testbed, clients: Clients) -> None:
+        self._testbed, self._clients = testbed, clients
         self._cluster, self._monitor = testbed.cluster, testbed.monitor
 
     @operation

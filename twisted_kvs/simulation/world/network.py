@@ -86,8 +86,6 @@ class MessageCounts:
     delayed: int = 0
     reordered: int = 0
     """Messages that were held back until a later one had arrived over the same link."""
-    held: int = 0
-    """Messages that came while their process was suspended."""
     refused: int = 0
     """Messages of a protocol version that their receiver does not speak."""
     trace: int = 0
@@ -210,7 +208,6 @@ class Network:
         """Queue a message if its receiver is suspended; return whether it is."""
         if boot_id not in self._held:
             return False
-        self.traffic.held += 1
         self._held[boot_id].append(arrive)
         return True
 
