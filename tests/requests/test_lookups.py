@@ -211,7 +211,7 @@ class StalenessTests(LookupCase):
         self.assertEqual(answer.status, 200)
 
     def test_a_proxy_that_has_dropped_its_writes(self) -> None:
-        """Found by seed 42: its answer to a pull does not say what it acknowledged."""
+        """Its answer to a pull does not say what it has acknowledged."""
         self.start(2, k=1)
         self.simulation.injector.partition(0b01)
         self.put(1, "k", b"1")

@@ -102,7 +102,7 @@ class HandoverTests(FailoverCase):
         self.assertEqual(self.lines[3].ask("SETNX", "lock", "two"), 0)
 
     def test_writes_that_only_a_removed_primary_has(self) -> None:
-        """Found by `kvs simulate`: it had stepped down, so it was not asked."""
+        """It is asked although it has stepped down."""
         self.hold_pushes(self.first)
         self.assertEqual(self.lines[self.first].ask("SETNX", "lock", "one"), 1)
         self.simulation.injector.view(self.first, self.first)
@@ -322,7 +322,7 @@ class RepeatTests(FailoverCase):
         self.assert_refused(line.answer(), "UNKNOWN")
 
     def test_the_asked_node_is_removed_meanwhile(self) -> None:
-        """Found by `kvs simulate`: its refusal denied an increment that counts."""
+        """Its refusal denies no increment that counts."""
         node = self.node(3)
 
         async def lose(*_: object) -> NoReturn:

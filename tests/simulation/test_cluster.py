@@ -485,7 +485,7 @@ class GossipTests(ClusterCase):
         self.assertEqual(self.client().get(self.names[0], "k0"), "v")
 
     def test_a_node_that_stops_answers_requests_that_wait_for_its_start(self) -> None:
-        """Found by a search: stopped while it looks for one that serves."""
+        """It is stopped while it looks for one that serves."""
         self.start(3)
         self.simulation.injector.kill(2)
         self.simulation.injector.partition(0b100)

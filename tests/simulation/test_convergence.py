@@ -140,7 +140,7 @@ class ReplicaTests(HistoryCase):
         self.assert_happened(events, state_lost=99, demoted=99, disk_full=99)
 
     def test_a_drop_of_all_data_is_no_store_to_merge_into(self) -> None:
-        """Found by a search: the old store was seen while its drop was under way."""
+        """The old store is not seen while its drop is under way."""
         history: list[Op] = [
             ("put", 0, 1, 1),
             ("disk", 1, 1),

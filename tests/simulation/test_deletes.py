@@ -576,7 +576,7 @@ class GrowthTests(DeleteCase):
 
     def test_generations_are_told_although_both_retired_the_same(self) -> None:
         """
-        Found by a search: two sides of a cut retire the same actors in other steps.
+        Two sides of a cut retire the same actors in other steps.
 
         Payloads of one side name a generation that the other must be able to read.
         """

@@ -69,7 +69,7 @@ class SplitTests(ExcuseCase):
             self.assertEqual(node.members.view.order, tuple(simulation.names))
 
     def test_a_foreign_write_after_a_missing_one(self) -> None:
-        """Found by seed 21: a peer covers it, and never hears of what it came after."""
+        """A peer covers it, and never hears of what it came after."""
         history: list[Op] = [
             ("change_crdts_at_all", 0),
             ("wipe", 1),
@@ -171,7 +171,7 @@ class MoveTests(ExcuseCase):
         self.assertEqual(cluster.versions(two), {"late": "v"})
 
     def test_six_moves_in_a_row(self) -> None:
-        """Found by seed 44: a former replica still said that it serves."""
+        """A former replica may still say that it serves."""
         for seed in range(3):
             simulation = Simulation(ORDINARY, seed=seed, nodes=3, k=1, keys=1)
             try:
@@ -182,7 +182,7 @@ class MoveTests(ExcuseCase):
             self.assertEqual(simulation.events["moved"], 6)
 
     def test_a_successor_that_does_not_hear_the_replica(self) -> None:
-        """Found by seed 200886: after 3 s it served without any data."""
+        """It does not serve without data after 3 s."""
         self.start(3, k=1)
         one, two, _ = self.names
         client = self.client()
@@ -195,7 +195,7 @@ class MoveTests(ExcuseCase):
         self.assertEqual((client.get(two, "k0"), client.stale), ("v", False))
 
     def test_a_former_replica_that_is_cut_off_with_a_proxy(self) -> None:
-        """Found by seed 585239742: promoted between rounds, it served old data."""
+        """Promoted between rounds, it serves no old data."""
         cluster = SimulatedCluster(0, k=2)
         names = [parse_name(f"10.0.0.{n}:80") for n in (1, 2, 3, 4)]
         cluster.start(names)
@@ -210,7 +210,7 @@ class MoveTests(ExcuseCase):
         self.assertIsNot(former.standing.level, Standing.SERVING)
 
     def test_no_node_catches_up_with_an_earlier_delta(self) -> None:
-        """Found by seed 1087: a former replica was still pulling when it returned."""
+        """A former replica may still be pulling when it returns."""
         cluster = SimulatedCluster(0, k=2)
         one, two, three = names = [parse_name(f"10.0.0.{n}:80") for n in (1, 2, 3)]
         cluster.start(names)

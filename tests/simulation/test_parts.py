@@ -55,7 +55,7 @@ class SessionTests(ClusterCase):
         return self.ask(NextPart(session=session, index=index), by=by)
 
     def test_a_delta_ends_with_the_process_that_began_it(self) -> None:
-        """Found by `kvs simulate`: another run went on with a delta of its own."""
+        """Another process does not go on with a delta of its own."""
         first = self.pull()
         assert first is not None
         self.simulation.injector.restart(0)
@@ -120,7 +120,7 @@ class SessionTests(ClusterCase):
         self.assertIsInstance(self.part(used.session, 2), PartAnswer)
 
     def test_an_abandoned_pull_takes_no_place(self) -> None:
-        """Found by `kvs simulate`: a disk that was full, and all refused for 10 s."""
+        """A disk that was full does not make all refuse for 10 s."""
         first, second = self.pull(), self.pull()
         third = self.pull()
         assert first is not None and second is not None and third is not None
@@ -156,7 +156,7 @@ class FullJoinTests(ClusterCase):
         return answer.delta
 
     def test_an_abandoned_full_join_takes_no_place(self) -> None:
-        """Found by `kvs simulate`: whoever began two of them got nothing for 10 s."""
+        """A node that has begun two of them need not wait for 10 s."""
         self.start(2, k=2, delta_sessions_max=2)
         client = self.client()
         client.put(self.names[0], "k", "v")

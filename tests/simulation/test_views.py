@@ -58,7 +58,7 @@ class ViewTests(ClusterCase):
             self.assertEqual(self.client().get(name, "k0"), "only here")
 
     def test_a_removed_node_hands_over_what_it_knows_of_the_view(self) -> None:
-        """Found by a search: a change that ended after its node was removed."""
+        """A change may end after its node was removed."""
         self.start(4)
         one, two, three, four = self.names
         self.simulation.injector.partition(0b1000)

@@ -248,7 +248,7 @@ class DeletesContract(StorageCase):
         later.close()
 
     def test_snapshot_remembers_the_past_of_what_is_gone(self) -> None:
-        """Found by simulation: the version lost its past first, and then its place."""
+        """The version may lose its past first, and then its place."""
         one = version(A, 1, past={C: 1})
         self.put(one)
         snapshot = self.storage.snapshot()

@@ -35,7 +35,7 @@ class ExecutedTwiceTests(SynchronousTestCase):
         self.assertEqual(self.requests.find("order"), FIRST)
 
     def test_the_second_one_is_passed_on(self) -> None:
-        """Found by `kvs simulate`: the receiver executed it a third time."""
+        """The receiver does not execute it a third time."""
         self.assertEqual(self.requests.between({}, {B: 1}), [SECOND])
 
     def test_the_second_one_remains_if_the_first_is_not_covered(self) -> None:

@@ -100,7 +100,7 @@ class StageTests(ReplicaCase):
         self.assertEqual(b.storage.size_bytes, 0)
 
     def test_the_rest_rules_out_what_was_staged_before(self) -> None:
-        """Found by `kvs simulate`: an overwritten value was seen for a moment."""
+        """An overwritten value is not seen, even for a moment."""
         a, b = self.stations(2)
         old = a.put("k", b"1").version
         stage = b.stage(a.delta(session=1), [old])
@@ -114,7 +114,7 @@ class StageTests(ReplicaCase):
         self.assertEqual([v.dot for v in b.replica.antichains.applied("k")], [new.dot])
 
     def test_an_older_store_cannot_send_the_rest(self) -> None:
-        """Found by `kvs simulate`: a twin answered, which had forgotten no pasts."""
+        """As when a twin answers, which has forgotten no pasts."""
         a, b = self.stations(2)
         x = a.put("x").version
         delta = a.delta(session=1)

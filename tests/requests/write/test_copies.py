@@ -51,7 +51,7 @@ class CopyTests(OrderCase):
         )
 
     def test_commands(self) -> None:
-        """Found by seed 408814475: ``SET XX`` was answered with nil, and then wrote."""
+        """``SET XX`` is not answered with nil, and then executed."""
         for command, reply in (("SET k copy XX", None), ("DEL k", 0)):
             self.assertEqual(self.lines[PROXY].ask(*command.split()), reply)
             self.lines[self.first].ask("SET", "k", "later")

@@ -54,7 +54,7 @@ class ProxyTests(UnseenCase):
         self.simulation.injector.partition(0b1000)
 
     def test_a_client_that_found_no_value_replaces_none(self) -> None:
-        """Found by a new user: the value was gone, and no node knew of a conflict."""
+        """The value stays, as a sibling that shows the conflict."""
         self.write(0, "basket", "red")
         self.cut()
         client = self.client()

@@ -30,7 +30,7 @@ class JoiningTests(SynchronousTestCase):
     """A node that has not joined yet refuses messages."""
 
     def test_in_a_transaction(self) -> None:
-        """Found by a drawn history: the refusal of PUBLISH explains EXECABORT."""
+        """The refusal of PUBLISH explains EXECABORT."""
         simulation = Simulation(nodes=2, k=2)
         simulation.injector.partition(1)
         simulation.joins.join_by_seeds(0, 0)

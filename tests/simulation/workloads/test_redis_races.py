@@ -38,7 +38,7 @@ class HealthyTests(SynchronousTestCase):
         self.assertEqual(simulation.events["order found"], RACES)
 
     def test_spread(self) -> None:
-        """Found by seed 700055: the primary passes no command on."""
+        """The primary passes no command on."""
         simulation = Simulation(SPREAD, nodes=3)
         for draw in range(RACES):
             simulation.redis_races.race(draw, 0, False)
