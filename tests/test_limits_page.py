@@ -12,8 +12,9 @@ from twisted_kvs.commands import (
     excerpts,
     globs,
     meter,
+    script_limits,
 )
-from twisted_kvs.commands.scripts import running, source
+from twisted_kvs.commands.scripts import source
 from twisted_kvs.commands.sequences import sequence
 from twisted_kvs.core import databases, keys, values
 from twisted_kvs.core.crdt import draft
@@ -95,11 +96,11 @@ LIMITS: dict[str, float] = {
     "CPU time of a script": DEFAULTS.script_cpu_s,
     "memory of a script": worker.MEMORY_BYTES,
     "source of a script": source.SOURCE_BYTES_MAX,
-    "keys that `KEYS` and `SCAN` examine in a script": running.EXAMINED_MAX,
-    "keys that `KEYS` and `SCAN` match in a script": running.MATCHED_MAX,
+    "keys that `KEYS` and `SCAN` examine in a script": script_limits.EXAMINED_MAX,
+    "keys that `KEYS` and `SCAN` match in a script": script_limits.MATCHED_MAX,
     "keys that a script in parts matches": large_scripts.FOUND_MAX,
     "pages that a script in parts lists": large_scripts.PAGES_MAX,
-    "extra CPU time for the keys of a script": running.EXTRA_S_MAX,
+    "extra CPU time for the keys of a script": script_limits.EXTRA_S_MAX,
     "result of a script, or one of its commands": process.MESSAGE_BYTES_MAX,
     "message": DEFAULTS.small_value_bytes_max,
     "name of a channel": channel_names.NAME_BYTES_MAX,

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from twisted_kvs.commands import keyspace
-from twisted_kvs.commands.scripts import running
+from twisted_kvs.commands import keyspace, script_limits
 from twisted_kvs.lua import process
 from twisted_kvs.resp import flushes, large_scripts
 from twisted_kvs.resp.commands import listings
@@ -25,7 +24,7 @@ class LargeScriptTests(RedisCase):
 
     def setUp(self) -> None:
         self.patch(process, "WAIT_S", 60)  # For a busy machine.
-        self.patch(running, "ATOMIC_MATCHES_MAX", 10)
+        self.patch(script_limits, "ATOMIC_MATCHES_MAX", 10)
         self.patch(keyspace, "STEP_WRITES_MAX", 20)
         self.patch(listings, "LISTED_MAX", 7)
         self.patch(flushes, "WRITES_MAX", 4)
@@ -71,7 +70,7 @@ class LargeScriptTests(RedisCase):
     def test_few_among_many(self) -> None:
         """A flush works if more keys begin like its pattern than one step examines."""
         self.patch(keyspace, "STEP_WRITES_MAX", 500)
-        self.patch(running, "EXAMINED_MAX", 510)
+        self.patch(script_limits, "EXAMINED_MAX", 510)
         self.line.ask("MSET", *[f"wp:{n // 2}" for n in range(1000)])
         self.assert_script(FLUSH.replace("posts", "terms") + "return n", "1", left=530)
 

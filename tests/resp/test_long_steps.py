@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from twisted_kvs.commands import keyspace, meter
+from twisted_kvs.commands import keyspace, meter, script_limits
 from twisted_kvs.commands.keyspace import Keyspace
-from twisted_kvs.commands.scripts import running
 from twisted_kvs.commands.store_view import Edit
 from twisted_kvs.lua import process
 from twisted_kvs.simulation.world.redis_client import encode_command
@@ -26,12 +25,12 @@ class SizeTests(OneNodeCase):
         """A script finds a few keys among thousands; too many get a clear error."""
         for group in range(12):
             self.ask("MSET", *[f"wp:{group}:{n // 2}" for n in range(1000)])
-        self.patch(running, "MATCHED_MAX", 100)
+        self.patch(script_limits, "MATCHED_MAX", 100)
         found = sorted(b"wp:%d:499" % group for group in range(12))
         for command in "EVAL", "EVAL_RO":
             self.assertEqual(self.ask(command, FIND, 0, "wp:*:499"), found)
         self.assert_refused(self.ask("EVAL", FIND, 0, "wp:1:*"), "100 that match")
-        self.patch(running, "EXAMINED_MAX", 5000)
+        self.patch(script_limits, "EXAMINED_MAX", 5000)
         self.assert_refused(self.ask("EVAL_RO", FIND, 0, "*:none"), "5000 keys")
 
     def test_search_with_any_pattern(self) -> None:
@@ -68,7 +67,7 @@ class SizeTests(OneNodeCase):
         """A script gets CPU time for each key that it uses."""
         self.start(1, k=1, script_cpu_s=0.02)
         self.patch(meter, "KEY_US", 10_000)
-        self.patch(running, "EXTRA_S_MAX", 50)
+        self.patch(script_limits, "EXTRA_S_MAX", 50)
         script = TOUCH.replace("1100", "5000")
         self.assertEqual(self.connect().ask("EVAL", script, 0), 1)
 
@@ -133,7 +132,7 @@ class NoticeTests(RedisCase):
         """One notice suffices for a script that takes long to reach its keys."""
         primary = self.cluster.processes[0]
         self.patch(
-            running.Scripts, "publish", lambda *_: self.cluster.work(primary, 0.6)
+            script_limits.Scripts, "publish", lambda *_: self.cluster.work(primary, 0.6)
         )
         script = "redis.call('publish', 'slow', 1) " + TOUCH
         self.lines[0].send("EVAL", script, 0)

@@ -49,7 +49,7 @@ from .key_uses import KeyUses
 from .meter import ITEM_US, Meter
 from .receipts import Pops
 from .replies import RedisError, Reply
-from .scripts.running import Scripts
+from .script_limits import Scripts
 from .sequences.copies import copy_in, copy_out
 from .sequences.row_buffer import RowBuffer
 from .sequences.sequence import SequenceDraft, SequenceView

@@ -6,11 +6,12 @@ from collections.abc import Callable, Sequence
 
 from msgspec import Struct
 
-from twisted_kvs.commands.meter import Meter, RunInParts
-from twisted_kvs.commands.replies import Reply
-from twisted_kvs.commands.store_view import Lua
 from twisted_kvs.core.errors import Overloaded, TooLarge
 from twisted_kvs.core.messages.requests import WRITES_MAX
+
+from .meter import Meter, RunInParts
+from .replies import Reply
+from .store_view import Lua
 
 EXTRA_S_MAX = 1.5
 """Limit for the CPU time that scripts get for the work of their commands, on top of
