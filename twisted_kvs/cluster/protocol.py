@@ -129,7 +129,7 @@ class CommonProtocol:
         if version > membership.record.protocol:
             membership.use_protocol(version)
             self._log.info(
-                "this cluster now uses protocol version {version}; a program that does "
-                "not know it can neither take part nor open the data of this node",
+                "this cluster now uses protocol version {version}; it refuses nodes of "
+                "releases that do not know that version",
                 version=version,
             )
