@@ -80,6 +80,16 @@ class PartitionTests(CappedCase):
         self.heal()
         self.assertIsNone(self.ask("GET", "key"))
 
+    def test_second_delete(self) -> None:
+        """DEL of a deleted key does not abort another client's transaction."""
+        watcher = self.connect(0).ask
+        self.ask("DEL", "key")
+        watcher("WATCH", "key")
+        self.assertEqual(self.ask("DEL", "key"), 0)
+        watcher("MULTI")
+        watcher("GET", "key")
+        self.assertEqual(watcher("EXEC"), [None])
+
     def churn(self, *sides: int) -> None:
         """Write twelve times the cap in a minute; the tombstones must stay few."""
         for number in range(12):

@@ -89,6 +89,18 @@ EVICTIONS = (
         "PartitionTests.test_no_older_value_for_a_moment",
     ),
     _broken(
+        "DEL of an evicted key writes nothing",
+        "evicts and may_be_evicted(store_view.siblings(key))",
+        "False",
+        "PartitionTests.test_delete_after_eviction",
+    ),
+    _broken(
+        "DEL of a deleted key writes another tombstone",
+        "evicts and may_be_evicted(store_view.siblings(key))",
+        "evicts and store_view.siblings(key)",
+        "PartitionTests.test_second_delete",
+    ),
+    _broken(
         "LRU counts only the reads of its own node",
         "reads=sent.times",
         "reads={}",

@@ -13,7 +13,14 @@ from collections.abc import Sequence
 from typing import TypeAlias
 
 from twisted_kvs.core.causality import VersionVector, join, leq
-from twisted_kvs.core.versions import SEAL_TS, Evicted, Version, has_crdt, stands_for
+from twisted_kvs.core.versions import (
+    SEAL_TS,
+    Antichain,
+    Evicted,
+    Version,
+    has_crdt,
+    stands_for,
+)
 
 from .replica import Replica
 
@@ -70,6 +77,11 @@ def _removal(
         return (key, None, 0), SEAL_TS, ()
     evicted = {gone for one in siblings for gone in stands_for(one, siblings)}
     return (key, None, 0), below, tuple(sorted(evicted))
+
+
+def may_be_evicted(siblings: Antichain) -> bool:
+    """Return whether a key without a value has any version but a client's tombstone."""
+    return any(one.is_seal or one.evicted or one.value is not None for one in siblings)
 
 
 def is_eviction(shown: Version, removal: Version) -> bool:

@@ -57,6 +57,7 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.core.messages.results import Changed, Rejected, Result
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.replica.eviction import may_be_evicted
 from twisted_kvs.core.replica.executed import FORWARDED_S, is_forwarding_id
 from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.eviction.evictor import Evictor
@@ -433,6 +434,7 @@ class WriteExecutor:
             store_view.siblings = antichains.reading_ahead(request.keys)
         goes_on = self._runtime.turn.piece()
         accepted.replies, edits = run_steps(request.options.steps, store_view, goes_on)
+        evicts = self._runtime.settings.evicts
         accepted.values = [
             (key, *edit.held) if edit.held else (key, None, 0)
             for key, edit in edits.items()
@@ -441,7 +443,7 @@ class WriteExecutor:
             or visible(store_view.siblings(key))
             or self.lacks(request)
             # The value may have been evicted here, and renewed elsewhere (R45).
-            or (self._runtime.settings.evicts and store_view.siblings(key))
+            or (evicts and may_be_evicted(store_view.siblings(key)))
         ]
         batch.renewed = {
             k: e.renewed_ts for k, e in edits.items() if e.renewed_ts is not None
