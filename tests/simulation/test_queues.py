@@ -12,7 +12,7 @@ from twisted_kvs.simulation.excuses.events import Cause, Timeline, Verdicts
 from twisted_kvs.simulation.excuses.fault_log import FaultLog
 from twisted_kvs.simulation.fault_kinds import Op
 from twisted_kvs.simulation.histories import SETTINGS
-from twisted_kvs.simulation.model.jobs import QUEUE, Act, QueueCall
+from twisted_kvs.simulation.model.jobs import MOVED, QUEUE, Act, QueueCall
 from twisted_kvs.simulation.modes import MODES
 from twisted_kvs.simulation.report import command
 from twisted_kvs.simulation.runner import Order, run_seeds
@@ -99,6 +99,32 @@ class DuplicateTests(SynchronousTestCase):
         ):
             cuts = [s for s in (1, 8, 20, 22) if self.is_excused(cause, node, cut_at=s)]
             self.assertEqual(cuts, expected, (cause, node))
+
+
+class MovedJobTests(SynchronousTestCase):
+    """A job is pushed after two seconds, and moved for a client that gets no reply."""
+
+    def check(self, evicted_at: dict[str, float]) -> None:
+        timeline, log, node = Timeline(SimulatedCluster(1)), JobLog(), Name("a")
+        log.primaries[1] = [node]
+        push = QueueCall(Act.PUSH, QUEUE, [[b""]], node=node, answered=True, jobs=[1])
+        move = QueueCall(Act.POP, QUEUE, [[b"BLMOVE"]], node=node)
+        push.sent = push.ended = move.sent = move.ended = 2
+        QueueChecks(
+            [move, push],
+            Verdicts(timeline),
+            faults=FaultLog(timeline),
+            log=log,
+            evicted_at=evicted_at,
+            round_trip_s=0,
+        ).check()
+
+    def test_target_is_evicted(self) -> None:
+        """The job may be gone only if the target was evicted after the move."""
+        self.check({MOVED: 3})
+        for evicted_at in {}, {MOVED: 1}:
+            error = self.assertRaises(Violation, self.check, evicted_at)
+            self.assertIn("element 1 is lost", str(error))
 
 
 class AllowedOutcomeTests(SynchronousTestCase):

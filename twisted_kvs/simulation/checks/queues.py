@@ -133,7 +133,19 @@ class QueueChecks:
         for number, push in self._pushes.items():
             if push.answered and push.sent > cleared.get(push.key, 0):
                 told = f"element {number} is lost", push
-                self._demand("none lost", number in self._pops, None, *told)
+                holds = number in self._pops or self._was_moved_and_evicted(number)
+                self._demand("none lost", holds, None, *told)
+
+    def _was_moved_and_evicted(self, number: int) -> bool:
+        """Return whether a move without a reply may have put it in an evicted list."""
+        push, evicted_at = self._pushes[number], self._evicted_at.get(MOVED, 0)
+        return number in self._log.primaries and any(
+            call.commands[0][0] == b"BLMOVE"
+            and call.key == push.key
+            and not call.answered
+            and max(call.sent, push.sent) <= evicted_at
+            for call in self._calls
+        )
 
     def _check_once(self) -> None:
         """Check that no element was popped twice, or although its push was refused."""
