@@ -42,7 +42,7 @@ class MissingWriteTests(SynchronousTestCase):
     def read_s(
         self, simulation: Simulation, client: Client, at: Name, key: str = "k0"
     ) -> float:
-        """Read something that is not there; tell how long it took."""
+        """Read a missing key, and return how long that took."""
         since = simulation.cluster.clock.seconds()
         self.assertIsNone(client.get(at, key))
         self.assertTrue(client.stale)

@@ -90,7 +90,7 @@ class CrdtChecks:
         raised their timestamps to another node's clock (R34)."""
         self._judged: set[tuple[object, ...]] = set()
         self.executions: dict[Words, list[tuple[Process, Write]]] = {}
-        """The versions that each command has made, to tell whether an increment counted
+        """The versions that each command has made, to check that an increment counted
         as often as its reply allows."""
 
     def made(

@@ -131,7 +131,7 @@ class Monitor:
         self._stamps: dict[Actor, int] = {}
         self._retired = NOBODY
         self._could_read: dict[Dot, Retired] = {}
-        """The retired actors that each write's node knew before it.  They tell whether
+        """The retired actors that each write's node knew before it.  They show whether
         the node could expand the client's payload (R20)."""
         self._known_retired: dict[int, Retired] = {}
         """By boot id: the retired actors that a process knew after the last step."""
@@ -241,7 +241,7 @@ class Monitor:
         dated = oracle.renewals, oracle.evictions, renewals.raised, renewals.unchanged
         return not (
             version.is_seal
-            # Only the commands tell whether a CRDT got a new TTL: see ``crdts``.
+            # Only the commands show whether a CRDT got a new TTL: see ``crdts``.
             or version.key in oracle.merging
             or is_internal(version.key)
             or any(version.dot in dots for dots in dated)
