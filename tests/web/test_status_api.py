@@ -99,6 +99,7 @@ class StatusFieldTests(ClusterCase):
         for told, shown in (
             (status, status_table.NodeStatus),
             (status["compaction"], status_table._Compaction),
+            (status["disk"], status_table._Disk),
             (status["peers"][self.names[1]], status_table._PeerStatus),
         ):
             names = {field.name for field in msgspec.structs.fields(shown)}

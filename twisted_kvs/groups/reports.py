@@ -12,6 +12,7 @@ from itertools import chain, zip_longest
 from typing import Any, TypeAlias
 
 from twisted_kvs.core.messages.peer import Standing
+from twisted_kvs.requests.outlook import full_in_s
 from twisted_kvs.web.activity_api import ActivitySample, DatabaseCount, RecentActivity
 
 Fields: TypeAlias = dict[str, Any]
@@ -86,6 +87,20 @@ def _greatest(maps: list[Fields]) -> Fields:
     return {key: max(one[key] for one in maps if key in one) for key in _union(maps)}
 
 
+def _least(maps: list[Fields]) -> Fields:
+    return {key: min(one[key] for one in maps if key in one) for key in _union(maps)}
+
+
+def _disk(groups: list[Fields]) -> Fields:
+    """Merge the forecasts of the groups, whose stores fill one disk together."""
+    disk = _combine(groups, {"free_bytes": min, "growth_bytes_per_s": sum})
+    growth = round(disk["growth_bytes_per_s"], 1)
+    return disk | {
+        "growth_bytes_per_s": growth,
+        "full_in_s": full_in_s(disk["free_bytes"], growth),
+    }
+
+
 def _agreed(values: list[Any]) -> Any:
     return values[0] if len({*values}) == 1 else None
 
@@ -99,8 +114,9 @@ def _sites(maps: list[Fields]) -> Fields:
 
 _SITE: _Rules = {"members": _union, "primary": _agreed}
 _COMPACTION: _Rules = {
-    **dict.fromkeys(("passes", "compacted", "seals"), sum),
+    **dict.fromkeys(("passes", "compacted", "seals", "waiting_bytes"), sum),
     **dict.fromkeys(("stable", "blocked_s", "held_up_s", "missing"), _greatest),
+    "blocked_since": _least,
 }
 _DATA: _Rules = {
     **dict.fromkeys(("bytes", "bytes_max", "tombstone_bytes", "evicted_keys"), sum),
@@ -119,7 +135,7 @@ _PEER: _Rules = {
 }
 _STATUS: _Rules = {
     **dict.fromkeys(("removed", "disk_full"), any),
-    **dict.fromkeys(("replica_count", "lamport"), max),
+    **dict.fromkeys(("replica_count", "lamport", "no_primary_s"), max),
     **dict.fromkeys(("replicas", "view", "peers"), _union),
     **dict.fromkeys(("versions", "size_bytes", "unfolded", "commits"), sum),
     **dict.fromkeys(("version_vector", "clock", "floor", "numbers"), _greatest),
@@ -128,6 +144,7 @@ _STATUS: _Rules = {
     "alive": _common,
     "primary": _agreed,
     "sites": _sites,
+    "disk": _disk,
     "data": lambda groups: _combine(groups, _DATA),
     "compaction": lambda groups: _combine(groups, _COMPACTION),
     "protocol": lambda groups: _combine(groups, _PROTOCOL),

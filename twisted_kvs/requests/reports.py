@@ -29,6 +29,7 @@ from twisted_kvs.replication.standing import OwnStanding
 
 from .causal_fetch import CausalFetch
 from .feed.watching import Watches
+from .outlook import Outlook, full_in_s
 from .queues.redelivery import Redelivery
 
 
@@ -74,6 +75,9 @@ class Figures:
     seals: int
     doubted_merges: int
     compaction_blocked_s: dict[str, float]
+    compaction_waiting_bytes: int
+    growth_bytes_per_s: float
+    has_primary: bool
     missing_writers: int
     lost_writes: int
     site: str
@@ -104,6 +108,7 @@ class Reports:
         fetch: CausalFetch,
         watches: Watches,
         redelivery: Redelivery,
+        outlook: Outlook,
     ) -> None:
         self._runtime, self._members, self._replica_set = runtime, members, replica_set
         self._standing, self._protocol, self._seed_join = standing, protocol, seed_join
@@ -111,7 +116,7 @@ class Reports:
         self._compactor, self._lost_writes = compactor, lost_writes
         self._fetch, self._watches = fetch, watches
         self._primary_order, self._redelivery = primary_order, redelivery
-        self._evictor = evictor
+        self._evictor, self._outlook = evictor, outlook
 
     def store(self) -> StoreFigures:
         """Return the size and health of the store."""
@@ -142,7 +147,7 @@ class Reports:
         """Return the values of the node's metrics."""
         replica_set, compactor = self._replica_set, self._compactor
         exchanges, watches = self._exchanges, self._watches
-        peers, blocked = sorted(self._members.peers), compactor.blocked_by()
+        peers, blocked = sorted(self._members.peers), self._outlook.blocked_s()
         compared = map(self._compare_auth_file, peers)
         sites = self._members.sites
         return Figures(
@@ -168,6 +173,9 @@ class Reports:
             seals=compactor.seals,
             doubted_merges=compactor.doubted,
             compaction_blocked_s={peer: blocked.get(peer, 0.0) for peer in peers},
+            compaction_waiting_bytes=self._outlook.waiting_bytes(),
+            growth_bytes_per_s=self._outlook.growth_bytes_per_s(),
+            has_primary=self._outlook.no_primary_s() is None,
             missing_writers=len(compactor.missing()),
             lost_writes=self._lost_writes.given_up,
             site=self._runtime.settings.site,
@@ -211,10 +219,10 @@ class Reports:
         says why the node has not joined its cluster yet (R37), or is null.
         """
         members, replica_set = self._members, self._replica_set
-        compactor = self._compactor
+        compactor, outlook = self._compactor, self._outlook
         replica, committer = replica_set.replica, replica_set.committer
         durable, view = replica.durable, members.view
-        blocked = compactor.blocked_by().items()
+        blocked, no_primary_s = outlook.blocked_s().items(), outlook.no_primary_s()
         blocked_s = {name: round(seconds, 1) for name, seconds in blocked}
         return {
             "name": members.me,
@@ -228,6 +236,7 @@ class Reports:
             "replica_count": members.k,
             "replicas": list(members.replicas()),
             "primary": self._primary(""),
+            "no_primary_s": None if no_primary_s is None else round(no_primary_s, 1),
             "site": self._runtime.settings.site or None,
             "sites": {
                 site: {"members": names, "primary": self._primary(site)}
@@ -251,6 +260,11 @@ class Reports:
                 "seals": compactor.seals,
                 "blocked_s": blocked_s,
                 "held_up_s": blocked_s,
+                "blocked_since": {
+                    name: round(at.wall_us / 1e6)
+                    for name, at in outlook.blocked_since.items()
+                },
+                "waiting_bytes": outlook.waiting_bytes(),
                 "missing": compactor.missing(),
             },
             "protocol": {
@@ -259,6 +273,7 @@ class Reports:
                 "held_back_by": self._protocol.held_back_by,
             },
             "commits": committer.commits,
+            "disk": self._disk(),
             "disk_full": committer.disk_full,
             "hash_mismatches": replica_set.hash_mismatches,
             "peers": {peer: self._peer(peer) for peer in sorted(members.peers)},
@@ -279,6 +294,15 @@ class Reports:
             "refuses_writes": evictor.refusal() is not None,
             "other_caps": list(evictor.other_caps()),
             "bypassed": bypass.members if bypass else [],
+        }
+
+    def _disk(self) -> dict[str, object]:
+        free, _ = self._replica_set.storage.disk_space() or (None, None)
+        growth = round(self._outlook.growth_bytes_per_s(), 1)
+        return {
+            "free_bytes": free,
+            "growth_bytes_per_s": growth,
+            "full_in_s": full_in_s(free, growth),
         }
 
     def _peer(self, peer: Name) -> dict[str, object]:

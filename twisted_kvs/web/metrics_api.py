@@ -284,6 +284,11 @@ class NodeCollector(Collector):
         yield GaugeMetricFamily(
             "kvs_disk_bytes", "Size of the disk; 0 for a store in memory.", total
         )
+        yield GaugeMetricFamily(
+            "kvs_store_growth_bytes_per_second",
+            "Growth of the store's files in the last hour; 0 if they have not grown.",
+            figures.growth_bytes_per_s,
+        )
 
     def _cluster(self, figures: Figures) -> Iterator[Metric]:
         node = self._node
@@ -328,6 +333,11 @@ class NodeCollector(Collector):
             "kvs_ready",
             "1 while this node is ready for clients, as /health/ready says.",
             self._ready(),
+        )
+        yield GaugeMetricFamily(
+            "kvs_has_primary",
+            "1 while this node is or reaches a primary; with sites, that of its site.",
+            figures.has_primary,
         )
         yield _labelled(
             GaugeMetricFamily,
@@ -403,6 +413,11 @@ class NodeCollector(Collector):
                 "peer",
                 figures.compaction_blocked_s,
             )
+        yield GaugeMetricFamily(
+            "kvs_compaction_waiting_bytes",
+            "Size of what is stored only because compaction has not removed it, about.",
+            figures.compaction_waiting_bytes,
+        )
         yield GaugeMetricFamily(
             "kvs_missing_writers",
             "Writers with missing writes that later writes depend on; blocks "

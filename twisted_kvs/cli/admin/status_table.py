@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from datetime import UTC, datetime
 from typing import TypeVar
 
 import msgspec
@@ -54,7 +55,15 @@ class _Site(msgspec.Struct, frozen=True):
 
 class _Compaction(msgspec.Struct, frozen=True):
     blocked_s: dict[str, float] = {}
+    blocked_since: dict[str, int] = {}
+    waiting_bytes: int | None = None
     missing: dict[str, int] = {}
+
+
+class _Disk(msgspec.Struct, frozen=True):
+    free_bytes: int | None = None
+    growth_bytes_per_s: float = 0.0
+    full_in_s: int | None = None
 
 
 class _Usage(msgspec.Struct, frozen=True):
@@ -98,6 +107,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     joining: str | None = None
     alive: list[str] = []
     unfolded: int = 0
+    disk: _Disk = _Disk()
     disk_full: bool = False
     hash_mismatches: int = 0
     compaction: _Compaction = _Compaction()
@@ -108,6 +118,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     other_group_counts: dict[str, int] = {}
     site: str | None = None
     primary: str | None = None
+    no_primary_s: float | None = None
     sites: dict[str, _Site] = {}
     similar_sites: dict[str, str] = {}
 
@@ -203,6 +214,7 @@ def _about(node: NodeStatus, groups: Sequence[NodeStatus | SilentGroup]) -> list
         f"{len(groups)} groups, K={node.replica_count}" if groups else _replicas(node),
         f"versions: {node.versions}, size: {_bytes(node.size_bytes)}, commits since "
         f"the start: {node.commits}",
+        *_disk(node.disk),
         *_cap(node.data),
     ]
     lines += [
@@ -228,15 +240,12 @@ def _about(node: NodeStatus, groups: Sequence[NodeStatus | SilentGroup]) -> list
         lines.append(f"not a member yet: {node.joining}")
     if node.unfolded:
         lines.append(f"catching up: {node.unfolded} versions still to be folded")
-    lines += [
-        f"compaction is blocked by {name}, which has not reported for {seconds:.0f} s"
-        for name, seconds in sorted(node.compaction.blocked_s.items())
-    ]
-    lines += [
-        f"compaction is blocked: writes of {actor} up to {counter} are missing; they "
-        "are given up when every member has confirmed that it has none of them"
-        for actor, counter in sorted(node.compaction.missing.items())
-    ]
+    if node.no_primary_s is not None and not node.removed:
+        lines.append(
+            f"NO PRIMARY for {_span(node.no_primary_s)}: conditional writes fail; "
+            "start a replica that has the data, or repair the network"
+        )
+    lines += _compaction(node.compaction)
     if node.protocol.held_back_by:
         lines.append(
             f"protocol version {node.protocol.speaks} is not used yet: update, start "
@@ -250,6 +259,30 @@ def _about(node: NodeStatus, groups: Sequence[NodeStatus | SilentGroup]) -> list
             "knowledge: a bug or a broken disk, see the log"
         )
     return lines
+
+
+def _compaction(compaction: _Compaction) -> Iterator[str]:
+    for name, seconds in sorted(compaction.blocked_s.items()):
+        span = _span(seconds)
+        if since := compaction.blocked_since.get(name):
+            span += f", since {datetime.fromtimestamp(since, UTC):%Y-%m-%d %H:%M} UTC"
+        yield f"compaction is blocked by {name}, which has not reported for {span}"
+    for actor, counter in sorted(compaction.missing.items()):
+        yield (
+            f"compaction is blocked: writes of {actor} up to {counter} are missing; "
+            "they are given up when every member has confirmed that it has none of them"
+        )
+    cost = compaction.waiting_bytes
+    if cost is not None and (compaction.blocked_s or compaction.missing):
+        yield f"stored only because compaction waits: {_bytes(cost)}"
+
+
+def _disk(disk: _Disk) -> Iterator[str]:
+    if disk.free_bytes is not None and disk.full_in_s is not None:
+        yield (
+            f"disk: {_bytes(disk.free_bytes)} free, full in {_span(disk.full_in_s)} at "
+            f"{_bytes(round(disk.growth_bytes_per_s * 3600))} per hour"
+        )
 
 
 def _cap(data: _Usage) -> Iterator[str]:
@@ -408,6 +441,13 @@ def _aligned(rows: Sequence[Sequence[str]]) -> str:
         ).rstrip()
         for row in rows
     )
+
+
+def _span(seconds: float) -> str:
+    for unit, unit_s in (("days", 86_400), ("h", 3600), ("min", 60)):
+        if seconds >= 2 * unit_s:
+            return f"{seconds / unit_s:.0f} {unit}"
+    return f"{seconds:.0f} s"
 
 
 def _bytes(count: int) -> str:

@@ -104,6 +104,7 @@ class AppliedState:
         self._lamport = stored.lamport
         self._holds_all = stored.holds_all
         self.bypass = stored.bypass
+        self.blocked_since_us = stored.blocked_since_us
         self.membership = Membership(
             stored.membership, on_change=self._commits.state_changed
         )
@@ -164,6 +165,11 @@ class AppliedState:
         Store, with the next commit, the members that compaction has bypassed (R45).
         """
         self.bypass = bypass
+        self._commits.state_changed()
+
+    def set_blocked_since(self, since_us: dict[Name, int]) -> None:
+        """Store, with the next commit, since when members block compaction."""
+        self.blocked_since_us = since_us
         self._commits.state_changed()
 
     def take_incarnation(self, rng: random.Random) -> None:
@@ -249,6 +255,7 @@ class AppliedState:
             horizon=_as_dict(self._graveyard.packed_horizon),
             cuts=_as_dict(self.cuts.known),
             bypass=self.bypass,
+            blocked_since_us=self.blocked_since_us,
         )
         return state, burials
 

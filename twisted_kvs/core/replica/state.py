@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from twisted_kvs.core.causality import Actor, Dot, VersionVector
+from twisted_kvs.core.causality import Actor, Dot, Name, VersionVector
 from twisted_kvs.core.cluster.view import NO_MEMBERSHIP, ViewRecord
 from twisted_kvs.core.messages.peer import Bypass
 from twisted_kvs.core.versions import Version
@@ -43,6 +43,8 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     bypass: Bypass | None = None
     """The absent members that compaction has gone on without.  Their late writes are
     evicted, because the tombstones that would hide them may be gone (R45)."""
+    blocked_since_us: dict[Name, int] = {}
+    """The members that block compaction, and since when; only for operators."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,0 +1,118 @@
+"""
+What an operator must see coming in a long outage: since when members block compaction
+(R12), when the disk will be full, and since when this node has no primary.
+
+Nothing here changes how the node replicates or answers.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import EMPTY, Name, leq, meet
+from twisted_kvs.replication.compactor import Compactor
+from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.replication.replica_set import ReplicaSet
+
+SAMPLE_INTERVAL_S = 60.0
+SAMPLES_MAX = 61
+"""The growth of the store is that of the last hour, so that a burst counts little."""
+SAMPLES_MIN = 6
+"""In its first five minutes a store grows by its write-ahead log, which is no trend."""
+
+
+class Outlook:
+    """Follows the state of one node over time, for its status and its metrics."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        members: Members,
+        replica_set: ReplicaSet,
+        *,
+        compactor: Compactor,
+        primary_order: PrimaryOrder,
+    ) -> None:
+        self._runtime, self._members, self._replica_set = runtime, members, replica_set
+        self._compactor, self._primary_order = compactor, primary_order
+        replica, wall_us = replica_set.replica, runtime.wall_us()
+        self.blocked_since = {
+            name: runtime.moment(max(0, wall_us - since_us) / 1e6)
+            for name, since_us in replica.blocked_since_us.items()
+        }
+        """The members that block compaction, and since when; survives a restart."""
+        self._blocked_at_start = set(self.blocked_since)
+        self._vv_at_start = replica.durable.vv
+        self._sizes: deque[tuple[float, int]] = deque(maxlen=SAMPLES_MAX)
+        """The time and the size of the store's files at each sample."""
+        self._had_primary_at = runtime.now()
+
+    def beat(self) -> None:
+        """Take note of the node's state; call after ``Compactor.beat``."""
+        self._note_blocking_members()
+        now = self._runtime.now()
+        if not self._sizes or now - self._sizes[-1][0] >= SAMPLE_INTERVAL_S:
+            self._sizes.append((now, self._replica_set.storage.size_bytes))
+        if self.no_primary_s() is None:
+            self._had_primary_at = now
+
+    def blocked_s(self) -> dict[Name, float]:
+        """Return the members that block compaction, and for how many seconds."""
+        now = self._runtime.now()
+        return {name: now - at.steady_s for name, at in self.blocked_since.items()}
+
+    def waiting_bytes(self) -> int:
+        """Return the bytes that are stored only because compaction waits."""
+        return self._replica_set.storage.usage.tombstones
+
+    def growth_bytes_per_s(self) -> float:
+        """
+        Return how fast the store's files grow; 0 if they do not, if there is no disk,
+        or if the node has just started.
+        """
+        sizes = self._sizes
+        if len(sizes) < SAMPLES_MIN or self._replica_set.storage.disk_space() is None:
+            return 0.0
+        (first_at, first), (last_at, last) = sizes[0], sizes[-1]
+        return max(0, last - first) / (last_at - first_at)
+
+    def no_primary_s(self) -> float | None:
+        """Return for how long this node has had no primary of its site, or None."""
+        members = self._members
+        order = self._primary_order.of(members.sites.own)
+        # If this node is first, it is the primary only after its takeover.
+        if order.is_primary or order.queue()[:1] not in ([], [members.me]):
+            return None
+        return self._runtime.now() - self._had_primary_at
+
+    def _note_blocking_members(self) -> None:
+        replica_set, blocked = self._replica_set, self._compactor.blocked_by()
+        replica, committer = replica_set.replica, replica_set.committer
+        # The compactor names no member in its first seconds.  So a member that blocked
+        # before the start still does, until it reports the writes of that time.
+        self._blocked_at_start = {
+            name
+            for name in self._blocked_at_start & self._members.peers
+            if not leq(
+                meet(self._vv_at_start, replica.durable.vv),
+                replica_set.of(name).report or EMPTY,
+            )
+        }
+        known = self.blocked_since
+        self.blocked_since = since = {
+            name: known.get(name) or self._runtime.moment(blocked[name])
+            for name in sorted(self._blocked_at_start.union(blocked))
+        }
+        # On a full disk, each try would fail and be rolled back.
+        if since.keys() != replica.blocked_since_us.keys() and not committer.full:
+            replica.set_blocked_since({n: int(at.wall_us) for n, at in since.items()})
+            committer.kick()
+
+
+def full_in_s(free_bytes: int | None, growth_bytes_per_s: float) -> int | None:
+    """Return in how many seconds a disk will be full; None if nothing grows on it."""
+    if free_bytes is None or not growth_bytes_per_s:
+        return None
+    return round(free_bytes / growth_bytes_per_s)
