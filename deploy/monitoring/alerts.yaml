@@ -20,6 +20,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not ready for clients; /health/ready says why"
           see: docs/operations/monitoring.md#health-checks
+      - alert: KvsNoPrimary
+        expr: min without (group) (kvs_has_primary) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has no primary, so conditional writes fail"
+          see: docs/operations/troubleshooting.md#a-node-has-no-primary
       - alert: KvsGroupSilent
         expr: kvs_group_up == 0
         for: 1m
@@ -59,6 +67,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has less than 15 % of its disk free"
           see: docs/operations/troubleshooting.md#the-disk-is-full
+      - alert: KvsDiskFillsUp
+        expr: min without (group) (kvs_disk_free_bytes) / sum without (group) (kvs_store_growth_bytes_per_second) < 86400
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} will have a full disk in {{ $value | humanizeDuration }}"
+          see: docs/operations/troubleshooting.md#the-disk-fills-up
       - alert: KvsCapNear
         expr: max without (group) (kvs_data_bytes / ignoring (policy) (kvs_data_max_bytes{policy!~"allkeys.*"} > 0)) > 0.85
         for: 5m
@@ -144,6 +160,14 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} cannot compact because of {{ $labels.peer }}"
+          description: >-
+            {{ $labels.peer }} has blocked compaction for {{ $value | humanizeDuration }}.
+            {{- range printf "sum(kvs_compaction_waiting_bytes{instance=%q})" $labels.instance | query }}
+            That costs {{ .Value | humanize1024 }}B so far.
+            {{- end }}
+            {{- range printf "min(kvs_disk_free_bytes{instance=%q}) / (sum(kvs_store_growth_bytes_per_second{instance=%q}) > 0)" $labels.instance $labels.instance | query }}
+            At this rate the disk is full in {{ .Value | humanizeDuration }}.
+            {{- end }}
           see: docs/operations/troubleshooting.md#compaction-is-blocked
       - alert: KvsWritesMissing
         expr: max without (group) (kvs_missing_writers) > 0

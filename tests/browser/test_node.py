@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import secrets
 
-from tests.process.asking import ask
-from tests.process.harness import free_names, start_all, wait_until
+from tests.process.asking import ask, put
+from tests.process.harness import free_names, patiently, start_all, wait_until
 from twisted_kvs.client import Client
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
 from twisted_kvs.core.release import RELEASE
@@ -51,6 +51,21 @@ class ClusterPageTests(BrowserCase):
         self.shows("h1", "This page cannot reach its node")
         one.start()
         self.shows("h1", "Both nodes agree")
+
+    def test_outage(self) -> None:
+        """The page says that a primary is missing, and which node blocks compaction."""
+        names = free_names(2)
+        one, other = (self.node(name, VIEW=",".join(names), K="1") for name in names)
+        start_all(self.nodes)
+        self.browser.open(f"http://{other.name}/ui")
+        self.shows("h1", "Both nodes agree")
+        one.kill()
+        self.shows("#outlook", "This node has had no primary for")
+        patiently(put, other.name, "k", "v")
+        blocked = "Node 0 has blocked compaction for", "since", "That costs"
+        # A member is named after ten seconds.
+        self.shows("#outlook", *blocked, within_s=10 + SEEN_S)
+        self.check_page()
 
     def test_graphs(self) -> None:
         """Requests and lag of the time before the page was opened are drawn."""

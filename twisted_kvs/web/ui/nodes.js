@@ -2,6 +2,7 @@
 
 const HEALED_SHOWN_MS = 60_000;
 const LATE_S = 1; // Writes need a moment to reach the others.
+const FULL_SOON_S = 86_400; // As for the alert KvsDiskFillsUp.
 
 const reports = new Map(); // by name: the status of each node that has answered
 let mine = null; // the status of the node whose view is shown
@@ -145,6 +146,7 @@ function drawNodes() {
   show($("answered"), ...(!NODES.length || shownKey() === null ? ["The nodes"]
     : ["What each node answers for ", html("bdi", {}, shownKey())]));
   drawCap(mine.data);
+  drawOutlook(mine);
   drawSites();
   drawGroups();
   if (NODES.length) drawDemo(nodes);
@@ -154,10 +156,27 @@ function drawNodes() {
       ? "You see the cluster as it does." : "Add others, and each keeps taking writes when it is cut off."));
 }
 
+const inMiB = (bytes) => (bytes / 2 ** 20).toLocaleString("en", { maximumFractionDigits: 1 });
+
+// A node of an older release has only some of these fields.
+function drawOutlook({ compaction, disk, no_primary_s: noPrimaryS, numbers, removed }) {
+  const blocking = Object.entries(compaction.blocked_since ?? {}).map(([name, since]) =>
+    `Node ${numbers[name]} has blocked compaction for ${span(compaction.blocked_s[name])}, since ${
+      new Date(since * 1000).toLocaleString("en", { dateStyle: "medium", timeStyle: "short" })}.`);
+  const fullInS = disk?.full_in_s ?? Infinity;
+  const sentences = isLost || removed ? [] : [
+    typeof noPrimaryS === "number" && `This node has had no primary for ${span(noPrimaryS)}: conditional writes fail.`,
+    ...blocking,
+    blocking.length && `That costs ${inMiB(compaction.waiting_bytes)}\u00a0MiB so far.`,
+    fullInS < (blocking.length ? Infinity : FULL_SOON_S) && `At this rate the disk is full in ${span(fullInS)}.`,
+  ].filter(Boolean);
+  $("outlook").hidden = !sentences.length;
+  say("outlook", sentences.join(" "));
+}
+
 function drawCap(data) {
   $("cap").hidden = !data?.bytes_max;
   if ($("cap").hidden) return;
-  const inMiB = (bytes) => (bytes / 2 ** 20).toLocaleString("en", { maximumFractionDigits: 1 });
   show($("cap"), html("meter", { value: data.bytes, max: data.bytes_max, "aria-label": "Data" }),
     ` ${inMiB(data.bytes)} of ${inMiB(data.bytes_max)}\u00a0MiB, ${data.policy}: this node has evicted ${
       count(data.evicted_keys, "key")}.`,
