@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from twisted_kvs.core.rows import RECEIPTS, ROWS
+from twisted_kvs.core.rows import RECEIPTS
 
 from .capped import CAP, VALUE, CappedCase
 
@@ -36,18 +36,6 @@ class ListTests(CappedCase):
         for number in range(5):
             self.fill(f"k{number}.", 30)
             self.assertEqual(self.ask("LRANGE", "list", 0, -1), [VALUE.encode()] * 30)
-
-    def test_concurrent_push(self) -> None:
-        """What the other side pushes to an evicted list stays, and only that."""
-        self.start_capped("allkeys-lru", 3)
-        self.ask("RPUSH", "list", *[VALUE] * 50)
-        self.cluster.advance(1)
-        self.cut_off(2)
-        self.connect(2).ask("RPUSH", "list", *["n" * 990] * 5)
-        self.fill("k", 60)
-        self.assertEqual(self.held(ROWS), [])
-        self.heal()
-        self.assertEqual(self.ask("LRANGE", "list", 0, -1), [b"n" * 990] * 5)
 
     def test_full_queue(self) -> None:
         """Under ``noeviction`` pushes fail; pops work, and a delete makes room."""

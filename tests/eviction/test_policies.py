@@ -26,7 +26,7 @@ class RefusalTests(CappedCase):
 
     def test_writes_fail(self) -> None:
         """At the primary, another replica and a proxy; nothing is evicted."""
-        script = "redis.call('del', 'last') redis.pcall('set', 'new', 1)"
+        script = "redis.call('get', 'last') redis.pcall('set', 'new', 1)"
         for at in (0, 1, 3):
             for command in ("SET", "new", 1), ("INCR", "new"), ("EVAL", script, 0):
                 self.assert_refused(self.connect(at).ask(*command), OOM)
@@ -110,7 +110,7 @@ class PolicyTests(CappedCase):
             self.ask("EXPIRE", "kept0001", 1000)
             self.assertEqual(self.ask("SET", "new", 1), "OK", policy)
             self.ask("SET", "large", VALUE * 5)
-            self.assert_refused(self.ask("SET", "new", 2), OOM)
+            self.assert_refused(self.ask("SET", "newer", 2), OOM)
 
     def test_ttl(self) -> None:
         """``volatile-ttl`` evicts what expires first."""

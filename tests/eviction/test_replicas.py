@@ -62,15 +62,12 @@ class PartitionTests(CappedCase):
         self.assertEqual(self.ask("GET", "key"), b"second")
 
     def test_no_older_value(self) -> None:
-        """What the evicted value had beaten or replaced stays away."""
+        """What the evicted value had beaten stays away."""
         self.ask_other("SET", "key", "second")
-        self.ask_other("HSET", "hash", "other", "new")
         self.ask("SET", "key", "third")
-        self.ask("HSET", "hash", "field", "second")
         self.evict_all()
         self.heal()
         self.assertIsNone(self.ask("GET", "key"))
-        self.assertEqual(self.ask("HGETALL", "hash"), [b"other", b"new"])
 
     def test_delete_after_eviction(self) -> None:
         """DEL of an evicted key wins against a renewal on the other side."""
@@ -83,9 +80,9 @@ class PartitionTests(CappedCase):
     def test_second_delete(self) -> None:
         """DEL of a deleted key does not abort another client's transaction."""
         watcher = self.connect(0).ask
-        self.ask("DEL", "key")
-        watcher("WATCH", "key")
-        self.assertEqual(self.ask("DEL", "key"), 0)
+        self.ask("DEL", "key", "hash")
+        watcher("WATCH", "key", "hash")
+        self.assertEqual(self.ask("DEL", "key", "hash"), 0)
         watcher("MULTI")
         watcher("GET", "key")
         self.assertEqual(watcher("EXEC"), [None])
@@ -110,7 +107,7 @@ class PartitionTests(CappedCase):
             self.assertEqual((figures["tombstone_bytes"], figures["bypassed"]), (0, []))
 
     def test_no_older_value_after_a_long_time(self) -> None:
-        """Also if its tombstone is gone and the nodes restart; newer writes stay."""
+        """Also if its tombstone is gone and the nodes restart."""
         self.ask_other("SET", "key", "second")
         self.ask("SET", "key", "third")
         self.churn(0)
@@ -118,9 +115,33 @@ class PartitionTests(CappedCase):
         self.cluster.advance(10)
         self.restart(0)
         self.restart(1)
-        self.ask_other("SET", "late", "kept")
         self.heal()
-        self.assertEqual(self.ask_other("MGET", "key", "late"), [None, b"kept"])
+        self.assertIsNone(self.ask_other("GET", "key"))
+        self.assertEqual(self.figures(2)["dropped_writes"], 1)
+
+    def test_other_writes_survive(self) -> None:
+        """The returning member keeps the keys that were not evicted, and its CRDTs."""
+        self.ask_other("SET", "session", "kept")
+        self.ask_other("HSET", "hash", "other", "new")
+        self.ask("HSET", "hash", "field", "second")
+        self.churn(0)
+        self.ask("DEL", *self.held()[:10])
+        self.ask("HSET", "hash", "again", "1")
+        self.assertEqual(self.figures()["bypassed"], [self.names[2]])
+        self.heal()
+        self.assertEqual(self.ask("GET", "session"), b"kept")
+        self.assertEqual(self.ask("HLEN", "hash"), 3)
+
+    def test_deletes_stay(self) -> None:
+        """Only evictions are forgotten, so nothing brings a deleted key back."""
+        self.ask_other("SET", "deleted", "older")
+        self.ask_other("EXPIRE", "key", 1000)
+        self.ask("SET", "deleted", "newer")
+        self.ask("DEL", "deleted")
+        self.churn(0)
+        self.assertEqual(self.ask("DEL", "key", *self.held()[:10]), 10)
+        self.heal()
+        self.assertEqual(self.ask("MGET", "deleted", "key"), [None, None])
 
     def test_no_older_value_for_a_moment(self) -> None:
         """No replica shows an outdated value once it knows of the newer write."""
@@ -227,19 +248,7 @@ class SlowClockTests(CappedCase):
 
 
 class LastResortTests(CappedCase):
-    """Space is bounded also where compaction cannot go on."""
-
-    def test_tombstones_without_eviction(self) -> None:
-        """Under ``noeviction`` no member is bypassed: writes fail until it is back."""
-        self.start_capped("noeviction", 2, tombstone_bytes_min=1)
-        self.cut_off(1)
-        keys = [f"k{number}" for number in range(1000)]
-        self.ask("MSET", *[word for key in keys for word in (key, "v")])
-        self.ask("DEL", *keys)
-        self.cluster.advance(15)
-        self.assert_refused(self.ask("SET", "new", 1), "compaction is blocked")
-        self.heal()
-        self.assertEqual(self.ask("SET", "new", 1), "OK")
+    """Space is bounded also where eviction cannot keep up."""
 
     def test_writes_faster_than_eviction(self) -> None:
         """If eviction falls far behind, writes wait, but deletes work."""

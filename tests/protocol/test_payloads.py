@@ -133,6 +133,7 @@ class PayloadTests(ReplicaCase):
         writer = simulation.cluster.client()
         for _ in range(3):
             writer.put(simulation.names[0], "k", "v")
+        simulation.cluster.advance(0.03)  # The paced push.
         wrote = simulation.cluster.nodes[simulation.names[0]].payloads.decode(
             writer.token
         )

@@ -137,7 +137,7 @@ MERGES = (
     Mutation(
         "R34",
         "a process that still runs is folded",
-        (("for a in done if not self._may_run(a)}", "for a in done}"),),
+        ((" if not self._may_run(actor)]", "]"),),
         test="tests.protocol.test_crdts.RemovedNodeTests"
         ".test_its_process_counts_on_after_its_actor_has_retired",
     ),
@@ -151,7 +151,7 @@ MERGES = (
     Mutation(
         "R27",
         "a pass of compaction goes on after the view has changed",
-        (("return self._members.view == view and ", "return "),),
+        (("self._members.view == view\n", "True\n"),),
         test="tests.protocol.test_crdts.SealTests"
         ".test_a_slow_clock_is_added_between_two_seals",
     ),

@@ -1,4 +1,4 @@
-"""Ways to break eviction (R45)."""
+"""Ways to break eviction (R45), and what goes on without absent members (R46)."""
 
 from __future__ import annotations
 
@@ -12,13 +12,92 @@ def _broken(says: str, old: str, new: str, test: str = "") -> Mutation:
     return Mutation("R45", says, ((old, new),), test=named, evictions=True)
 
 
+def _whole(says: str, old: str, new: str, test: str) -> Mutation:
+    return Mutation(
+        "R45", says, ((old, new),), test=f"tests.eviction.test_whole_keys.{test}"
+    )
+
+
+def _counted(says: str, old: str, new: str, test: str) -> Mutation:
+    return Mutation(
+        "R45", says, ((old, new),), test=f"tests.eviction.test_counting.{test}"
+    )
+
+
+def _absent(rule: str, says: str, old: str, new: str, test: str) -> Mutation:
+    return Mutation(
+        rule, says, ((old, new),), test=f"tests.protocol.test_absences.{test}"
+    )
+
+
+ABSENCES = (
+    _absent(
+        "R46",
+        "seals wait for absent members",
+        "self._drop_seals(found, absence.stable)",
+        "pass",
+        "AbsenceTests.test_queue_leaves_nothing",
+    ),
+    _absent(
+        "R46",
+        "a value that an absent member has is freed when it expires",
+        "_born(won) > made_after_us",
+        "True",
+        "AbsenceTests.test_renewal_at_the_member",
+    ),
+    _absent(
+        "R46",
+        "an expired value is freed by a seal",
+        "won.ts - 1, _names(siblings)",
+        "SEAL_TS, ()",
+        "AbsenceTests.test_expired_values_free_their_space",
+    ),
+    _absent(
+        "R46",
+        "a side whose clocks are ahead frees the values of the other",
+        "won.is_over(absent_clock_us)",
+        "True",
+        "AbsenceTests.test_clocks_ahead",
+    ),
+    Mutation(
+        "R46",
+        "a value is freed before it expires",
+        (
+            ("not (won and won.is_over(passed_us))", "not won"),
+            ("if one.expires <= absence.passed_us", "if True"),
+        ),
+    ),
+    _absent(
+        "R34",
+        "a writer keeps its removed shares",
+        "if writer in packed]",
+        "if False]",
+        "AbsenceTests.test_fields_that_come_and_go",
+    ),
+    _absent(
+        "R15",
+        "a replica with an empty disk resumes",
+        "return has_served and waited_s",
+        "return waited_s",
+        "ResumeTests.test_empty_disk",
+    ),
+    _absent(
+        "R15",
+        "a replica that has resumed marks no answer",
+        "self.serves and not self._has_resumed",
+        "self.serves",
+        "ResumeTests.test_own_disk",
+    ),
+)
 EVICTIONS = (
     _broken(
-        "an eviction is dated like a delete",
-        "below, tuple(sorted(evicted))",
-        "wall_us, ()",
+        "an eviction is dated after all writes",
+        "(key, None, 0), below, _names(siblings)",
+        "(key, None, 0), 2**62, ()",
     ),
-    _broken("an eviction does not name its value", "tuple(sorted(evicted))", "()"),
+    _broken(
+        "an eviction does not name its value", "below, _names(siblings)", "below, ()"
+    ),
     _broken(
         "compaction forgets the pasts beside an eviction",
         "awaited or has_eviction(siblings)",
@@ -48,15 +127,69 @@ EVICTIONS = (
     ),
     _broken(
         "an eviction of a stable value depends on clocks",
-        "return (key, None, 0), SEAL_TS, ()",
+        "return (key, None, EMPTIED), SEAL_TS, ()",
         "return (key, None, 0), below, ()",
         "PartitionTests.test_concurrent_write_wins",
     ),
-    _broken(
-        "a CRDT is evicted like a plain value",
-        "if has_crdt(siblings):\n        # Otherwise",
-        "if False:\n        # Otherwise",
-        "PartitionTests.test_no_older_value",
+    Mutation(
+        "R45",
+        "an eviction removes the items that it has seen",
+        (
+            (
+                "replica.editor.forgetting(shown)",
+                "replica.editor.replacing(siblings, None, 0, below)[0]",
+            ),
+        ),
+        merging=True,
+        evictions=True,
+    ),
+    _whole(
+        "a process keeps its writer id after an eviction",
+        "writer_of(self._actor(), history.generation)",
+        "writer_of(self._actor())",
+        "WholeKeyTests.test_written_again",
+    ),
+    _whole(
+        "the eviction of a plain value is joined with a counter",
+        "not (last := _plain_winner(plain)).evicted",
+        "(last := _plain_winner(plain))",
+        "WholeKeyTests.test_start_value_of_a_counter",
+    ),
+    _whole(
+        "the rows of an evicted list wait for no member",
+        "absence is not None and number > absence.since_us",
+        "absence is not None",
+        "WholeKeyTests.test_long_partition",
+    ),
+    _whole(
+        "an evicted list forgets its pops",
+        "state.history.lanes = old.history.lanes | {",
+        "_ = {",
+        "WholeKeyTests.test_popped_elements",
+    ),
+    _counted(
+        "expired values count for the cap",
+        "self._replica.count_expired(now.expires)",
+        "return 0",
+        "UnreadTests.test_expired_values",
+    ),
+    _counted(
+        "losing siblings count for the cap",
+        "return max(siblings)[1] if siblings else 0",
+        "return sum(size for _, size, _ in siblings)",
+        "UnreadTests.test_losing_siblings",
+    ),
+    _counted(
+        "the rows of an expired list count for the cap",
+        "self.orphaned_bytes += size",
+        "pass",
+        "UnreadTests.test_expired_list",
+    ),
+    _counted(
+        "a script is refused after its first write",
+        "self.has_written = True",
+        "pass",
+        "FullTests.test_script_that_has_written",
     ),
     _broken(
         "an eviction replaces missing writes",
@@ -66,9 +199,39 @@ EVICTIONS = (
     ),
     _broken(
         "the tombstones of a cache wait for absent members",
-        "absent = self._bypass()",
-        "absent = frozenset()",
+        "if seals and is_over:",
+        "if False:",
         "PartitionTests.test_space_is_bounded",
+    ),
+    _broken(
+        "a returning member drops the writes of all keys",
+        "if may_have(replica.forgotten, key)",
+        "if True",
+        "PartitionTests.test_other_writes_survive",
+    ),
+    _broken(
+        "only the replica that seals remembers the evicted keys",
+        "self._were_sealed |= bool(evictions)",
+        "pass",
+        "PartitionTests.test_no_older_value_after_a_long_time",
+    ),
+    _broken(
+        "deletes are forgotten like evictions",
+        "won if all(one.is_seal or is_evicting(one) for one in siblings) else None",
+        "won",
+        "PartitionTests.test_deletes_stay",
+    ),
+    _broken(
+        "DEL of a key whose eviction is gone writes nothing",
+        "if siblings else self._has_forgotten",
+        "if siblings else False",
+        "PartitionTests.test_deletes_stay",
+    ),
+    _broken(
+        "a value that follows a dropped eviction has the old writer id",
+        "if self._evicts and _is_new(history):",
+        "if False:",
+        "PartitionTests.test_other_writes_survive",
     ),
     _broken(
         "the writes of a bypassed member stay",
@@ -90,14 +253,14 @@ EVICTIONS = (
     ),
     _broken(
         "DEL of an evicted key writes nothing",
-        "evicts and may_be_evicted(store_view.siblings(key))",
-        "False",
+        "or evicted(store_view.siblings(key))",
+        "",
         "PartitionTests.test_delete_after_eviction",
     ),
     _broken(
         "DEL of a deleted key writes another tombstone",
-        "evicts and may_be_evicted(store_view.siblings(key))",
-        "evicts and store_view.siblings(key)",
+        "any(map(is_evicting, siblings))",
+        "True",
         "PartitionTests.test_second_delete",
     ),
     _broken(

@@ -40,8 +40,8 @@ QUEUES = (
     _broken(
         "R42",
         "the sweeper seals rows that are in use",
-        "if overlaps(runs, numbers):",
-        "if False:",
+        "is_named = overlaps(runs, numbers :=",
+        "is_named = overlaps([], numbers :=",
     ),
     _broken(
         "R42",

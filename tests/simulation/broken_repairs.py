@@ -54,8 +54,8 @@ REPAIRS = (
     _undone(
         "R15",
         "a proxy says that it serves until its next round",
-        "catch up with this node.\n            self.level = Standing.LAGGING",
-        "catch up with this node.\n            pass",
+        "catch up with this node.\n            self.level,",
+        "catch up with this node.\n            _,",
         test="protocol.test_catching_up.CatchUpTests"
         ".test_a_former_replica_stops_serving_at_once",
     ),

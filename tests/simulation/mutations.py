@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.simulation.broken_crdts import MERGES
-from tests.simulation.broken_evictions import EVICTIONS
+from tests.simulation.broken_evictions import ABSENCES, EVICTIONS
 from tests.simulation.broken_groups import GROUPS
 from tests.simulation.broken_preloads import PRELOADS
 from tests.simulation.broken_pushes import PACING
@@ -52,6 +52,7 @@ MUTATIONS = (
     *PACING,
     *QUEUES,
     *EVICTIONS,
+    *ABSENCES,
     *REPAIRS,
 )
 PACKAGE = Path(__file__).parents[2] / "twisted_kvs"

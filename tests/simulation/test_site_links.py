@@ -148,7 +148,8 @@ class IdleTests(SiteLinksCase):
             name = self.names[index]
             self.cluster.kill(name)
             self.cluster.network.partition([name], self.names)
-            self.cluster.advance(3.15, until=self.suspects_running_node)
+            # Its last message, and the news of it, each cross the link.
+            self.cluster.advance(3.26, until=self.suspects_running_node)
             for node in self.cluster.nodes.values():
                 self.assertEqual(node.members.alive(), set(self.cluster.nodes))
             self.assertFalse(self.cluster.advance(30, until=self.suspects_running_node))

@@ -28,7 +28,7 @@ from twisted_kvs.core.causality import (
     leq,
     make_actor,
 )
-from twisted_kvs.core.gc.usage import usage_of
+from twisted_kvs.core.gc.usage import readable_bytes, usage_of
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION, Protocol
 from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
@@ -404,6 +404,10 @@ class TwoStores:
             if not store.result.unfolded:
                 left = [dot for siblings in antichains.values() for dot in siblings]
                 assert dots(seen) == sorted(left), "dominated versions were left"
+                size, (wall_us, _) = store.readable
+                assert size == sum(
+                    readable_bytes(store.versions(key), wall_us) for key in KEYS
+                )
 
     def equal_knowledge_is_equal_state(self) -> None:
         """Two replicas that know the same hold the same."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 from msgspec import Struct
@@ -9,10 +10,12 @@ from msgspec import Struct
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import MAYBE_EXECUTED, BadRequest, NotServing, Unanswered
+from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
+from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import Version
 
 from .command import Command, Trait
-from .store_view import StoreView
+from .store_view import Edit, StoreView
 
 
 class Access(Struct, gc=False):
@@ -21,12 +24,36 @@ class Access(Struct, gc=False):
     _store_view: StoreView
     token: AccessToken | None
     """That of the client; None allows all keys."""
+    needs_room: bool = False
+    """Whether a command has run that may add data, although the node is at its cap."""
+    has_written: bool | None = None
+    """Whether the running script has called a command that writes; None outside one."""
 
-    def check_command(self, command: Command[Any, Any]) -> None:
-        """Raise ``CapReached`` at the cap if the command may add data (R45)."""
-        refusal = self._store_view.refusal
-        if refusal and command.writes and Trait.AT_CAP not in command.traits:
-            raise refusal.with_traceback(None)
+    def note_command(self, command: Command[Any, Any]) -> None:
+        """
+        Note a command that may add data at the cap (R45).  As in Redis, a script goes
+        on once it has begun to write, so that workers can drain a full queue.
+        """
+        if self._store_view.refusal and command.writes:
+            self.needs_room |= not (Trait.AT_CAP in command.traits or self.has_written)
+            if self.has_written is not None:
+                self.has_written = True
+
+    def check_room(
+        self, edits: Mapping[str, Edit], earlier: Mapping[str, Edit]
+    ) -> None:
+        """Raise ``CapReached`` if such a command has left more data than it found."""
+        view, growth = self._store_view, 0
+        if not (self.needs_room and view.refusal):
+            return
+        for key, edit in edits.items():
+            growth += _size(key, edit)
+            if key in earlier:
+                growth -= _size(key, earlier[key])
+            else:
+                growth -= readable_bytes(view.siblings(key), view.wall_us)
+        if growth > 0:
+            raise view.refusal.with_traceback(None)
 
     def check_key(self, key: str, right: str) -> None:
         """Check that the token allows a key, and that it belongs to this group."""
@@ -63,3 +90,8 @@ class Access(Struct, gc=False):
                 "this node reaches no replica that serves, so the value may have "
                 "been deleted; ask another node"
             )
+
+
+def _size(key: str, edit: Edit) -> int:
+    held = edit.held
+    return value_bytes(key, len(held.value)) if held and held.expires != EMPTIED else 0

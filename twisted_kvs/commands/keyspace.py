@@ -114,6 +114,7 @@ class Keyspace:
         Encode the changed CRDTs, and return all buffered writes by key.
 
         :raises TooLarge: if a value has grown too much.
+        :raises CapReached: if the step adds data at the cap.
         """
         for key, draft in self._drafts.items():
             if draft.changed:
@@ -132,6 +133,7 @@ class Keyspace:
             self.meter.charge_done(len(draft.state.items) // _ENCODED_PER_US)
         if self._rows is not None:
             self._edits.update(self._rows.finish())
+        self.access.check_room(self._edits, self._earlier)
         return self._edits
 
     # Any kind of value.
@@ -442,7 +444,7 @@ def run_command(
     command: Command[Keyspace, Reply], keyspace: Keyspace, args: Args
 ) -> Reply:
     """Run a command of a step or script; a ``RedisError`` becomes its reply."""
-    keyspace.access.check_command(command)
+    keyspace.access.note_command(command)
     if keyspace.uses is not None:
         keyspace.uses.begin(command)
     try:

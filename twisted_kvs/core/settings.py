@@ -135,6 +135,9 @@ class Settings:
     removed_dial_s: float = 86_400.0
     """How long this node keeps contacting a removed member that may not know of its
     removal; starts anew when this node restarts."""
+    resume_s: float = 4.0
+    """A replica that has served before, and finds none to catch up with for this long,
+    serves again.  Longer than ``dead_after_s``, to hear slow members (R15)."""
     demotion_s: float = 30.0
     """How long a replica that was demoted to a proxy keeps pulling from peers."""
     probe_s: float = 0.45
@@ -203,9 +206,9 @@ class Settings:
     """The cap: limit for the bytes of this node's keys and values; None: no limit."""
     eviction_policy: str = NO_EVICTION
     """Which keys are evicted at the cap; one of ``EVICTION_POLICIES``."""
-    tombstone_bytes_min: int = 64 * MIB
-    """While compaction is blocked, a node with a cap refuses writes if its tombstones
-    take more than the cap, and more than this."""
+    tombstone_bytes_min: int = 1 * MIB
+    """While a member is away, seals wait for it until the tombstones take this much
+    (R46)."""
 
     spread: bool = False
     """Whether replicas forward requests to each other, so that all handle equally

@@ -89,7 +89,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
     expires: Annotated[int, msgspec.Meta(ge=0, le=COUNTER_MAX)] = 0
     """When the value expires, microseconds since the epoch; 0: never.  A tombstone has
     an expiry only if it replaces writes that its node had not received: it may be kept
-    until then (R28)."""
+    until then (R28).  ``is_evicting`` has one more use."""
     evicted: Evicted = ()
     """For the tombstone of an eviction: the evicted versions.  Against concurrent
     writes, the tombstone ranks just below these (R45)."""
@@ -235,8 +235,10 @@ def doubted(siblings: Antichain) -> list[Dot]:
 @lru_cache(maxsize=16)
 def _merged(siblings: Antichain) -> tuple[Version, list[Dot]]:
     ranked = [version for version in siblings if merges(version.value)]
-    if plain := [v for v in siblings if not merges(v.value) and not v.is_seal]:
-        ranked.append(_plain_winner(tuple(plain)))
+    plain = tuple(v for v in siblings if not merges(v.value) and not v.is_seal)
+    # An eviction must not take the start value from a counter (R45).
+    if plain and not (last := _plain_winner(plain)).evicted:
+        ranked.append(last)
     ranked.sort(key=rank, reverse=True)
     damaged = msgspec.structs.replace(ranked[0], value=DAMAGED, expires=0)
     if any(version.value == DAMAGED for version in plain):

@@ -1,5 +1,6 @@
 """
-Keeps the keys and values of a node below its cap: evicts, or refuses writes (R45).
+Keeps the data that clients can read below a node's cap: evicts, or refuses writes
+(R45).
 
 The node that executes a write evicts for it in the same turn.  It needs no other node
 for that, so a partition changes nothing.  What else exceeds the cap, such as the writes
@@ -9,7 +10,7 @@ of the other side after a partition, is evicted in the background.
 from __future__ import annotations
 
 import math
-from collections.abc import Generator, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass
 from operator import attrgetter
 
@@ -18,20 +19,22 @@ from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import EMPTY, Actor, Name, VersionVector, join
+from twisted_kvs.core.causality import EMPTY, Name, leq
 from twisted_kvs.core.crdt.contents import content_of, kind_of
 from twisted_kvs.core.crdt.lanes import lanes_of
 from twisted_kvs.core.errors import CapReached, Overloaded
-from twisted_kvs.core.messages.peer import Bypass, Cap
-from twisted_kvs.core.replica.eviction import evict
+from twisted_kvs.core.messages.peer import Cap
+from twisted_kvs.core.replica.eviction import evict, is_evicting
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.core.values import EMPTIED, merges
-from twisted_kvs.core.versions import Version, visible
+from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.replication.compactor import Compactor
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.storage.api import Outline
+from twisted_kvs.replication.standing import OwnStanding
+from twisted_kvs.storage.api import END, Expiry, Outline, is_full
 
+from .outdated import OutdatedWrites
 from .read_sharing import ReadSharing
 from .victims import Victims
 
@@ -43,8 +46,8 @@ HEADROOM_SHARE = 100
 """A slice frees more than it must, by up to the cap divided by this number, so that
 many writes share its cost."""
 OVERSHOOT_SHARE = 4
-"""The data may exceed the cap by the cap divided by this number, while a large delta
-arrives or eviction lags behind writes.  Writes that wait for the disk come on top."""
+"""The data may exceed the cap by the cap divided by this number while eviction lags
+behind writes.  Writes that wait for the disk come on top."""
 PENDING_MAX = 2000
 """Eviction in the background pauses while this many keys wait for the disk."""
 LOG_INTERVAL_S = 60.0
@@ -62,6 +65,7 @@ class Evictor:
     members: Members
     replica_set: ReplicaSet
     _: KW_ONLY
+    standing: OwnStanding
     compactor: Compactor
     messenger: Messenger
 
@@ -71,6 +75,14 @@ class Evictor:
         self._victims = Victims(self.runtime, self.replica_set)
         self._sharing = ReadSharing(
             self.runtime, self.members, self.replica_set, messenger=self.messenger
+        )
+        self.outdated = OutdatedWrites(
+            self.runtime,
+            self.replica_set,
+            absences=self.compactor.absences,
+            messenger=self.messenger,
+            evict=lambda keys: self.evict(keys),  # noqa: PLW0108  # the simulator wraps it
+            is_able=lambda: self._able,
         )
         self.evicted = 0
         """How many keys this node has evicted since its start."""
@@ -85,32 +97,42 @@ class Evictor:
         self._evicting_commit = math.inf
         """The commit after which the store no longer lists the evicted keys, so that
         the scan may restart; infinite if there is none to wait for."""
-        self._was_over = self._stopped = False
+        self._was_over = self._stopped = self._is_counting = False
         self._timer: IDelayedCall | None = None
-        self._purging: tuple[Actor, Iterator[bool]] | None = None
+        self._has_forgotten = False
+        """Whether evictions may be gone that an absent member has not seen."""
         self._logged_caps: dict[Name, Cap] = {}
         self._logged_at = -math.inf
 
+    @property
+    def data_bytes(self) -> int:
+        """The size of the durable keys and values that clients can read."""
+        orphaned = self.compactor.rows.orphaned_bytes
+        return max(0, self.replica_set.storage.readable.size - orphaned)
+
+    @property
+    def refuses(self) -> bool:
+        """Whether writes that add data are refused."""
+        return bool(self._cap and self._exhausted and self._excess(self._cap))
+
     def refusal(self) -> CapReached | None:
         """Return the error for writes that add data; None if they are allowed."""
-        if not self._cap:
+        if not self.refuses:
             return None
-        settings, compactor = self._settings, self.compactor
-        if self._exhausted and self._excess(self._cap) > 0:
-            return CapReached(
-                f"{_REFUSED}the data exceeds the cap of {self._cap} bytes, and the "
-                f"policy {settings.eviction_policy} has no key to evict; delete keys, "
-                "or change KVS_DATA_BYTES_MAX or KVS_EVICTION_POLICY"
-            )
-        limit = max(self._cap, settings.tombstone_bytes_min)
-        if self.replica_set.storage.usage.tombstones > limit and (
-            compactor.blocked_by() or compactor.missing()
-        ):
-            return CapReached(
-                f"{_REFUSED}tombstones take more than {limit} bytes, because "
-                "compaction is blocked; kvs status says by what"
-            )
-        return None
+        # The rows of a list that has just gone may be all that exceeds the cap.
+        if self._able:
+            self._schedule()
+            if self.compactor.rows.hurry() or not self.refuses:
+                return None
+        return CapReached(
+            f"{_REFUSED}the data exceeds the cap of {self._cap} bytes, and the policy "
+            f"{self._settings.eviction_policy} has no key to evict; delete keys, or "
+            "change KVS_DATA_BYTES_MAX or KVS_EVICTION_POLICY"
+        )
+
+    def may_have_evicted(self, siblings: Antichain) -> bool:
+        """Whether a key without a value may have one at a node that has renewed it."""
+        return any(map(is_evicting, siblings)) if siblings else self._has_forgotten
 
     def charge(
         self, size: int, writes: Iterable[tuple[str, bytes | None, int]]
@@ -135,8 +157,8 @@ class Evictor:
 
     def keep_pace(self) -> None:
         """Evict and compact for the writes that this node has just executed."""
-        if self._debt and self._able:
-            until, excess = self.runtime.now() + TURN_S, self._excess(self._target())
+        if self._debt and self._chooses:
+            until, excess = self.runtime.now() + TURN_S, self._excess(self._cap)
             for _ in range(TURN_SLICES):
                 excess = self._slice(excess)
                 if not self._debt or self.runtime.now() > until:
@@ -149,16 +171,21 @@ class Evictor:
         """Do the periodic work; call it in every round of gossip."""
         self._sharing.beat()
         self._log_trouble()
-        if self._replica.bypass and not (
-            self._settings.evicts and self._replica.holds_all
-        ):
-            self._replica.set_bypass(None)
+        self.outdated.beat()
+        if self._cap or self.compactor.blocked_by():
+            self._count_expired()
         if not self._cap:
             return
+        floor, compactor = self._replica.applied.floor, self.compactor
+        self._has_forgotten = bool(
+            self._settings.evicts
+            and compactor.blocked_by()
+            and not leq(floor, compactor.stable)
+        )
         self._victims.refresh()
-        is_over = self._excess(self._cap) > 0 or self._receives
+        is_over = self._excess(self._cap) > 0
         # Not at once: the writer's evictions, or a peer's reads, may be on their way.
-        if (is_over and self._was_over) or self._must_purge or self._debt:
+        if (is_over and self._was_over) or self._debt:
             self._schedule()
         self._was_over = is_over
         self._exhausted &= is_over or not self._settings.evicts
@@ -185,7 +212,7 @@ class Evictor:
             if version.ts <= ts and self._victims.allows(key, version.expires)
         ]
         stable = self.compactor.stable if replica.holds_all else EMPTY
-        made = evict(replica, shown, stable, wall_us=self.runtime.wall_us())
+        made = evict(replica, shown, stable)
         committer.expect([version for version in made if not version.is_seal])
         self.evicted += len(made)
         return made
@@ -199,27 +226,35 @@ class Evictor:
         return not (folds or committer.full or self.members.removed or self._stopped)
 
     @property
-    def _receives(self) -> bool:
-        """
-        Whether a large delta is arriving, for which an ``allkeys`` policy makes room.
-        """
-        is_cache = self._settings.eviction_policy.startswith("allkeys")
-        return is_cache and self.replica_set.storage.staged_bytes > 0
-
-    def _target(self) -> int:
-        """Return the bytes of data that may stay; a large delta needs room, too."""
-        if not self._receives:
-            return self._cap
-        spare = self._cap // OVERSHOOT_SHARE
-        left = self._cap + spare - self.replica_set.storage.staged_bytes
-        return max(spare, min(self._cap, left))
+    def _chooses(self) -> bool:
+        """Whether this node may choose victims: its copies are not about to change."""
+        return self._able and not self.standing.reaches_missing_data
 
     def _excess(self, limit: int) -> int:
         """Return by how many bytes the applied state exceeds a limit, or 0."""
-        stored = self.replica_set.storage.usage.data
+        stored = self.data_bytes
         if stored + self.replica_set.committer.waiting_bytes <= limit:
             return 0
-        return max(0, stored + self._replica.antichains.growth_bytes() - limit)
+        stored += self._replica.antichains.growth_bytes(self.runtime.wall_us())
+        return int(
+            max(0, stored - self._count_expired() - limit) if stored > limit else 0
+        )
+
+    def _count_expired(self) -> float:
+        """
+        Let the store take the values that have expired out of its count.
+
+        :returns: their bytes, which it still counts; infinite if they are many.
+        """
+        storage, now = self.replica_set.storage, Expiry(self.runtime.wall_us(), END)
+        until = storage.readable.until
+        due = [one for one in storage.by_expiry(until) if one.expires <= now.expires]
+        self._is_counting = is_full(due) or until > now
+        # The wall clock may have been set back.
+        if (due or until > now) and not self.replica_set.committer.full:
+            self._replica.count_expired(now.expires)
+            self._schedule()
+        return math.inf if is_full(due) else sum([len(v.key) + v.length for v in due])
 
     def _slice(self, excess: int) -> int:
         """Free some of ``excess`` bytes; return how many are left and can be freed."""
@@ -227,13 +262,15 @@ class Evictor:
             self._debt, self._useful_lap = 0, self._victims.laps
             return 0
         # No key has to go for the rows of a list that was evicted or deleted.
-        if self.compactor.rows.hurry():
-            left = self._excess(self._target())
-        elif self._settings.evicts:
-            freed = self._evict_next(excess + self._cap // HEADROOM_SHARE)
-            left = 0 if self._exhausted else max(0, excess - freed)
-        else:
-            left = 0
+        rows = self.compactor.rows
+        before = rows.orphaned_bytes, rows.sealed
+        has_more = rows.hurry()
+        is_same = before == (rows.orphaned_bytes, rows.sealed)
+        left = excess if is_same else self._excess(self._cap)
+        if left and not has_more:
+            size = left + self._cap // HEADROOM_SHARE
+            freed = self._evict_next(size) if self._settings.evicts else 0
+            left = 0 if self._exhausted else max(0, left - freed)
         self._debt = max(0, min(self._debt, excess) - (excess - left))
         self._commit()
         return left
@@ -287,66 +324,14 @@ class Evictor:
 
     def _work(self) -> None:
         self._timer = None
-        if not self._able:
-            return
-        waits = len(self._replica.antichains) > PENDING_MAX
-        goes_on = waits or self._purge() or self._slice(self._excess(self._target()))
-        if goes_on or self._receives:
-            self._schedule()
-
-    @property
-    def _must_purge(self) -> bool:
-        return bool(self._replica.bypass or self.replica_set.bypassed_by())
-
-    def _purge(self) -> bool:
-        """Do a slice of ``_evict_bypassed``; return whether another one is due."""
-        if not self._must_purge:
-            self._purging = None
-            return False
-        # Under a new actor, earlier evictions may have been rolled back (R6).
-        if self._purging is None or self._purging[0] != self._replica.actor:
-            self._purging = self._replica.actor, self._evict_bypassed()
-        goes_on = next(self._purging[1])
         self._commit()
-        return goes_on
-
-    def _evict_bypassed(self) -> Iterator[bool]:
-        """
-        Evict what absent members wrote while compaction went on without them.
-
-        A tombstone that is gone may have hidden such a write, so keeping it could bring
-        back a deleted key.  The returning member evicts these writes before it
-        exchanges deltas; the replica that bypassed it evicts any that arrive
-        nevertheless.
-
-        Yields after each slice whether more is left.
-        """
-        replica, done = self._replica, EMPTY
-        while True:
-            while (peer := self.replica_set.bypassed_by()) and (heard := peer.bypass):
-                yield from self._evict_outdated(heard, EMPTY)
-                # A delta shows the durable state.
-                commit = replica.last_commit
-                while replica.durable_commit < commit:
-                    yield True
-                peer.purged = heard
-            if bypass := replica.bypass:
-                is_over = self.compactor.has_heard_bypassed()
-                done = yield from self._evict_outdated(bypass, done)
-                if is_over and replica.bypass is bypass:
-                    replica.set_bypass(None)
-            yield False
-
-    def _evict_outdated(
-        self, bypass: Bypass, done: VersionVector
-    ) -> Generator[bool, None, VersionVector]:
-        """Evict bypassed writes above ``done`` in slices; return the new ``done``."""
-        upto = bypass.writes_in(self._replica.durable.vv)
-        for found in self._victims.written(join(done, bypass.had), upto):
-            old = [one for one in found if one.ts <= bypass.until_us]
-            self.evict({one.key: bypass.until_us for one in old})
-            yield True
-        return upto
+        # Not each time: under a load of expiring values some are always due.
+        if self._is_counting:
+            self._count_expired()
+        if self._cap and self._chooses:
+            waits = len(self._replica.antichains) > PENDING_MAX
+            if waits or self._slice(self._excess(self._cap)):
+                self._schedule()
 
     def other_caps(self) -> dict[Name, Cap]:
         """Return the members whose cap or policy differs from this node's."""

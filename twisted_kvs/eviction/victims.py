@@ -2,7 +2,7 @@
 The order in which a node evicts keys, for each policy (R45).
 
 No policy has an index of its own.  The store lists the versions of each actor in the
-order of their writing, and all versions with a TTL in the order of their expiry.
+order of their writing, all values by key, and those with a TTL by their expiry.
 """
 
 from __future__ import annotations
@@ -12,12 +12,18 @@ import math
 from collections.abc import Iterator
 
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import Actor, VersionVector
+from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.replica.recent_reads import RecentReads
-from twisted_kvs.core.rows import is_internal
-from twisted_kvs.core.values import EMPTIED
+from twisted_kvs.core.rows import is_internal, outside
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.storage.api import OUTLINES_MAX, START, Expiry, Outline
+from twisted_kvs.storage.api import (
+    END,
+    OUTLINES_MAX,
+    Expiry,
+    Outline,
+    first_outlines,
+    is_full,
+)
 
 POOL_MAX = 20_000
 """Limit for the candidates that LRU keeps in memory."""
@@ -34,6 +40,7 @@ class Victims:
     def __init__(self, runtime: Runtime, replica_set: ReplicaSet) -> None:
         self._replica, self._storage = replica_set.replica, replica_set.storage
         self._policy, self._rng = runtime.settings.eviction_policy, runtime.rng
+        self._wall_us = runtime.wall_us
         self._volatile = self._policy.startswith("volatile")
         self.laps = 0
         """How often the scan of all candidates has reached its end."""
@@ -65,25 +72,25 @@ class Victims:
         return (expires > 0 or not self._volatile) and not is_internal(key)
 
     def _candidates(self, found: list[Outline]) -> list[Outline]:
+        wall_us = self._wall_us()
         return [
             one
             for one in found
-            if one.length and one.expires != EMPTIED
+            if one.length and not 0 < one.expires <= wall_us
             if self.allows(one.key, one.expires)
         ]
 
-    def written(
-        self, done: VersionVector, upto: VersionVector
-    ) -> Iterator[list[Outline]]:
-        """Yield the candidates between two version vectors, a query at a time."""
-        for actor, last in sorted(upto.items()):
-            above = done.get(actor, 0)
-            while found := self._storage.by_counter(actor, above, last):
-                above = found[-1].counter
-                yield self._candidates(found)
+    def _all_keys(self) -> Iterator[list[Outline]]:
+        # Ascending new keys must not keep a lap from ending.
+        first, left = "", self._storage.count()
+        while left > 0:
+            yield self._candidates(found := first_outlines(self._storage.by_key(first)))
+            if not is_full(found):
+                return
+            first, left = outside(found[-1].key + "\0"), left - len(found)
 
     def _expiring(self) -> Iterator[list[Outline]]:
-        after = Expiry(EMPTIED + 1, START)
+        after = Expiry(self._wall_us(), END)
         while found := self._storage.by_expiry(after):
             after = Expiry(found[-1].expires, found[-1].cursor)
             yield self._candidates(found)
@@ -91,8 +98,7 @@ class Victims:
     def _go_round(self) -> Iterator[list[Outline]]:
         """Yield all candidates in the store, in an endless cyclic scan."""
         while True:
-            vv = self._replica.durable.vv
-            yield from self._expiring() if self._volatile else self.written({}, vv)
+            yield from self._expiring() if self._volatile else self._all_keys()
             self.laps += 1
             yield []
 

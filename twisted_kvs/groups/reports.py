@@ -120,6 +120,7 @@ _COMPACTION: _Rules = {
 }
 _DATA: _Rules = {
     **dict.fromkeys(("bytes", "bytes_max", "tombstone_bytes", "evicted_keys"), sum),
+    "dropped_writes": sum,
     **dict.fromkeys(("other_caps", "bypassed"), _union),
     "refuses_writes": any,
 }

@@ -23,6 +23,7 @@ from twisted_kvs.core.replica.state import Pasts
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.storage.api import START, Cursor, Expiry
 
+from .absences import Absence, AbsenceCompaction
 from .replica_set import ReplicaSet
 
 VISITS_PER_WRITE = 4
@@ -49,6 +50,7 @@ class CompactionGoal(NamedTuple):
     due: Expiry | None
     """The expiry of the most recently expired version, up to which the pass removes
     values.  None: the pass does not look for expired values."""
+    absence: Absence | None = None
 
 
 class Interrupted(Exception):
@@ -58,7 +60,10 @@ class Interrupted(Exception):
 class CompactionPasses:
     """Runs the compaction passes of one node, one at a time."""
 
-    def __init__(self, runtime: Runtime, replica_set: ReplicaSet) -> None:
+    def __init__(
+        self, runtime: Runtime, replica_set: ReplicaSet, absences: AbsenceCompaction
+    ) -> None:
+        self._absences = absences
         self._runtime = runtime
         self._replica_set = replica_set
         self._versions = runtime.settings.compact_versions
@@ -72,7 +77,7 @@ class CompactionPasses:
         self._valid: Callable[[], bool] = lambda: True
         self._turn_ends = self._slice_began = self._counted_at = 0.0
         self.took_s = 0.0
-        """The duration of the last compaction pass."""
+        """The duration of the last compaction pass, without its work for R46."""
         self.stopped = False
         self.done: CompactionGoal | None = None
         """The goal of the last compaction pass that ran to its end; None if there is
@@ -119,7 +124,9 @@ class CompactionPasses:
         self._turn_ends = self._slice_began = self._counted_at = self._runtime.now()
         self.took_s = 0.0
         # If only time has passed, what the last pass could not remove stays.
-        before = self.done if self.done and self.done[:2] == goal[:2] else None
+        done = self.done
+        is_same = done and done.stable == goal.stable and done.seal >= goal.seal
+        before = done if is_same else None
         if before is None:
             await self._forget_pasts(goal.stable)
         commit = 0
@@ -138,7 +145,23 @@ class CompactionPasses:
             if not self._hurries(len(keys)):
                 await self._rest(commit)
         await self._replica_set.committer.durable(commit, with_others=True)
-        self.done = goal
+        # A moment in which this node may not seal must not cost a scan of all keys.
+        self.done = before if before and not goal.seal else goal._replace(absence=None)
+        if goal.absence:
+            took_s = self.took_s
+            await self._compact_without(goal.absence, seals=goal.seal)
+            self.took_s = took_s
+
+    async def _compact_without(self, absence: Absence, *, seals: bool) -> None:
+        self._go_on()
+        writes = self._count_writes()
+        for visits in self._absences.slices(absence, seals=seals):
+            # The slice's own writes need no visit in this pass.
+            self._writes += self._count_writes() - writes
+            if not self._hurries(visits):
+                await self._rest(self._replica_set.replica.last_commit)
+            writes = self._count_writes()
+        self._replica_set.committer.kick()
 
     async def _forget_pasts(self, stable: VersionVector) -> None:
         """

@@ -5,8 +5,8 @@ Compaction: garbage collection of tombstones and of the pasts of stable versions
 A write is stable when every member has reported that it has it.
 
 A pass starts every few seconds; see ``compaction_pass.py``.  A member that is away
-blocks compaction, on purpose: it must still learn what was deleted.  Nothing else waits
-for that member.
+blocks compaction, on purpose: it must still learn what was deleted.  ``absences.py``
+has what goes on without it.
 """
 
 from __future__ import annotations
@@ -33,11 +33,12 @@ from twisted_kvs.core.causality import (
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.gc.compaction import stable
 from twisted_kvs.core.gc.retired_actors import may_retire
-from twisted_kvs.core.messages.peer import Bypass, Standing
+from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.names import name_order
-from twisted_kvs.core.replica.crdt_editor import Forgettable, writer_of
+from twisted_kvs.core.replica.crdt_editor import Forgettable, process_of, writer_of
 from twisted_kvs.storage.api import START, Expiry
 
+from .absences import AbsenceCompaction
 from .compaction_pass import CompactionGoal, CompactionPasses, Interrupted
 from .replica_set import ReplicaSet
 from .row_sweeper import RowSweeper
@@ -47,9 +48,6 @@ USEFUL_SHARE = 10
 """A pass is wasted if it changes fewer than one in this many of the keys it reads."""
 VAIN_REST = 9
 """Backoff after a wasted pass, as a multiple of its duration."""
-TOMBSTONE_SHARE = 4
-"""A node that evicts stops waiting for absent members when its tombstones take more
-than its cap divided by this number."""
 
 
 class Compactor:
@@ -72,7 +70,8 @@ class Compactor:
         self._standing = standing
         self._next = self._next_retiring = 0.0
         self._running = False
-        self._passes = CompactionPasses(runtime, replica_set)
+        self.absences = AbsenceCompaction(runtime, members, replica_set)
+        self._passes = CompactionPasses(runtime, replica_set, self.absences)
         self.rows = RowSweeper(
             runtime, replica_set, lambda: self._passes.able and self._seals()
         )
@@ -89,7 +88,6 @@ class Compactor:
         """How many CRDT versions may have had increments or members ignored in a merge,
         because they were older than the history that their keys still had (R34)."""
         self._holds = False
-        self._bypassed_at = runtime.now()
 
     @property
     def compacted(self) -> int:
@@ -158,66 +156,30 @@ class Compactor:
         self._note_missing_writes()
         self._replica_set.share_generation()
         self._tell_editor()
+        self.absences.beat(self._passed_us(self._members.peers - self._members.alive()))
         now = self._runtime.now()
         if self._running or self._passes.stopped or now < self._next:
             return
         self._next = now + self._runtime.settings.compact_interval_s
         if not self._passes.able:
             return
-        absent = self._bypass()
-        seals, passed_us = self._seals(), self._passed_us(absent)
+        seals, passed_us, absences = self._seals(), self._passed_us(), self.absences
+        blocking = set(self.blocked_by())
+        absence = absences.find(blocking, self._stable_without(absences.dead))
         last = self._replica_set.storage.expiring(
             Expiry(passed_us + 1, START), versions_max=1
         )
         goal = CompactionGoal(
-            self._stable_without(absent), seals, last[0][0] if last and seals else None
+            self.stable, seals, last[0][0] if last and seals else None, absence
         )
-        if seals and not absent:
+        if seals:
             # Retire also under constant writes: each restart leaves an actor behind.
             self._retire(goal.stable)
-            self.rows.start(goal.stable)
+            self.rows.start(goal.stable, absence)
         if goal == self._passes.done:
             return
         self._running = True
         ensureDeferred(self._pass(goal, passed_us)).addBoth(self._ended)
-
-    def _bypass(self) -> frozenset[Name]:
-        """
-        Return the absent members for which this pass does not wait, because the
-        tombstones of a cache would fill the disk; record them (R45).
-        """
-        settings, replica = self._runtime.settings, self._replica_set.replica
-        budget = (settings.data_bytes_max or 0) // TOMBSTONE_SHARE
-        if not settings.evicts or self._replica_set.storage.usage.tombstones <= budget:
-            return frozenset()
-        absent = frozenset(self.blocked_by()) - self._members.alive()
-        if not absent:
-            return absent
-        last = replica.bypass or Bypass(members=[], had={}, until_us=0)
-        new = sorted(absent.difference(last.members))
-        for name in new:
-            self._log.warn(
-                "tombstones take more than {budget} bytes, so compaction no longer "
-                "waits for {peer}; what it writes meanwhile is evicted when it returns",
-                budget=budget,
-                peer=name,
-            )
-        had = {a: n for a, n in replica.durable.vv.items() if actor_name(a) in new}
-        until_us = max(last.until_us, self._runtime.wall_us())
-        replica.set_bypass(
-            Bypass(members=last.members + new, had=last.had | had, until_us=until_us)
-        )
-        self._bypassed_at = self._runtime.now()
-        return absent
-
-    def has_heard_bypassed(self) -> bool:
-        """
-        Whether this node has all that bypassed members wrote meanwhile: each has
-        reported since (R45).
-        """
-        bypass, of = self._replica_set.replica.bypass, self._replica_set.of
-        names = self._members.peers.intersection(bypass.members if bypass else ())
-        return all(of(name).reported_at > self._bypassed_at for name in names)
 
     def _tell_editor(self) -> None:
         """
@@ -266,13 +228,14 @@ class Compactor:
 
     def _ended_writers(self, stable_vv: VersionVector) -> set[bytes]:
         """
-        Return the CRDT writer ids of processes that have ended, and whose writes every
-        member has confirmed.
+        Return the processes that have ended, and whose writes every member has
+        confirmed, as CRDTs name them.
         """
         applied = self._replica_set.replica.applied
         done = meet(applied.retired.entries(applied.retired.head), stable_vv)
-        writing = {writer_of(a) for a, n in applied.vv.items() if done.get(a, 0) < n}
-        return {writer_of(a) for a in done if not self._may_run(a)} - writing
+        ended = [actor for actor in done if not self._may_run(actor)]
+        writing = [a for a, n in applied.vv.items() if done.get(a, 0) < n]
+        return _processes(ended) - _processes(writing)
 
     def _may_run(self, actor: Actor) -> bool:
         """Whether a retired actor may still write, as that of a removed node can."""
@@ -337,8 +300,12 @@ class Compactor:
         view, kept_us = self._members.view, self._kept_from_us()
 
         def valid() -> bool:
-            # The goal and the times do not account for a node added meanwhile.
-            return self._members.view == view and self._kept_from_us() >= kept_us
+            # The goal and the times do not account for a node that is new or back.
+            return (
+                self._members.view == view
+                and self._kept_from_us() >= kept_us
+                and not (goal.absence and goal.absence.members & self._members.alive())
+            )
 
         await passes.run(goal, passed_us=passed_us, kept_from_us=kept_us, valid=valid)
         if (passes.compacted - compacted) * USEFUL_SHARE < passes.examined - examined:
@@ -414,3 +381,7 @@ class Compactor:
 
     def stop(self) -> None:
         self._passes.stop()
+
+
+def _processes(actors: list[Actor]) -> set[bytes]:
+    return {process_of(writer_of(actor)) for actor in actors}

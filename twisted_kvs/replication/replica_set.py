@@ -87,7 +87,7 @@ class PeerState:
     cap: Cap | None = None
     """The peer's cap on its data; None if it has none (R45)."""
     bypass: Bypass | None = None
-    """The members for which the peer's compaction has not waited (R45)."""
+    """The members for which the peer's evictions have not waited (R46)."""
     purged: Bypass | None = None
     """The peer's last ``bypass`` whose outdated values this node has evicted."""
     lag_s: float = 0.0
@@ -187,22 +187,23 @@ class ReplicaSet:
             state.report = None
             state.acknowledged, state.stored = CaughtUp(), CaughtUp()
 
-    def bypassed_by(self) -> PeerState | None:
+    def bypassed_by(self) -> Name | None:
         """
-        Return a peer that may have dropped the tombstones which hide values of this
-        node.  This node exchanges no deltas until it has evicted these values (R45).
+        Return a live peer that may have dropped evictions which hide values of this
+        node.  This node exchanges no deltas until it has evicted these values (R46).
         """
         members, vv = self._members, self.replica.durable.vv
         if not self._runtime.settings.evicts or self.committer.full or members.removed:
             return None
-        for state in self._states.values():
+        for name, state in self._states.items():
             if (
                 (bypass := state.bypass) is not None
                 and bypass != state.purged
                 and members.me in bypass.members
                 and not leq(bypass.writes_in(vv), bypass.had)
+                and name in members.alive()
             ):
-                return state
+                return name
         return None
 
     def serving_peers(self) -> list[Name]:

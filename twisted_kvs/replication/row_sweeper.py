@@ -4,12 +4,22 @@ Garbage collection of the rows that no list or stream refers to any more (R42).
 A pop removes its own rows.  DEL, an expiry or a large trim change only the key's value,
 and leave the rows to this sweeper, at the replica that writes seals (R9).  A node at
 its cap cannot wait for that, and sweeps for itself (R45).
+
+A lane is *orphaned* if reads do not reach it although no client has removed its
+elements: its list was evicted, or has expired.  A concurrent write or renewal brings
+the list back, so these rows stay until no such write can be on its way.  They do not
+count for the cap.
 """
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_right
 from collections.abc import Callable
+from dataclasses import dataclass
+from itertools import groupby
+from operator import attrgetter
+from typing import NamedTuple
 
 from twisted.internet.defer import ensureDeferred
 from twisted.internet.task import deferLater
@@ -19,6 +29,7 @@ from twisted_kvs.core.causality import EMPTY, VersionVector, leq
 from twisted_kvs.core.crdt.contents import kind_of
 from twisted_kvs.core.crdt.join import spare_stale_pushes
 from twisted_kvs.core.crdt.lanes import (
+    Lane,
     join_lanes,
     overlaps,
     parse_row_name,
@@ -27,18 +38,41 @@ from twisted_kvs.core.crdt.lanes import (
 )
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import DiskFull, ValueDamaged
-from twisted_kvs.core.replica.eviction import seal_rows
+from twisted_kvs.core.gc.usage import value_bytes
+from twisted_kvs.core.replica.eviction import seal
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.rows import ROWS, head_of, rows_of
 from twisted_kvs.core.values import DAMAGED, merges
-from twisted_kvs.core.versions import has_any_value
+from twisted_kvs.core.versions import Version, has_any_value, visible
 
+from .absences import Absence
 from .replica_set import ReplicaSet
 
 SLICE_ROWS, SEEK_ROWS = 200, 4
 """Limit for the rows that one slice examines, and how many a seek counts as."""
+ROW_BYTES = 20_000
+"""This many bytes count as one more row, which limits the memory of a slice."""
 NOTED_MAX = 50_000
 """With more changed lists than this, the sweeper goes through all rows instead."""
+
+
+@dataclass(slots=True)
+class _Orphan:
+    """An orphaned lane."""
+
+    found_at: VersionVector
+    """Covers the write that has orphaned the lane."""
+    size: int = 0
+    counted: str = ""
+    """The key of the last row in ``size``."""
+
+
+class _Head(NamedTuple):
+    """What the siblings of a list's key say about its rows."""
+
+    lanes: dict[bytes, Lane]
+    states: list[State]
+    has_expired: bool
 
 
 class RowSweeper:
@@ -55,62 +89,109 @@ class RowSweeper:
         :param able: returns whether this node may write seals now.
         """
         self._runtime, self._replica_set, self._able = runtime, replica_set, able
-        self._due: dict[str, tuple[VersionVector, str]] = {ROWS: (EMPTY, ROWS)}
-        """For each prefix of rows to sweep: the writes that every member must have
-        first, and the key at which the sweep goes on."""
         self._running = False
+        self._stable: VersionVector = EMPTY
+        self._absence: Absence | None = None
+        self.sealed = 0
+        self._restart(EMPTY)
+
+    def _restart(self, vv: VersionVector) -> None:
+        self._due: dict[str, tuple[VersionVector, str]] = {ROWS: (vv, ROWS)}
+        """For each prefix of rows to sweep: the writes that the present members must
+        have first, and the key at which the sweep goes on."""
+        self._waiting: dict[str, VersionVector] = {}
+        """The same for the rows that wait for all members."""
         self._hurried = {ROWS: ROWS}
         """The same for ``hurry``, which waits for no member."""
+        self._orphans: dict[str, dict[bytes, _Orphan]] = {}
+        self.orphaned_bytes = 0
+        """The size of the orphaned rows that were found so far."""
+        self._expiring: dict[str, int] = {}
+        """When the lists with rows expire, by their prefixes; only with a cap."""
+        self._next_expiry = math.inf
 
     def committed(self, commit: Commit) -> None:
         """Note the lists whose rows a durable commit may have left unused."""
         vv = commit.state.vv
-        if commit.validate is not None or len(self._due) > NOTED_MAX:
+        if commit.validate is not None or commit.forget_all:
+            self._restart(vv)
+        elif len(self._due) > NOTED_MAX:
             self._due = {ROWS: (vv, ROWS)}
-            self._hurried = {ROWS: ROWS}
         # A concurrent delete is a new sibling, and removes no version.
-        for version in (*commit.removed, *commit.insert):
-            if version.value and kind_of(version.value).is_sequence:
-                self._note(rows_of(version.key), vv)
-                self.changed(version.key)
-        for version in commit.insert:
-            if version.key[0] == ROWS and version.value:
-                self._note(rows_of(head_of(version.key)), vv)
+        for sign, versions in (-1, commit.removed), (1, commit.insert):
+            for version in versions:
+                if version.value and kind_of(version.value).is_sequence:
+                    self._note(rows_of(version.key), vv)
+                    self.changed(version.key)
+                elif version.value and version.key[0] == ROWS:
+                    self._row_changed(version, sign, vv)
+
+    def _row_changed(self, row: Version, sign: int, vv: VersionVector) -> None:
+        prefix = rows_of(head_of(row.key))
+        if sign > 0:
+            self._note(prefix, vv)
+        if orphans := self._orphans.get(prefix):
+            name, _ = parse_row_name(row.key[len(prefix) :])
+            if (orphan := orphans.get(name)) and row.key <= orphan.counted:
+                self._count(orphan, sign * value_bytes(row.key, len(row.value or b"")))
+                if orphan.size <= 0:
+                    self._adopt(prefix, name)
 
     def _note(self, prefix: str, vv: VersionVector) -> None:
         self._due[prefix] = self._due.get(prefix, (vv,))[0], prefix
 
+    def _count(self, orphan: _Orphan, size: int) -> None:
+        orphan.size += size
+        self.orphaned_bytes += size
+
+    def _adopt(self, prefix: str, name: bytes) -> None:
+        """Forget that a lane was orphaned."""
+        self.orphaned_bytes -= self._orphans[prefix].pop(name).size
+        if not self._orphans[prefix]:
+            del self._orphans[prefix]
+
     def changed(self, head: str) -> None:
-        """Note for ``hurry`` that a list may have lost elements."""
+        """Note for ``hurry`` that a list may have lost or regained elements."""
         if len(self._hurried) > NOTED_MAX:
             self._hurried = {ROWS: ROWS}
         elif self._runtime.settings.data_bytes_max:
             self._hurried.setdefault(rows_of(head), rows_of(head))
+        if rows_of(head) in self._orphans:
+            self._read_head(rows_of(head))
 
     def hurry(self) -> bool:
         """
         Sweep one slice without waiting for other members: the node is at its cap.
 
-        :returns: whether rows were removed, or more are to be examined.
+        :returns: whether more is to be examined.
         """
-        replica, room, freed = self._replica_set.replica, SLICE_ROWS, False
+        if self._next_expiry <= (wall_us := self._runtime.wall_us()):
+            for prefix in [p for p, at in self._expiring.items() if at <= wall_us]:
+                self._hurried.setdefault(prefix, prefix)
+                del self._expiring[prefix]
+            self._next_expiry = min(self._expiring.values(), default=math.inf)
+        room = SLICE_ROWS
         while self._hurried and room > 0:
             prefix, first = self._hurried.popitem()
-            unused, rest, examined = self._examine(prefix, first, replica.applied.floor)
-            seal_rows(replica, unused)
-            room, freed = room - examined, freed or bool(unused)
+            rest, examined = self._examine(prefix, first, hurries=True)
+            room -= examined
             if rest is not None:
                 self._hurried[prefix] = rest
-        return freed or bool(self._hurried)
+        return bool(self._hurried)
 
-    def start(self, stable: VersionVector) -> None:
-        """Sweep the lists whose changes every member has, unless a sweep is running."""
-        due = [prefix for prefix, (vv, _) in self._due.items() if leq(vv, stable)]
+    def start(self, stable: VersionVector, absence: Absence | None) -> None:
+        """Sweep the lists whose changes the members have, unless a sweep is running."""
+        if stable != self._stable:
+            for prefix in [p for p, vv in self._waiting.items() if leq(vv, stable)]:
+                self._note(prefix, self._waiting.pop(prefix))
+        self._stable, self._absence = stable, absence
+        present = absence.stable if absence else stable
+        due = [prefix for prefix, (vv, _) in self._due.items() if leq(vv, present)]
         if due and not self._running:
             self._running = True
-            ensureDeferred(self._sweep(due, stable))
+            ensureDeferred(self._sweep(due))
 
-    async def _sweep(self, prefixes: list[str], stable: VersionVector) -> None:
+    async def _sweep(self, prefixes: list[str]) -> None:
         replica_set, runtime = self._replica_set, self._runtime
         prefix, first, room = "", None, SLICE_ROWS
         try:
@@ -118,10 +199,8 @@ class RowSweeper:
                 if first is None:
                     prefix = prefixes.pop()
                     first = self._due.pop(prefix, (EMPTY, prefix))[1]
-                unused, first, examined = self._examine(prefix, first, stable)
-                if unused:
-                    replica_set.replica.seal(unused)
-                    replica_set.committer.kick()
+                first, examined = self._examine(prefix, first, hurries=False)
+                replica_set.committer.kick()
                 if (room := room - examined) <= 0:
                     room, commit = SLICE_ROWS, replica_set.replica.last_commit
                     await replica_set.committer.durable(commit, with_others=True)
@@ -134,55 +213,109 @@ class RowSweeper:
                 self._due.setdefault(prefix, (EMPTY, first))
 
     def _examine(
-        self, prefix: str, first: str, stable: VersionVector
-    ) -> tuple[list[str], str | None, int]:
+        self, prefix: str, first: str, *, hurries: bool
+    ) -> tuple[str | None, int]:
         """
-        Scan the rows of one list from ``first``, until a long run of rows in use or the
-        work limit.
+        Seal the unused rows of one list from ``first`` on, until a long run of rows
+        that stay or the work limit.
 
-        :returns: the unused rows; where to go on, None at the end; and the work done,
-            in rows.
+        :returns: where to go on, None at the end; and the work done, in rows.
         """
         replica = self._replica_set.replica
-        unused, own, states, count = list[str](), "", None, SEEK_ROWS
-        for key, siblings in replica.antichains.lister(values=False, applied=True)(
-            first
-        ):
+        unused, own, head, rest, count = list[str](), "", None, None, SEEK_ROWS
+        rows = self._replica_set.storage.by_key(first)
+        for key, siblings in groupby(rows, attrgetter("key")):
             if not key.startswith(prefix):
                 break
-            if (count := count + 1) > SLICE_ROWS or not key.startswith(own):
-                return unused, key, count
+            if count >= SLICE_ROWS or not key.startswith(own):
+                rest = key
+                break
             if not own:
-                own, states = rows_of(head_of(key)), self._states(head_of(key))
-                lanes = join_lanes(states or [])
-            if states is None or not has_any_value(siblings):
+                head = self._read_head(own := rows_of(head_of(key)))
+            size = value_bytes(key, max([one.length for one in siblings]))
+            count += 1 + size // ROW_BYTES
+            if head is None:
                 continue
             name, number = parse_row_name(key[len(own) :])
-            runs, numbers = (
-                lanes[name].runs if name in lanes else [],
-                row_numbers(name, number),
-            )
-            if overlaps(runs, numbers):
+            runs = head.lanes[name].runs if name in head.lanes else []
+            is_named = overlaps(runs, numbers := row_numbers(name, number))
+            if is_named and not head.has_expired:
                 stop = runs[bisect_right(runs, number) | 1]
                 if stop - number > SLICE_ROWS // 10 * len(numbers):
-                    return unused, own + row_name(name, stop), count + len(runs) // 20
-            elif all(leq(one.upto, stable) for one in siblings):
-                unused.append(key)
-            elif any(one.history.lanes.get(name, 0) > number for one in states):
+                    rest, count = own + row_name(name, stop), count + len(runs) // 20
+                    break
+            elif not is_named and any(
+                one.history.lanes.get(name, 0) > number for one in head.states
+            ):
                 unused.append(key)  # The list has had this row, and has emptied it.
-            else:
+            elif runs and not head.has_expired:
                 # A row that returns (R28) may arrive before the value that names it.
-                self._note(own, replica.durable.vv)
-        return unused, None, count
+                self._end_wait(key, own, EMPTY, number, unused)
+            else:
+                orphan = self._orphan(own, name)
+                was_counted = key <= orphan.counted
+                if not was_counted:
+                    self._count(orphan, size)
+                    orphan.counted = key
+                may_go = not (hurries or is_named) and self._end_wait(
+                    key, own, orphan.found_at, number, unused
+                )
+                if was_counted and not may_go:
+                    rest = orphan.counted + "\0"
+                    break
+        del rows
+        applied = replica.antichains.applied
+        unused = [key for key in unused if has_any_value(applied(key))]
+        self.sealed += len(seal(replica, unused))
+        return rest, count
 
-    def _states(self, head: str) -> list[State] | None:
-        """Return the siblings of a key that are CRDTs; None if one is unreadable."""
-        values = [
-            one.value for one in self._replica_set.replica.antichains.applied(head)
-        ]
+    def _orphan(self, prefix: str, name: bytes) -> _Orphan:
+        vv = self._replica_set.replica.applied.vv
+        return self._orphans.setdefault(prefix, {}).setdefault(name, _Orphan(vv))
+
+    def _end_wait(
+        self,
+        key: str,
+        prefix: str,
+        found_at: VersionVector,
+        number: int,
+        gone: list[str],
+    ) -> bool:
+        """
+        Add a row that no sibling names to ``gone`` if none can come that does, and
+        return whether; otherwise look at its list again later.
+        """
+        replica, absence = self._replica_set.replica, self._absence
+        # The numbers of a lane begin at a stamp: no absent member has this lane.
+        is_new = absence is not None and number > absence.since_us
+        stable = absence.stable if absence and is_new else self._stable
+        if leq(found_at, stable) and all(
+            leq(one.upto, stable) for one in replica.antichains.applied(key)
+        ):
+            gone.append(key)
+            return True
+        if absence and not is_new:
+            self._waiting.setdefault(prefix, replica.durable.vv)
+        else:
+            self._note(prefix, replica.durable.vv)
+        return False
+
+    def _read_head(self, prefix: str) -> _Head | None:
+        """Read a list's key, and adopt the lanes that it shows; None if unreadable."""
+        siblings = self._replica_set.replica.antichains.applied(head_of(prefix))
+        values = [one.value for one in siblings]
         try:
             states = [State.of(value) for value in values if merges(value)]
         except ValueDamaged:
             return None
         spare_stale_pushes(states)
-        return None if DAMAGED in values else states
+        lanes, shown = join_lanes(states), visible(siblings)
+        has_expired = bool(shown and shown.is_over(self._runtime.wall_us()))
+        if not has_expired:
+            for name in lanes.keys() & self._orphans.get(prefix, {}).keys():
+                self._adopt(prefix, name)
+            self._expiring.pop(prefix, None)
+            if shown and shown.expires and self._runtime.settings.data_bytes_max:
+                self._expiring[prefix] = shown.expires
+                self._next_expiry = min(self._next_expiry, shown.expires)
+        return None if DAMAGED in values else _Head(lanes, states, has_expired)

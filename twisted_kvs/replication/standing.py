@@ -9,6 +9,9 @@ The standing (catch-up state) of this node, and so whether its answers may be st
 * *Provisional*: the node found no serving replica.  It answers, and marks its answers
   as stale.
 
+A replica that restarts with its data and meets no other *resumes*: it serves, so that
+its side of a partition has a primary, but still marks its answers as stale.
+
 Roles change as soon as a member is believed dead or alive; data follows later, and this
 module decides when.
 """
@@ -76,7 +79,7 @@ class OwnStanding:
         self._lagging_since = -math.inf
         """When this node last began to catch up.  A delta that it asked for earlier may
         lack writes that all replicas had by then."""
-        self._served_since_promotion = False
+        self._served_since_promotion = self._has_resumed = False
         self._may_serve_first = False
         """Whether this replica has got a complete delta from a member that would know
         of a serving one.  Only then may it serve first, as after a restart of the whole
@@ -107,6 +110,11 @@ class OwnStanding:
             and bool(self.was_replica)
             and self._members.is_replica
         )
+
+    @property
+    def is_fresh(self) -> bool:
+        """Whether this node's answers need no stale mark."""
+        return self.serves and not self._has_resumed
 
     @property
     def reaches_missing_data(self) -> bool:
@@ -175,7 +183,7 @@ class OwnStanding:
         is_replica = members.is_replica and not members.removed
         if not is_replica:
             # Pushes no longer come here, so no peer may catch up with this node.
-            self.level = Standing.LAGGING
+            self.level, self._has_resumed = Standing.LAGGING, False
         elif not replica.holds_all or self.was_replica is False:
             # A demoted node may still have its data, but lacks what was written since.
             replica.set_holds_all(True)
@@ -209,6 +217,7 @@ class OwnStanding:
     def _settle_standing(self) -> None:
         """Choose the standing of a replica that does not serve yet (R15)."""
         members = self._members
+        self._has_resumed = self._has_resumed and not members.alone
         if members.joining or not self.catches_up:
             return
         behind = self._is_behind()
@@ -217,10 +226,20 @@ class OwnStanding:
             self._serve("it is the only member")
         elif self._search_waiters is not None or self._replica_set.serving_peers():
             self.level = Standing.LAGGING
-        elif self._may_serve_first and not behind and not self._knows_serving_replica():
+        elif behind or self._knows_serving_replica():
+            self.level = Standing.PROVISIONAL
+        elif self._may_serve_first:
             self._serve("no other replica serves, and none has newer data")
+        elif self._may_resume():
+            self._serve("it reaches no other replica, and goes on with its own data")
+            self._has_resumed = True
         else:
             self.level = Standing.PROVISIONAL
+
+    def _may_resume(self) -> bool:
+        waited_s = self._runtime.now() - self._lagging_since
+        has_served = self._replica_set.replica.membership.record.has_served
+        return has_served and waited_s >= self._runtime.settings.resume_s
 
     def _is_behind(self) -> bool:
         """
@@ -286,6 +305,9 @@ class OwnStanding:
         late = self._members.is_replica and not self.serves
         if late and change.moved and not self._members.removed:
             self._replica_set.replica.membership.set_after_move(True)
+        if change.joined:
+            # What it has served so far was not the data of this cluster.
+            self._replica_set.replica.membership.set_has_served(False)
         self._replica_set.committer.kick()
         if change.joined or (late and (change.removed or change.moved)):
             self.lag()
@@ -302,7 +324,7 @@ class OwnStanding:
         :param asked_s: when this node asked for the delta; None if it did not.
         """
         members = self._members
-        if not self.catches_up:
+        if not (self.catches_up or self._has_resumed):
             return
         if peer in members.peers:
             is_enough = standing is _SERVING and not self._may_predate_move(peer)
@@ -316,6 +338,8 @@ class OwnStanding:
             elif asked_s < self._lagging_since:
                 # The search for a serving replica has only joined that old exchange.
                 self._announce_soon()
+            elif self.serves:
+                self._has_resumed = not (is_enough or would_know)
             elif is_enough:
                 self._serve(f"caught up with {peer}")
                 return
@@ -348,6 +372,7 @@ class OwnStanding:
         self._lagging_since = self._runtime.now()
         self.level = Standing.LAGGING
         self._served_since_promotion = self._may_serve_first = False
+        self._has_resumed = False
         asked = members.peers.union(members.leavers())
         self._must_cover = dict.fromkeys(asked)
         if not asked:
@@ -421,10 +446,11 @@ class OwnStanding:
 
     def _serve(self, why: str) -> None:
         self.level = Standing.SERVING
-        self._served_since_promotion = True
-        if self._after_move:
-            self._replica_set.replica.membership.set_after_move(False)
-            self._replica_set.committer.kick()
+        self._served_since_promotion, self._has_resumed = True, False
+        membership = self._replica_set.replica.membership
+        membership.set_after_move(False)
+        membership.set_has_served(True)
+        self._replica_set.committer.kick()
         self._log.info("{me} is now serving: {why}", me=self._members.me, why=why)
         self._announce_soon()
 

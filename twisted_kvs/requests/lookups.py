@@ -37,6 +37,7 @@ from twisted_kvs.core.messages.results import (
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.queries.listing import find_page, join_upto, read_keys
 from twisted_kvs.core.replica.hidden_siblings import hidden_versions
+from twisted_kvs.core.replica.pending import KeyFilter
 from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX, merges, shown_bytes
 from twisted_kvs.core.versions import (
     Antichain,
@@ -128,13 +129,19 @@ class Lookups:
                 examined.append(found[1])
                 yield found
 
+        def search(prefix: str, choose: KeyFilter) -> Iterator[_Found]:
+            nonlocal vector
+            # A search jumps over deleted keys (R24).
+            vector = join(vector, replica.durable.clock)
+            return replica.antichains.search(prefix, choose)
+
         store_view = StoreView(
             siblings,
             self._wall_us(),
             self._rng,
             lua=self._lua,
             listed=lambda first: noted(replica.antichains.lister(values=False)(first)),
-            search=lambda *query: noted(replica.antichains.search(*query)),
+            search=search,
             may_block=partial(self._may_block, self._runtime.now()),
             decoded=replica.editor.decoded,
             holds=self._holds,
@@ -190,7 +197,8 @@ class Lookups:
                     replica.recent_reads.note(key, wall_us)
         else:
             page = find_page(replica.antichains, selection, wall_us=wall_us)
-        vector = join(request.payload.vector, page.upto)
+        upto = replica.durable.clock if page.has_jumped else page.upto
+        vector = join(request.payload.vector, upto)
         fresh = not replica.lacks("", vector)
         seen = replica.seen((), Payload(vector, request.payload.lamport))
         entries = [

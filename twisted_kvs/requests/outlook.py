@@ -12,6 +12,7 @@ from collections import deque
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, leq, meet
+from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.replication.compactor import Compactor
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
@@ -33,10 +34,12 @@ class Outlook:
         replica_set: ReplicaSet,
         *,
         compactor: Compactor,
+        evictor: Evictor,
         primary_order: PrimaryOrder,
     ) -> None:
         self._runtime, self._members, self._replica_set = runtime, members, replica_set
         self._compactor, self._primary_order = compactor, primary_order
+        self._evictor = evictor
         replica, wall_us = replica_set.replica, runtime.wall_us()
         self.blocked_since = {
             name: runtime.moment(max(0, wall_us - since_us) / 1e6)
@@ -64,8 +67,9 @@ class Outlook:
         return {name: now - at.steady_s for name, at in self.blocked_since.items()}
 
     def waiting_bytes(self) -> int:
-        """Return the bytes that are stored only because compaction waits."""
-        return self._replica_set.storage.usage.tombstones
+        """Return the stored bytes that no client reads; compaction frees most."""
+        usage = self._replica_set.storage.usage
+        return usage.tombstones + max(0, usage.data - self._evictor.data_bytes)
 
     def growth_bytes_per_s(self) -> float:
         """

@@ -17,6 +17,7 @@ from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.forwards import Forward, ForwardGets
 from twisted_kvs.core.messages.peer import (
     NOT_SERVING,
+    AskEvicted,
     AskReceipts,
     CountSubscribers,
     Exchange,
@@ -38,6 +39,7 @@ from twisted_kvs.core.messages.peer import (
     TellAnswer,
 )
 from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.eviction.outdated import OutdatedWrites
 from twisted_kvs.replication.compactor import Compactor
 from twisted_kvs.replication.deltas import DeltaSender
 from twisted_kvs.replication.exchange import Exchanges
@@ -69,6 +71,7 @@ class PeerAnswers:
     exchanges: Exchanges
     sender: DeltaSender
     compactor: Compactor
+    outdated: OutdatedWrites
     takeover: Takeover
     keepalive: KeepAlive
     forwarded: ForwardedRequests
@@ -154,6 +157,8 @@ class PeerAnswers:
                 return self.blocked.answer(request)
             case AskReceipts():
                 return self.steps.confirmations.answer(request)
+            case AskEvicted():
+                return self.outdated.answer(request)
             case Tell():
                 self.view_requests.told(sender, request)
                 await self.committer.durable(self.replica.last_commit)

@@ -137,7 +137,7 @@ class ReadRequests:
         read = replica.read(key, payload, wall_us=self._runtime.wall_us())
         value = read.version.value if read.version else None
         is_whole = value != DAMAGED and not is_sequence(value)
-        return read if read.fresh and is_whole else None
+        return self._flagged(read) if read.fresh and is_whole else None
 
     def look(
         self,
@@ -242,8 +242,8 @@ class ReadRequests:
         return self._flagged(self._lookups.with_elements(read))
 
     def _flagged(self, found: _Shown) -> _Shown:
-        """Return a result, marked as stale unless this node serves."""
-        if self._standing.serves:
+        """Return a result, marked as stale if this node has not caught up."""
+        if self._standing.is_fresh:
             return found
         return msgspec.structs.replace(found, fresh=False)
 
@@ -289,7 +289,10 @@ class ReadRequests:
         check_caught_up(self._runtime, self._standing, request)
         while request.operation is Operation.QUERY:
             try:
-                return self._flagged(self._lookups.query(request))
+                replied = self._lookups.query(request)
+                # A barrier asks only whether the primary has the payload (R39).
+                is_barrier = self._standing.serves and not request.options.steps
+                return replied if is_barrier else self._flagged(replied)
             except RunLater:
                 await self._lookups.wait_for_turn(request)
         found = self._list(request)
@@ -297,7 +300,7 @@ class ReadRequests:
             if (
                 not isinstance(found, Listed)
                 or found.fresh
-                or not self._standing.serves
+                or not self._standing.is_fresh
             ):
                 break
             # A key of the page comes after writes whose push is still on its way.

@@ -40,7 +40,10 @@ class StoreFigures:
     versions: int
     size_bytes: int
     usage: Usage
+    data_bytes: int
+    """What counts for the cap: the keys and values that clients can read."""
     evicted_keys: int
+    dropped_writes: int
     at_cap: bool
     """Whether writes are refused because of the cap on the data."""
     disk: tuple[int, int] | None
@@ -125,8 +128,10 @@ class Reports:
             versions=storage.count(),
             size_bytes=storage.size_bytes,
             usage=storage.usage,
+            data_bytes=self._evictor.data_bytes,
             evicted_keys=self._evictor.evicted,
-            at_cap=self._evictor.refusal() is not None,
+            dropped_writes=self._evictor.outdated.dropped,
+            at_cap=self._evictor.refuses,
             disk=storage.disk_space(),
             damaged_values=storage.damaged,
             disk_full=committer.disk_full,
@@ -286,12 +291,13 @@ class Reports:
             self._replica_set.replica.bypass,
         )
         return {
-            "bytes": usage.data,
+            "bytes": evictor.data_bytes,
             "bytes_max": settings.data_bytes_max,
             "tombstone_bytes": usage.tombstones,
             "policy": settings.eviction_policy,
             "evicted_keys": evictor.evicted,
-            "refuses_writes": evictor.refusal() is not None,
+            "dropped_writes": evictor.outdated.dropped,
+            "refuses_writes": evictor.refuses,
             "other_caps": list(evictor.other_caps()),
             "bypassed": bypass.members if bypass else [],
         }

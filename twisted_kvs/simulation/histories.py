@@ -57,6 +57,8 @@ SMALL = Settings(
     compact_pause_s=0.001,
     retire_interval_s=0.5,
     graves_min=1,
+    compact_held_s=1.0,
+    tombstone_bytes_min=1,
     writers_kept=1,
 )
 """Limits that short histories reach: deltas come in parts, and push queues overflow."""
@@ -70,6 +72,8 @@ BRISK = Settings(
     leaving_s=3.0,
     lost_after_s=0.7,
     retire_interval_s=0.5,
+    compact_held_s=1.0,
+    tombstone_bytes_min=1,
     writers_kept=1,
 )
 """Short waits, so that even a short history compacts tombstones and pasts."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from random import Random
 from types import MappingProxyType
 from typing import TypeAlias
@@ -52,6 +53,11 @@ def drawn(rng: Random, forms: Iterable[Form], count: int) -> list[Op]:
     able = list(forms)
     weights = [one.weight for one in able]
     return [one.draw(rng) for one in rng.choices(able, weights, k=count)]
+
+
+def _absences(load: str, weight: int = 1) -> tuple[Form, ...]:
+    away = partial(form, "stay_away", NODE, DRAW, (load,), weight=weight)
+    return away((False,), needs="partition"), away((True,), needs="partition restart")
 
 
 _RACE = form("race", DRAW, KEY, (False, True))
@@ -126,6 +132,7 @@ PLAIN = Mode(
         form("give_up_on_both_sides", NODE, NODE, needs="exile"),
         form("return_deleted_write", NODE, NODE, needs="exile"),
         form("update_all_but_one", NODE, NODE, needs="updates"),
+        *_absences("plain"),
     ),
     checkers=("sessions", "conditions", "order", "renewals", "feed", "messages"),
 )
@@ -155,6 +162,7 @@ MERGING = Mode(
         form("change_in_old_backup", NODE, KEY, needs="old-backup", weight=5),
         form("change_at_removed_member", NODE, KEY, needs="exile", weight=5),
         form("empty_with_dead_member", NODE, NODE, needs="exile", weight=5),
+        *_absences("merging", weight=4),
     ),
     checkers=("merging",),
 )
@@ -181,6 +189,7 @@ QUEUES = Mode(
     ),
     counts=range(1, 4),
     kinds=(0, 1, 1, 1, 1, 2, 2, 3),
+    scenarios=_absences("queues", weight=3),
     causes=(
         form(
             "restart_at_work", _AFTER_PRIMARY, DRAW, (False, False, True), needs="stop"
@@ -207,6 +216,7 @@ EVICTIONS = Mode(
         form("evict", NODE, KEY, weight=5),
         form("evict_crdts", NODE, weight=3),
         form("evict_in_partition", NODE, KEY, YES_NO, needs="partition"),
+        form("evict_all", NODE),
         form("evict_siblings", NODE, KEY, needs="partition"),
         form("evict_beside_slow_clock", NODE, KEY, needs="partition skew"),
     ),

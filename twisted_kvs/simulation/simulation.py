@@ -35,6 +35,7 @@ from .faults.queue_faults import QueueFaults
 from .faults.quiet_periods import QuietPeriods
 from .faults.site_faults import SiteFaults
 from .model.oracle import Write
+from .scenarios.absences import AbsenceScenarios
 from .scenarios.crdt_compaction import CrdtScenarios
 from .scenarios.evictions import CACHE_KEYS, EvictionScenarios
 from .scenarios.releases import ReleaseScenarios
@@ -135,6 +136,10 @@ class Simulation:
         )
         self.workers = QueueClients(testbed, self.clients)
         self.queue_faults = QueueFaults(testbed, self.injector, self.workers)
+        others = self.crdt_clients, self.workers, self.evictions
+        self.absences = AbsenceScenarios(
+            testbed, self.clients, self.injector, others=others
+        )
         self._parts = {type(part).__name__: part for part in vars(self).values()}
         """The objects whose methods are operations."""
         self.operations = 0
@@ -330,8 +335,8 @@ class Simulation:
 
     def _is_settled(self, node: Node) -> bool:
         """Return whether a replica has all writes, and need evict nothing."""
-        cap, usage = node.settings.data_bytes_max, node.replica_set.storage.usage
-        return self.testbed.has_all(node) and not (cap and usage.data > cap)
+        cap, size = node.settings.data_bytes_max, node.evictor.data_bytes
+        return self.testbed.has_all(node) and not (cap and size > cap)
 
     def _sure(self) -> bool:
         """Return whether every node answers without the stale mark."""

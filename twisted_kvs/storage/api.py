@@ -24,7 +24,7 @@ Invariants, checked by one test suite for both implementations:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import NamedTuple, NewType, Protocol
 
@@ -38,11 +38,12 @@ from twisted_kvs.core.gc.fence import LiveDots
 from twisted_kvs.core.gc.usage import Usage
 from twisted_kvs.core.replica.reader import VersionReader
 from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaState
+from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import Version
 
 Cursor = NewType("Cursor", int)
 """An opaque position in a scan of stored versions, after which the next part starts."""
-START = Cursor(-1)
+START, END = Cursor(-1), Cursor(2**63 - 1)
 
 
 class Expiry(NamedTuple):
@@ -52,7 +53,17 @@ class Expiry(NamedTuple):
     dot: Cursor
 
 
-STORE_FORMAT = 6
+class Readable(NamedTuple):
+    """The bytes of the keys and values that clients can read, which the cap limits."""
+
+    size: int = 0
+    """Leaves out the versions of a stage until they are folded."""
+    until: Expiry = Expiry(EMPTIED, END)
+    """The values that have expired by this position do not count; see
+    ``Commit.wall_us``."""
+
+
+STORE_FORMAT = 7
 """Version of the store's on-disk format; incremented when older releases could not read
 it.  A store gets a newer format than that of the last release only once the cluster
 uses this program's protocol version (R29)."""
@@ -110,6 +121,12 @@ def first_outlines(outlines: Iterable[Outline]) -> list[Outline]:
         if (room := room - one.length) <= 0:
             break
     return found
+
+
+def is_full(found: list[Outline]) -> bool:
+    """Return whether outlines have reached a limit for one query."""
+    lengths = [one.length for one in found]
+    return len(lengths) >= OUTLINES_MAX or sum(lengths) >= OUTLINED_BYTES_MAX
 
 
 class SnapshotLost(KVSError):
@@ -210,8 +227,8 @@ class Storage(VersionReader, Protocol):
         """The size of the visible versions, as of the same commit as ``result``."""
 
     @property
-    def staged_bytes(self) -> int:
-        """The size of the versions in stages that are not valid yet."""
+    def readable(self) -> Readable:
+        """What counts for the cap (R45), as of the same commit as ``result``."""
 
     def disk_space(self) -> tuple[int, int] | None:
         """Return the free and the total bytes of the disk; None if there is none."""
@@ -222,6 +239,13 @@ class Storage(VersionReader, Protocol):
         Return an actor's first versions with ``above < counter <= upto``, ascending.
 
         Invisible versions are included; ``first_outlines`` limits the list.
+        """
+
+    def by_key(self, first: str) -> Iterator[Outline]:
+        """
+        Iterate over the values from the key ``first`` on; use it as ``listed``.
+
+        Tombstones, emptied CRDTs and staged versions are left out, and take no time.
         """
 
     def by_expiry(self, after: Expiry) -> list[Outline]:
@@ -345,3 +369,18 @@ class Storage(VersionReader, Protocol):
 
         :returns: fires when another process can use the directory.
         """
+
+
+def outlines_between(
+    storage: Storage, done: VersionVector, upto: VersionVector
+) -> Iterator[tuple[VersionVector, list[Outline]]]:
+    """
+    Yield the versions that ``upto`` covers and ``done`` does not, a query at a time;
+    each time with the last dot, as a vector.
+    """
+    for actor, last in sorted(upto.items()):
+        above = done.get(actor, 0)
+        while above < last:
+            found = storage.by_counter(actor, above, last)
+            above = found[-1].counter if found else last
+            yield {actor: above}, found

@@ -11,27 +11,30 @@ test suite.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from itertools import islice
 
 import msgspec
-from sortedcontainers import SortedDict
+from sortedcontainers import SortedDict, SortedSet
 from twisted.internet.defer import Deferred, fail, succeed
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
 from twisted_kvs.core.gc.compaction import loses_by_range
-from twisted_kvs.core.gc.usage import Usage, usage_of
+from twisted_kvs.core.gc.usage import Usage, readable_bytes, usage_of
 from twisted_kvs.core.replica.reader import Change
 from twisted_kvs.core.replica.stage_changes import ValidateStage
 from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaState
 from twisted_kvs.core.versions import Antichain, Version, maximal, version_hash
 
 from .api import (
+    END,
     STORED_COUNTER_MAX,
     Cursor,
     Expiry,
     Outline,
+    Readable,
     Storage,
     first_outlines,
 )
@@ -63,6 +66,8 @@ class MemoryStorage(Storage):
         self._tally = Tally()
         self._size_bytes = 0
         self._keys: SortedDict[str, list[VersionRecord]] = SortedDict()
+        self._live: SortedSet[str] = SortedSet()
+        """The keys with a version that is no tombstone or emptied CRDT."""
         self._records = Records()
         self._unsettled = Records()
         self._expiring: SortedDict[Expiry, str] = SortedDict()
@@ -78,7 +83,7 @@ class MemoryStorage(Storage):
                 self._add(record.version, record.stage)
             self._state = content.state
             usage = usage_of([record.version for record in content.records])
-            self._tally = replace(content.tally, usage=usage)
+            self._tally = replace(content.tally, usage=usage, readable=self.readable)
             self._valid_since = dict.fromkeys(self._tally.valid, self._tally.serial)
             self._graves.update(content.graves)
 
@@ -166,14 +171,22 @@ class MemoryStorage(Storage):
         return self._tally.usage
 
     @property
-    def staged_bytes(self) -> int:
-        return self._tally.staged_bytes
+    def readable(self) -> Readable:
+        return self._tally.readable
 
     def by_counter(self, actor: Actor, above: int, upto: int) -> list[Outline]:
         return first_outlines(
             record.outline(Cursor(first | counter))
             for first, _, records in self._records.ordered({actor: upto})
             for counter, record in records.between(above, upto)
+        )
+
+    def by_key(self, first: str) -> Iterator[Outline]:
+        return (
+            record.outline(self._records.cursor(record.version.dot))
+            for key in self._live.irange(first)
+            for record in self._keys[key]
+            if not (record.stage or record.version.is_over(0))
         )
 
     def by_expiry(self, after: Expiry) -> list[Outline]:
@@ -199,12 +212,12 @@ class MemoryStorage(Storage):
         return {key: self.versions(key) for key in keys}
 
     def keys(self, first: str, count: int) -> list[str]:
-        return list(islice(self._keys.irange(first), count))
+        return list(islice(self._live.irange(first), count))
 
     def listed(
-        self, first: str, *, values: bool = True
+        self, first: str, *, values: bool = True, deleted: bool = True
     ) -> Iterator[tuple[str, Antichain]]:
-        for key in self._keys.irange(first):
+        for key in (self._keys if deleted else self._live).irange(first):
             siblings = self.versions(key)
             if not values:
                 siblings = tuple(map(without_value, siblings))
@@ -315,6 +328,8 @@ class MemoryStorage(Storage):
         # The order of these steps is that of the durable store.
         tally = self._tally
         tally.serial += 1
+        if commit.wall_us:
+            self._count_expired(Expiry(commit.wall_us, END))
         if commit.forget_all:
             self._forget_all()
         if commit.stage is not None:
@@ -355,6 +370,12 @@ class MemoryStorage(Storage):
         self._state = commit.state
         self._forget_unused()
 
+    def _count_expired(self, until: Expiry) -> None:
+        low, high = sorted([self.readable.until, until])
+        passed = self._expiring.irange(low, high)
+        with self._recounting({self._expiring[due] for due in passed}):
+            self._tally.readable = self.readable._replace(until=until)
+
     def _stage(self, stage: int, versions: tuple[Version, ...]) -> None:
         for version in versions:
             record = self._records.get(version.dot)
@@ -384,9 +405,10 @@ class MemoryStorage(Storage):
             self._remove_doomed(stage, count)
         else:
             moved = list(self._stages[stage].values())[:count]
-            for record in moved:
-                self._leave_stage(record)
-                record.stage, record.since = 0, self._valid_since[stage]
+            with self._recounting({record.version.key for record in moved}):
+                for record in moved:
+                    self._leave_stage(record)
+                    record.stage, record.since = 0, self._valid_since[stage]
             self._tally.count_folded(stage, len(moved))
             for key in {record.version.key: None for record in moved}:
                 self._drop_dominated(key)
@@ -446,7 +468,7 @@ class MemoryStorage(Storage):
 
     def _forget_all(self) -> None:
         # New objects, because open snapshots still use the old ones.
-        self._keys, self._stages = SortedDict(), {}
+        self._keys, self._live, self._stages = SortedDict(), SortedSet(), {}
         self._records, self._unsettled = Records(), Records()
         self._expiring.clear()
         self._graves.clear()
@@ -466,7 +488,10 @@ class MemoryStorage(Storage):
         record = VersionRecord(
             version, version_hash(version), stage, 0 if stage else self._tally.serial
         )
-        self._keys.setdefault(version.key, []).append(record)
+        with self._recounting([version.key]):
+            self._keys.setdefault(version.key, []).append(record)
+        if not version.is_over(0):
+            self._live.add(version.key)
         self._records.put(record)
         if version.past or version.value is None:
             self._unsettled.put(record)
@@ -491,12 +516,28 @@ class MemoryStorage(Storage):
         self._records.drop(dot)
         self._unsettled.discard(dot)
         records = self._keys[version.key]
-        records.remove(record)
+        with self._recounting([version.key]):
+            records.remove(record)
+        if all(one.version.is_over(0) for one in records):
+            self._live.discard(version.key)
         if not records:
             del self._keys[version.key]
         self._leave_stage(record)
         self._tally.count_removed(record.stage, record.hash, usage_of([version]))
         self._size_bytes -= _size(version)
+
+    @contextmanager
+    def _recounting(self, keys: Collection[str]) -> Iterator[None]:
+        """Update ``readable`` for a change of these keys, or of its ``until``."""
+        before = sum(map(self._readable_bytes, keys))
+        yield
+        size, until = self.readable
+        grown = sum(map(self._readable_bytes, keys)) - before
+        self._tally.readable = Readable(size + grown, until)
+
+    def _readable_bytes(self, key: str) -> int:
+        versions = [one.version for one in self._keys.get(key, ()) if not one.stage]
+        return readable_bytes(versions, self.readable.until.expires)
 
     def _due(self, version: Version) -> Expiry:
         return Expiry(version.expires, self._records.cursor(version.dot))

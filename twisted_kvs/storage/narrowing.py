@@ -194,7 +194,8 @@ class _Copy:
         fenced = json.dumps(list(whole.active_fences))
         self._execute(f"INSERT INTO main.listed {_LISTS}", (fenced,))
         counted = make_record(state, self._count.tally(whole))
-        record = msgspec.msgpack.encode(msgspec.structs.replace(counted, usage=None))
+        unmeasured = msgspec.structs.replace(counted, usage=None, readable=None)
+        record = msgspec.msgpack.encode(unmeasured)
         self._execute("UPDATE main.meta SET value = ? WHERE name = 'record'", (record,))
 
     def commit(self) -> None:

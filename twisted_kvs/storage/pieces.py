@@ -23,7 +23,9 @@ from contextlib import closing
 from typing import TypeAlias
 
 from twisted_kvs.core.settings import LARGE_BYTES
-from twisted_kvs.core.values import merges
+from twisted_kvs.core.values import CRDT, merges
+
+from .liveness import ANY_LIVENESS
 
 Prefetched: TypeAlias = dict[tuple[int, bytes], bytes | None]
 """Large values that another thread has read ahead, by reference and ``row_label``; None
@@ -48,6 +50,11 @@ LENGTH = (
 """The SQL expression for the length of a row's value; it does not read the value."""
 IS_PLAIN_REFERENCE = f"(typeof(value) = 'integer' AND NOT value & {_CRDT_BIT})"
 """The SQL condition for rows whose value is stored in pieces, and is no CRDT."""
+IS_CRDT = (
+    f"CASE typeof(value) WHEN 'integer' THEN value & {_CRDT_BIT} != 0"
+    f" ELSE substr(value, 1, 1) IS x'{CRDT.hex()}' END"
+)
+"""The SQL condition for rows with a CRDT; it reads a value that is not in pieces."""
 _SCHEMA = (
     """CREATE TABLE IF NOT EXISTS piece (
     reference INTEGER NOT NULL,
@@ -63,8 +70,8 @@ _SCHEMA = (
 )
 _READ = "SELECT crc, content FROM piece WHERE reference = ? ORDER BY position"
 _OF_KEY = (
-    "SELECT value, dot, expires, hash FROM version"
-    " WHERE key = ? AND typeof(value) = 'integer'"
+    "SELECT value, dot, expires, hash FROM version"  # noqa: S608  # constant
+    f" WHERE {ANY_LIVENESS} AND key = ? AND typeof(value) = 'integer'"
 )
 _DELETE_ONE = (
     "DELETE FROM piece WHERE rowid ="

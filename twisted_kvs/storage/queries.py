@@ -10,6 +10,7 @@ from typing import TypeAlias
 from twisted_kvs.core.values import UNREAD
 
 from .fresh import select_stored
+from .liveness import ANY_LIVENESS, IS_DEAD, IS_LIVE
 from .pieces import LENGTH
 
 CHANGED = (
@@ -27,35 +28,57 @@ EXPIRING = (
 )
 FoundRow: TypeAlias = tuple[int, bytes | int, int, bytes | None, int, int | None, int]
 _COLUMNS = "dot, value, ts, past, expires, hash, stage"
-OF_KEY = select_stored(_COLUMNS, "key = ?1")
+OF_KEY = select_stored(_COLUMNS, f"{ANY_LIVENESS} AND key = ?1")
 SMALL_VALUE_BYTES = 8192
-OF_KEYS = (select_stored(f"{_COLUMNS}, key", "key IN (%s)") + " ORDER BY key").replace(
-    " value,", f" CASE WHEN {LENGTH} <= {SMALL_VALUE_BYTES} THEN value END,"
-)
+OF_KEYS = (
+    select_stored(f"{_COLUMNS}, key", f"{ANY_LIVENESS} AND key IN (%s)")
+    + " ORDER BY key"
+).replace(" value,", f" CASE WHEN {LENGTH} <= {SMALL_VALUE_BYTES} THEN value END,")
 KEYS_AT_ONCE = 500
 """Keys per query of a multi-key read: old versions of SQLite allow 999 parameters."""
+LIVE_FROM_KEY = f"{IS_LIVE} AND key >= ?1"
 KEYS = (
-    "SELECT key FROM version WHERE key >= ?1"
-    " UNION SELECT key FROM fresh WHERE key >= ?1 ORDER BY key LIMIT ?2"
+    f"SELECT key FROM version WHERE {LIVE_FROM_KEY}"  # noqa: S608  # constant
+    f" UNION SELECT key FROM fresh WHERE {LIVE_FROM_KEY} ORDER BY key LIMIT ?2"
 )
-FROM_KEY = select_stored(f"{_COLUMNS}, key", "key >= ?1") + " ORDER BY key"
-# SQLite finds the length of a value without reading it.
-WITHOUT_VALUES = FROM_KEY.replace(
-    " value,", f" CASE length(value) WHEN 0 THEN x'' ELSE x'{UNREAD.hex()}' END,"
-).replace(" hash,", " NULL,")
+_HAS_DEAD = select_stored("1", f"{IS_DEAD} = 1 AND key = own.key")
+
+
+def _from_key(*, values: bool, deleted: bool) -> str:
+    """Return the query for ``listed``; its last column says if siblings are missing."""
+    columns = f"{_COLUMNS}, key, " + ("0" if deleted else f"EXISTS ({_HAS_DEAD})")
+    if not values:
+        # SQLite finds the length of a value without reading it.
+        unread = f" CASE length(value) WHEN 0 THEN x'' ELSE x'{UNREAD.hex()}' END,"
+        columns = columns.replace(" value,", unread).replace(" hash,", " NULL,")
+    parts = [("version", IS_LIVE), ("fresh", "1" if deleted else IS_LIVE)]
+    parts += [("version", f"{IS_DEAD} = 1")] * deleted
+    selects = [
+        f"SELECT {columns} FROM {table} AS own"  # noqa: S608  # constants
+        f" WHERE {which} AND key >= ?1 AND dot NOT IN replaced"
+        for table, which in parts
+    ]
+    return " UNION ALL ".join(selects) + " ORDER BY key"
+
+
+FROM_KEY = {
+    (values, deleted): _from_key(values=values, deleted=deleted)
+    for values in (False, True)
+    for deleted in (False, True)
+}
 
 # For commits.
 STAGED = "FROM version INDEXED BY version_stage WHERE stage = ? AND stage != 0"
 SLICE = f"SELECT dot {STAGED} ORDER BY dot LIMIT ?"
-SIZES = f"SELECT dot, length(value) {STAGED} ORDER BY dot LIMIT ?"
+SIZES = f"SELECT dot, length(value), key {STAGED} ORDER BY dot LIMIT ?"
 DELETE_SLICE = f"DELETE FROM version WHERE dot IN ({SLICE})"  # noqa: S608  # constant
 SETTLE = (
     "UPDATE version INDEXED BY version_stage SET stage = 0"
     " WHERE stage = ? AND stage != 0 AND dot <= ?"
 )
 OF_STAGES = (
-    "SELECT dot, stage, hash, key, past FROM version INDEXED BY version_key"
-    " WHERE stage IN"
+    "SELECT dot, stage, hash, key, past FROM version INDEXED BY version_key"  # noqa: S608  # constant
+    f" WHERE {ANY_LIVENESS} AND stage IN"
 )
 DOTS = (
     "SELECT json_group_array(dot) FROM"

@@ -12,6 +12,8 @@ from twisted_kvs.core.gc.usage import measure
 from .api import Outline, first_outlines
 from .fresh import select_stored
 from .pieces import LENGTH
+from .queries import LIVE_FROM_KEY
+from .readable import ReadableRows
 from .schema import Record
 
 _OUTLINE = f"key, {LENGTH}, ts, expires, dot"
@@ -23,6 +25,7 @@ BY_EXPIRY = (
     + select_stored(_OUTLINE, "expires != 0 AND expires > ?1")
     + " ORDER BY expires, dot"
 )
+BY_KEY = select_stored(_OUTLINE, f"{LIVE_FROM_KEY} AND +stage = 0") + " ORDER BY key"
 _SIZES = select_stored(f"CAST(key AS BLOB), {LENGTH}, expires, stage", "1")
 
 
@@ -42,7 +45,8 @@ def with_usage(connection: sqlite3.Connection, record: Record) -> Record:
         for key, length, expires, stage in connection.execute(_SIZES)
         if stage in visible
     )
-    return replace(record, usage=usage)
+    readable = record.readable or ReadableRows(connection).measure(usage.data, visible)
+    return replace(record, usage=usage, readable=readable)
 
 
 def stored_stages(connection: sqlite3.Connection) -> list[int]:

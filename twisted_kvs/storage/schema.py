@@ -21,6 +21,7 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -35,14 +36,15 @@ from twisted_kvs.core.cluster.view import (
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.gc.fence import Fence
 from twisted_kvs.core.gc.usage import NO_USAGE, Usage
-from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
+from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.replica.state import ReplicaState
 from twisted_kvs.core.versions import key_hash
 from twisted_kvs.core.wire import WireVector
 
-from .api import STORE_FORMAT
+from .api import STORE_FORMAT, Readable
 from .faults import database_files, explain
 from .fresh import TABLES
+from .liveness import IS_DEAD
 from .tally import ActiveFence, Tally
 
 CHECK_BYTES_MAX = 256 * 2**20
@@ -103,6 +105,10 @@ FORMAT_BY_PROTOCOL = {PROTOCOL_VERSION: STORE_FORMAT}
 """The format that a store gets when its cluster agrees on a protocol version (R29).
 Until then the node can be rolled back."""
 
+REINDEXED_BYTES_MAX = 64 * 2**20
+"""A store of up to this size gets the index of format 7 in the commit that raises its
+format.  Writes would wait too long in a larger one, so it does at its next start."""
+
 _ALONE = "mode=rw&vfs=unix-excl"
 
 
@@ -110,9 +116,9 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     """The replica's state and the store's counts: a row that every commit rewrites."""
 
     state: ReplicaState
-    """The replica's state without ``retired``, which grows with every start, and
-    ``membership``.  Both have rows of their own, which are written only when they
-    change."""
+    """The replica's state without ``retired``, which grows with every start,
+    ``forgotten`` and ``membership``.  These have rows of their own, which are written
+    only when they change."""
     serial: int
     live_hash: int
     visible: int
@@ -125,8 +131,8 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     usage: Usage | None = None
     """The size of the visible versions; None if it must be measured: after a split, or
     a commit of release 0.3.0."""
-    staged_bytes: int = 0
-    """The size of the stages that are not valid yet; a restart discards them."""
+    readable: Readable | None = None
+    """None if it must be measured: after a split, or a commit of release 0.4.0."""
 
     def tally(self, fences: Mapping[int, Fence]) -> Tally:
         """
@@ -139,6 +145,7 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
             live_hash=self.live_hash,
             visible=self.visible,
             usage=self.usage or NO_USAGE,
+            readable=self.readable or Readable(),
             valid=dict(self.valid),
             active_fences={
                 stage: ActiveFence(fences[stage], searched)
@@ -150,12 +157,14 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
 def make_record(state: ReplicaState, tally: Tally) -> Record:
     """Return the metadata row that a commit stores: replica state, checksum, counts."""
     return Record(
-        state=msgspec.structs.replace(state, retired=b"", membership=NO_MEMBERSHIP),
+        state=msgspec.structs.replace(
+            state, retired=b"", forgotten=b"", membership=NO_MEMBERSHIP
+        ),
         serial=tally.serial,
         live_hash=tally.live_hash,
         visible=tally.visible,
         usage=tally.usage,
-        staged_bytes=tally.staged_bytes,
+        readable=tally.readable,
         valid=list(tally.valid.items()),
         fences=[
             (stage, active.searched, dict(active.fence.claim))
@@ -201,6 +210,11 @@ def bring_up_to_date(connection: sqlite3.Connection) -> None:
     :raises sqlite3.Error: if the database cannot be written.
     """
     (format_,) = connection.execute("PRAGMA user_version").fetchone()
+    if format_ > FORMAT_KEPT:
+        # The old index still works, so a full disk need not stop the start.
+        with suppress(sqlite3.OperationalError), connection:
+            connection.execute("BEGIN")
+            _index_by_liveness(connection)
     if format_ >= FORMAT_KEPT:
         return
     connection.execute("BEGIN IMMEDIATE")
@@ -226,7 +240,7 @@ def _convert_to_format_3(connection: sqlite3.Connection) -> None:
         membership = _read_membership(connection)
         connection.execute(
             "INSERT INTO meta VALUES ('membership', ?)",
-            (encode_membership(membership),),
+            (msgspec.msgpack.encode(membership),),
         )
     for statement in _ADDED_IN_FORMAT_3:
         connection.execute(statement)
@@ -242,6 +256,18 @@ def follow_protocol(connection: sqlite3.Connection, version: int) -> None:
     wanted = FORMAT_BY_PROTOCOL.get(version, format_)
     if wanted > format_:
         connection.execute(f"PRAGMA user_version = {wanted}")
+        query = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size"
+        if connection.execute(query).fetchone()[0] <= REINDEXED_BYTES_MAX:
+            _index_by_liveness(connection)
+
+
+def _index_by_liveness(connection: sqlite3.Connection) -> None:
+    """Replace the index of keys by that of format 7, unless that is done."""
+    create = f"CREATE INDEX version_key ON version ({IS_DEAD}, key)"
+    query = "SELECT 1 FROM sqlite_master WHERE sql = ?"
+    if not connection.execute(query, (create,)).fetchall():
+        connection.execute("DROP INDEX version_key")
+        connection.execute(create)
 
 
 class _StateOfFormat2(msgspec.Struct):
@@ -257,22 +283,6 @@ class _RecordOfFormat2(msgspec.Struct):
 class _Agreed(msgspec.Struct):
     protocol: int = 1
     """The cluster's protocol version; stores of formats 2 and 3 do not record one."""
-    agreed: int = 0
-    """The same, if it is newer than that of the last release."""
-
-
-def encode_membership(record: ViewRecord) -> bytes:
-    """
-    Encode a membership record for the table ``meta``.
-
-    The last release opens every store of its format, and would send messages in a
-    stored protocol version that it does not speak.  So a newer version goes into a
-    field which that release ignores, and the cluster refuses its messages (R29).
-    """
-    fields = msgspec.structs.asdict(record)
-    if record.protocol > PROTOCOL_MIN:
-        fields |= {"protocol": PROTOCOL_MIN, "agreed": record.protocol}
-    return msgspec.msgpack.encode(fields)
 
 
 def _read_membership(connection: sqlite3.Connection) -> ViewRecord:
@@ -280,7 +290,7 @@ def _read_membership(connection: sqlite3.Connection) -> ViewRecord:
     if stored:
         record = msgspec.msgpack.decode(stored, type=ViewRecord)
         named = msgspec.msgpack.decode(stored, type=_Agreed)
-        return msgspec.structs.replace(record, protocol=named.agreed or named.protocol)
+        return msgspec.structs.replace(record, protocol=named.protocol)
     stored = read_meta(connection, "record")
     old = msgspec.msgpack.decode(stored, type=_RecordOfFormat2).state
     return ViewRecord(
@@ -404,6 +414,7 @@ def complete_state(connection: sqlite3.Connection, record: Record) -> ReplicaSta
     return msgspec.structs.replace(
         record.state,
         retired=read_meta(connection, "retired"),
+        forgotten=read_meta(connection, "forgotten") if record.state.bypass else b"",
         membership=_read_membership(connection),
     )
 

@@ -22,9 +22,10 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from functools import partial
-from itertools import accumulate, groupby
+from itertools import accumulate, groupby, starmap
 from operator import itemgetter
 from pathlib import Path
+from typing import Any
 
 from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred, fail, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -38,7 +39,7 @@ from twisted_kvs.core.replica.reader import Change
 from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaState
 from twisted_kvs.core.versions import Antichain, Version, maximal
 
-from .api import Cursor, Expiry, Outline, Storage
+from .api import Cursor, Expiry, Outline, Readable, Storage
 from .columns import ActorNumbers, Columns
 from .directory import StoreDirectory
 from .faults import explain, is_damage
@@ -52,11 +53,10 @@ from .queries import (
     KEYS_AT_ONCE,
     OF_KEY,
     OF_KEYS,
-    WITHOUT_VALUES,
     FoundRow,
 )
 from .reading import reads
-from .scans import BY_DOT, BY_EXPIRY, scan, with_usage
+from .scans import BY_DOT, BY_EXPIRY, BY_KEY, scan, with_usage
 from .schema import (
     BUSY_MS,
     LOG_KEPT_BYTES,
@@ -189,7 +189,7 @@ class SqliteStorage(Storage):
                 unknown = StoreRefused(f"{path}: cannot be used: {error}")
                 raise explain(error, path) or unknown from error
             raise
-        self._broken, self._staged_bytes = None, 0
+        self._broken = None
         self._first_stage = self._writer.first_stage
         self._known: tuple[bytes, Record] | None = None
         # By stage, the live lists of unfinished full joins: the writer's, and that of a
@@ -252,8 +252,8 @@ class SqliteStorage(Storage):
         return self._tally.usage
 
     @property
-    def staged_bytes(self) -> int:
-        return self._staged_bytes
+    def readable(self) -> Readable:
+        return self._tally.readable
 
     def disk_space(self) -> tuple[int, int] | None:
         try:
@@ -266,6 +266,9 @@ class SqliteStorage(Storage):
     def by_counter(self, actor: Actor, above: int, upto: int) -> list[Outline]:
         spans = self._actors.spans({actor: upto}, {actor: above})
         return scan(self._reader, BY_DOT, spans[0]) if spans else []
+
+    def by_key(self, first: str) -> Iterator[Outline]:
+        return starmap(Outline, self._stream(BY_KEY, first))
 
     @reads
     def by_expiry(self, after: Expiry) -> list[Outline]:
@@ -312,13 +315,16 @@ class SqliteStorage(Storage):
         return [key for (key,) in self._reader.execute(KEYS, (first, count))]
 
     def listed(
-        self, first: str, *, values: bool = True
+        self, first: str, *, values: bool = True, deleted: bool = True
     ) -> Iterator[tuple[str, Antichain]]:
-        query = FROM_KEY if values else WITHOUT_VALUES
+        found = self._stream(FROM_KEY[values, deleted], first)
+        for (key, is_partial), rows in groupby(found, itemgetter(7, 8)):
+            yield key, self.versions(key) if is_partial else self._visible(key, rows)
+
+    def _stream(self, query: str, first: str) -> Iterator[Any]:
         try:
             with closing(self._reader.execute(query, (first,))) as rows:
-                for key, of_key in groupby(rows, itemgetter(7)):
-                    yield key, self._visible(key, of_key)
+                yield from rows
         except sqlite3.DatabaseError as error:
             if is_damage(error):
                 self.cannot_read(error)
@@ -438,7 +444,6 @@ class SqliteStorage(Storage):
         def publish(written: tuple[Record, Due]) -> None:
             record, due = written
             writer.pieces.release()
-            self._staged_bytes = record.staged_bytes
             self._tally = record.tally(self._fences)
             if len(self._fences) > len(self._tally.active_fences):
                 self._fences = {

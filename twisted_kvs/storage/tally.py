@@ -18,6 +18,8 @@ from twisted_kvs.core.gc.fence import Fence
 from twisted_kvs.core.gc.usage import NO_USAGE, Usage
 from twisted_kvs.core.replica.state import CommitResult
 
+from .api import Readable
+
 
 @dataclass(frozen=True, slots=True)
 class Filling:
@@ -55,6 +57,8 @@ class Tally:
     visible: int = 0
     usage: Usage = NO_USAGE
     """The size of the visible versions."""
+    readable: Readable = field(default_factory=Readable)
+    """The store keeps this up to date itself."""
     valid: dict[int, int] = field(default_factory=dict)
     """For each valid stage, the oldest first: how many versions are left to fold."""
     active_fences: dict[int, ActiveFence] = field(default_factory=dict)
@@ -72,17 +76,13 @@ class Tally:
         """The number of all stored versions, also the invisible ones."""
         return self.visible + sum(filling.versions for filling in self.filling.values())
 
-    @property
-    def staged_bytes(self) -> int:
-        """The size of the versions in stages that are being filled."""
-        return sum([x.usage.data + x.usage.tombstones for x in self.filling.values()])
-
     def copy(self) -> Tally:
         return Tally(
             serial=self.serial,
             live_hash=self.live_hash,
             visible=self.visible,
             usage=self.usage,
+            readable=self.readable,
             valid=dict(self.valid),
             active_fences=dict(self.active_fences),
             filling=dict(self.filling),
@@ -199,7 +199,7 @@ class Tally:
 
     def forget_all(self) -> None:
         self.live_hash = self.visible = 0
-        self.usage = NO_USAGE
+        self.usage, self.readable = NO_USAGE, Readable()
         self.valid.clear()
         self.active_fences.clear()
         self.filling.clear()

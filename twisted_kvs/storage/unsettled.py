@@ -16,6 +16,7 @@ from twisted_kvs.core.values import CRDT
 from .api import STORED_COUNTER_MAX, Cursor
 from .columns import ActorNumbers
 from .fresh import select_stored
+from .liveness import IS_DEAD
 from .pieces import IS_PLAIN_REFERENCE, LENGTH
 from .schema import IS_UNSETTLED
 
@@ -28,7 +29,9 @@ _LOSES_BY_RANGE = (
 )
 """The SQL condition for rows whose past can be dropped without a look at their key:
 short rows that hold no CRDT.  It mirrors ``compaction.loses_by_range``."""
-_TOMBSTONES = select_stored("1", "key = own.key AND length(value) = 0")
+_TOMBSTONES = select_stored(
+    "1", f"{IS_DEAD} = 1 AND key = own.key AND length(value) = 0"
+)
 _NO_EVICTION = (
     "CASE WHEN EXISTS (SELECT 1 FROM meta WHERE name = 'evictions')"  # noqa: S608  # constant
     f" THEN NOT EXISTS ({_TOMBSTONES}) ELSE 1 END"

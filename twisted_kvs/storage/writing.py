@@ -16,8 +16,10 @@ from __future__ import annotations
 
 import math
 import sqlite3
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import accumulate
 from typing import TypeAlias, TypeVar
 
 import msgspec
@@ -48,8 +50,9 @@ from .fresh import (
 )
 from .listed import drop_listed, listed_stages, read_fence, store_listed
 from .pieces import PieceWriter, row_label
+from .readable import ReadableRows, lone_bytes
 from .scans import stored_stages
-from .schema import PAGE_BYTES, Record, encode_membership, follow_protocol, make_record
+from .schema import PAGE_BYTES, Record, follow_protocol, make_record
 from .tally import Tally
 from .unsettled import UnsettledRows
 
@@ -60,8 +63,9 @@ _Sized: TypeAlias = tuple[int, int, int, str, int, int]
 """``_Present``, and the length of the version's value and its expiry."""
 
 SWEEP_ROWS = 1000
-FOLD_BYTES = 2 * 2**20
-"""Limit for the staged values that one commit folds: SQLite writes them again."""
+SLICE_BYTES = 2 * 2**20
+"""Limit for the values that one slice folds or removes.  SQLite writes them again, and
+keeps the old pages in memory meanwhile."""
 EXAMINED_PER_REMOVED = 20
 """A slice of removing doomed versions examines at most this many for each that it may
 remove, since usually nearly all of them stay."""
@@ -93,6 +97,7 @@ class CommitWriter:
         connection.execute("PRAGMA temp_store = MEMORY")
         self._actors = ActorNumbers(connection)
         self._unsettled = UnsettledRows(connection, self._actors)
+        self._readable = ReadableRows(connection)
         self._state: ReplicaState | None = None
         """The state that this process last committed, if any, to see what has
         changed."""
@@ -225,6 +230,8 @@ class CommitWriter:
 
     def _apply(self, commit: Commit) -> Record:
         tally = self._tally
+        if commit.wall_us:
+            tally.readable = self._readable.passed(tally.readable, commit.wall_us)
         if self._can_wait(commit):
             return self._apply_small(commit)
         self._begin()
@@ -258,6 +265,7 @@ class CommitWriter:
         """Put a small commit in the write buffer's tables, mostly in one statement."""
         tally, state = self._tally, commit.state
         rows = self._pack(commit.insert, 0)
+        self._count_readable(commit, rows)
         removed = self._count_removed(commit)
         self._count_added(rows, 0)
         tally.serial += 1
@@ -293,20 +301,38 @@ class CommitWriter:
         )
         return dots
 
+    def _count_readable(self, commit: Commit, rows: list[AllColumns]) -> None:
+        """Count what a commit changes for the cap, before its rows are written."""
+        tally, known = self._tally, commit.removed
+        before, dots = tally.readable, self._stored_dots(commit.remove)
+        is_known = commit.lone and not (tally.valid or commit.fold_versions)
+        if is_known and DAMAGED not in [version.value for version in known]:
+            added = [(row[0], row[1], len(row[2]), row[7]) for row in rows]
+            pairs = zip(dots, known, strict=True)
+            gone = [(dot, v.key, len(v.value or b""), v.expires) for dot, v in pairs]
+            grown = lone_bytes(added, before.until) - lone_bytes(gone, before.until)
+            tally.readable = before._replace(size=before.size + grown)
+        else:
+            keys = {row[3] for row in self._present(dots)} | {row[1] for row in rows}
+            tally.readable = self._readable.changed(before, keys, dots, rows)
+
     def _differs(self, state: ReplicaState) -> bool:
-        """Whether the view or the retired actors need storing."""
+        """Whether the parts of the state that are not in the record need storing."""
         last = self._state
         return (
             last is None
             or state.membership is not last.membership
             or state.retired != last.retired
+            or state.forgotten is not last.forgotten
         )
 
     def _store_rest(self, state: ReplicaState) -> None:
-        """Store the view and the retired actors, if they have changed."""
+        """Store the parts of the state that are not in the record, if they differ."""
         if self._differs(state):
             self._store_meta("retired", state.retired)
-            self._store_meta("membership", encode_membership(state.membership))
+            if self._state is None or state.forgotten != self._state.forgotten:
+                self._store_meta("forgotten", state.forgotten)
+            self._store_meta("membership", msgspec.msgpack.encode(state.membership))
             follow_protocol(self._connection, state.membership.protocol)
 
     def _can_wait(self, commit: Commit) -> bool:
@@ -341,6 +367,7 @@ class CommitWriter:
         if self._tally.active_fences:
             assert not any(self._tally.claims(v.dot) for v in commit.insert)
         rows = self._pack(commit.insert, 0)
+        self._count_readable(commit, rows)
         # To hash short values takes less time than to look up their rows.
         are_short = all(len(v.value or b"") <= _HASHED_BYTES for v in commit.removed)
         if are_short and self._is_ordinary(commit) and not commit.fold_versions:
@@ -425,23 +452,28 @@ class CommitWriter:
         if not left:
             self._remove_doomed(stage, count)
             return
-        slice_ = self._connection.execute(sql.SIZES, (stage, count)).fetchall()
-        last = size = 0
-        for dot, length in slice_:
-            if size < FOLD_BYTES:
-                last, size = dot, size + length + _ROW_BYTES
+        slice_ = self._first_staged(stage, count)
+        last, size = slice_[-1][0], sum([row[1] + _ROW_BYTES for row in slice_])
         # All visible versions of the keys in this slice, in one statement.
         self._drop_dominated(
             f"{self._visible()} AND key IN (SELECT key {sql.STAGED} AND dot <= ?)",
             (stage, last),
         )
+        dots, keys = {row[0] for row in slice_}, [row[2] for row in slice_]
+        self._tally.readable = self._readable.folded(self._tally.readable, keys, dots)
         moved = self._connection.execute(sql.SETTLE, (stage, last)).rowcount
         self.space.count(size // PAGE_BYTES)
         if moved:
             self._tally.count_folded(stage, moved)
 
+    def _first_staged(self, stage: int, count: int) -> list[tuple[int, int, str]]:
+        """Return dot, length and key of a stage's first rows, up to ``SLICE_BYTES``."""
+        rows = self._connection.execute(sql.SIZES, (stage, count)).fetchall()
+        return rows[: _fitting([row[1] for row in rows])]
+
     def _remove_doomed(self, stage: int, count: int) -> None:
-        active = self._tally.active_fences[stage]
+        tally, end = self._tally, None
+        active = tally.active_fences[stage]
         room, looked, doomed = count * EXAMINED_PER_REMOVED, active.searched, []
         for above, upto in self._actors.spans(active.fence.claim, {}):
             if upto <= looked:
@@ -458,14 +490,16 @@ class CommitWriter:
                     break
             room -= len(dots)
             if not room or len(doomed) == count:
-                self._tally.count_searched(stage, looked)
+                end = looked
                 break
-        else:
-            self._tally.count_searched(stage, None)
+        gone = sorted([row for row in self._present(doomed) if tally.shows(row[1])])
+        if (fitting := _fitting([row[4] for row in gone])) < len(gone):
+            end = gone[fitting - 1][0]
+        self._remove([row[:4] for row in gone[:fitting]])
+        tally.count_searched(stage, end)
+        if end is None:
             del self.fences[stage]
             self._garbage.append(stage)
-        gone = self._present(doomed)
-        self._delete([dot for dot, where, *_ in gone if self._tally.shows(where)])
 
     def _visible(self) -> str:
         stages = ", ".join(map(str, (0, *self._tally.valid)))
@@ -479,11 +513,16 @@ class CommitWriter:
         ):
             if not (fences and self._tally.dooms(self._actors.named(dot))):
                 antichains[key].append(((dot, stage, hash_, key), past))
-        for siblings in antichains.values():
-            if len(siblings) > 1:
-                self._delete(
-                    [row[0] for row, _ in siblings if self._is_covered(row, siblings)]
-                )
+        several = [siblings for siblings in antichains.values() if len(siblings) > 1]
+        self._remove([row for s in several for row, _ in s if self._is_covered(row, s)])
+
+    def _remove(self, rows: list[_Present]) -> None:
+        """Remove visible rows that no commit has named."""
+        if rows:
+            tally, dots = self._tally, [row[0] for row in rows]
+            keys = {row[3] for row in rows}
+            tally.readable = self._readable.changed(tally.readable, keys, dots)
+            self._delete(dots)
 
     def _is_covered(
         self, row: _Present, siblings: Sequence[tuple[_Present, bytes | None]]
@@ -506,15 +545,14 @@ class CommitWriter:
     def _sweep(self) -> None:
         rows = SWEEP_ROWS
         while rows and self._garbage:
-            gone = self._connection.execute(
-                sql.DELETE_SLICE, (self._garbage[0], rows)
-            ).rowcount
-            rows -= gone
-            self.space.count(self._scattered(gone), removed=gone)
-            if rows:
-                if not drop_listed(self._connection, self._garbage[0]):
-                    return
-                self._garbage = self._garbage[1:]
+            stage = self._garbage[0]
+            count = len(self._first_staged(stage, rows))
+            self._connection.execute(sql.DELETE_SLICE, (stage, count))
+            self.space.count(self._scattered(count), removed=count)
+            rows -= count
+            if self._first_staged(stage, 1) or not drop_listed(self._connection, stage):
+                return
+            self._garbage = self._garbage[1:]
 
     # Rows.
 
@@ -579,6 +617,12 @@ class CommitWriter:
         # Estimates how many leaf pages of the key index hold this many random keys.
         leaves = 1 + self._tally.versions // _KEYS_OF_LEAF
         return math.ceil(leaves * -math.expm1(-rows / leaves))
+
+
+def _fitting(lengths: list[int]) -> int:
+    """Return how many of these values a slice takes: at least one."""
+    sizes = list(accumulate(length + _ROW_BYTES for length in lengths))
+    return min(bisect_left(sizes, SLICE_BYTES) + 1, len(sizes))
 
 
 def _pages(rows: list[AllColumns]) -> int:

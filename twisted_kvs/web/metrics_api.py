@@ -252,7 +252,9 @@ class NodeCollector(Collector):
     def _space(self, figures: Figures) -> Iterator[Metric]:
         store, settings = figures.store, self._node.settings
         yield GaugeMetricFamily(
-            "kvs_data_bytes", "Size of the keys and values.", store.usage.data
+            "kvs_data_bytes",
+            "Size of the keys and values that clients can read.",
+            store.data_bytes,
         )
         yield _labelled(
             GaugeMetricFamily,
@@ -268,6 +270,12 @@ class NodeCollector(Collector):
         )
         yield CounterMetricFamily(
             "kvs_evicted_keys", "Keys that this node has evicted.", store.evicted_keys
+        )
+        yield CounterMetricFamily(
+            "kvs_outdated_writes_dropped",
+            "Writes of a partition that this node has dropped, because the other side "
+            "had evicted more keys than it could remember.",
+            store.dropped_writes,
         )
         yield GaugeMetricFamily(
             "kvs_cap_reached", "1 while the cap makes writes fail.", store.at_cap

@@ -19,7 +19,12 @@ from twisted_kvs.core.crdt.contents import ONLY, ValueKind, content_of
 from twisted_kvs.core.crdt.join import Dated, join_values
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import ValueDamaged
-from twisted_kvs.core.replica.crdt_editor import CrdtEditor, Forgettable, writer_of
+from twisted_kvs.core.replica.crdt_editor import (
+    CrdtEditor,
+    Forgettable,
+    process_of,
+    writer_of,
+)
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Antichain, Version, doubted, maximal, winner
 
@@ -98,7 +103,7 @@ class World:
         self.sites = [Site(self._actor()) for _ in range(SITES)]
 
     def _actor(self) -> Actor:
-        return Actor(f"10.0.0.1:8080#{2 * next(self._serial):016x}")
+        return Actor(f"10.0.0.1:8080#{next(self._serial) << 24:016x}")
 
     def run(self, history: list[Op]) -> World:
         """Run operations, and compare each state with the specification."""
@@ -171,7 +176,7 @@ class World:
         stable = reduce(meet, [other.vv for other in self.sites])
         running = [other.actor for other in self.sites]
         ended = {
-            writer_of(actor)
+            process_of(writer_of(actor))
             for actor, counter in site.vv.items()
             if actor not in running and stable.get(actor) == counter
         }

@@ -47,6 +47,7 @@ class TagTests(SynchronousTestCase):
         """Requests keep their tags."""
         self.assert_tags(
             PeerRequest,
+            "AskEvicted "
             "AskReceipts CountSubscribers Exchange Forward ForwardGets Hello Join "
             "NextPart Preload PreloadedPush Publish Pull Push Served Tell",
         )
@@ -55,6 +56,7 @@ class TagTests(SynchronousTestCase):
         """Answers keep their tags."""
         self.assert_tags(
             PeerAnswer,
+            "Evicted "
             "ExchangeAnswer Forwarded HeldReceipts HelloAnswer JoinAnswer PartAnswer "
             "PreloadAnswer PublishAnswer PullAnswer PushAnswer Refused ServedAnswer "
             "SubscriberCounts TellAnswer",

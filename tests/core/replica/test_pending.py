@@ -43,7 +43,7 @@ class Disk:
         return [key for key, _ in self.listed(first)][:count]
 
     def listed(
-        self, first: str, *, values: bool = True
+        self, first: str, *, values: bool = True, deleted: bool = True
     ) -> Iterator[tuple[str, Antichain]]:
         """Read keys from one on; shows commits early, as a store may."""
         state = self.state if self.written is None else self.written

@@ -203,8 +203,10 @@ class WatchTests(ClusterCase):
         first = Reader(self, 0, ends=True)
         first.read()
         self.assertTrue(first.ended)
+        self.cluster.advance(0.03)
         self.delete(1, "a")
         self.put(1, "b", b"2")
+        self.cluster.advance(0.03)
         for node in (2, PROXY):
             reader = Reader(self, node, since=first.checkpoint, ends=True)
             reader.read(0.5)

@@ -78,6 +78,7 @@ class ExpiryTests(ChangeCase):
         """A delete also removes the value for nodes where it has not expired yet."""
         self.cluster.skew_us[self.names[0]] = HOUR_US
         self.lend(1, "k", 60)
+        self.cluster.advance(0.1)
         self.assertEqual(self.shown("k"), [None, "lent", "lent", "lent"])
         self.assertEqual(self.ask(0, DELETE, Write("k")).status, 200)
         self.cluster.advance(0.1)

@@ -269,6 +269,7 @@ class RepeatedTests(ChangeCase):
         first = self.ask(3, DELETE, Write("k"), id="7")
         self.assertEqual(self.ask(3, DELETE, Write("k"), id="7").status, 200)
         self.ask(1, PUT, Write("k", b"2"))
+        self.cluster.advance(0.03)
         again = self.ask(2, DELETE, Write("k"), id="7")
         self.assertEqual((first.status, again.status), (200, 200))
         self.assertEqual(header(again, "KVS-Dot"), header(first, "KVS-Dot"))

@@ -189,6 +189,7 @@ class ReplicaTests(UnseenCase):
         buyer.get(self.names[1], "basket")
         buyer.put(self.names[1], "basket", "apple, pear")
         buyer.put(self.names[0], "news", "1")
+        self.cluster.advance(0.02)
         self.assertEqual(self.client().get(self.names[2], "news"), "1")
         self.assertEqual(reader.get(self.names[2], "basket"), "apple")
         reader.put(self.names[2], "basket", "apple, plum")

@@ -50,7 +50,11 @@ def evaluate(
         scripts.end_call()
         return to_lua(reply, protocol)
 
-    result = from_lua(scripts.run(request, call, may_write=may_write), args.meter)
+    keyspace.access.has_written = False
+    try:
+        result = from_lua(scripts.run(request, call, may_write=may_write), args.meter)
+    finally:
+        keyspace.access.has_written = None
     if isinstance(result, RedisError) and str(result).startswith(tuple(refusals)):
         # The script was written for Redis, where it would not have stopped halfway.
         raise BadRequest(str(result).removeprefix("ERR "))

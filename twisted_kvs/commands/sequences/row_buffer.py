@@ -20,6 +20,8 @@ READ_US, WRITE_US, _BYTES_PER_US = 15, 70, 160
 microsecond."""
 SEALS_MAX = 100
 """How many emptied rows a step seals itself; the sweeper seals the others."""
+_SEALED_BYTES = 80_000
+"""This many bytes of a sealed row count as one more row."""
 
 Row: TypeAlias = dict[int, tuple[bytes, int, bytes]]
 """The elements of a row by their numbers: position, stamp of the last LSET, content."""
@@ -92,7 +94,9 @@ class RowBuffer:
 
     def seal(self, key: str) -> None:
         """Remove a row or receipt; a concurrent write of it survives (R9)."""
-        self.seals_left -= 1
+        # A commit keeps the values that it replaces in memory.
+        size = sum([len(one.value or b"") for one in self.store_view.siblings(key)])
+        self.seals_left -= 1 + size // _SEALED_BYTES
         self._rows[key] = self._changed[key] = {}
 
     def following(self, first: str, prefix: str) -> str | None:

@@ -305,6 +305,8 @@ class SequenceDraft(SequenceView):
         rows = range(first.start, stop, len(first))
         for number in islice(rows, max(self._rows.seals_left, 0)):
             numbers = row_numbers(name, number)
+            if self._rows.seals_left <= 0:
+                break
             if overlaps(before, numbers) and not overlaps(lane.runs, numbers):
                 self._rows.seal(self._row(name, number))
 

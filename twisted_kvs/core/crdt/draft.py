@@ -187,6 +187,7 @@ class Draft:
             raise TooLarge(
                 f"the value would have {history.size} bytes; the limit is {limit}"
             )
+        self.state.forget_removed(self._writer)
         if self._counted and len(history.removed) + len(history.leaving) > REMOVED_MAX:
             raise TooLarge(
                 f"the value remembers more than {REMOVED_MAX} removed counts, because "
@@ -198,6 +199,7 @@ class Draft:
         Return the stored form; raise ``TooLarge`` if, with its history, it exceeds the
         protocol's limit.
         """
+        self.state.forget_removed(self._writer)
         value = self.state.pack()
         if len(value) > VALUE_BYTES_MAX:
             raise TooLarge(

@@ -131,6 +131,7 @@ def _join(kind: ValueKind, horizon: int, one: State, other: State) -> State:
         seen={w: max([h.seen.get(w, h.horizon) for h in histories]) for w in writers},
         horizon=max([history.horizon for history in histories]),
         removed=one.history.leaving | one.history.removed,
+        generation=max([history.generation for history in histories]),
     )
     joined = State(kind, dict(one.items), dict(one.marks), history)
     tagged, others = _differing(kind, one, other)

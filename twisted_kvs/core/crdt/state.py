@@ -70,7 +70,7 @@ class Sweep(NamedTuple):
     """The ended writers to fold: they leave ``seen``, and their shares become one."""
 
 
-class History(msgspec.Struct, array_like=True, gc=False):
+class History(msgspec.Struct, array_like=True, gc=False, omit_defaults=True):
     """The metadata that a CRDT stores beside its items, so that it can be merged."""
 
     marks: list[bytes] = []
@@ -96,6 +96,9 @@ class History(msgspec.Struct, array_like=True, gc=False):
     sweep: Sweep | None = None
     lanes: dict[bytes, int] = {}
     """For each lane that this value has seen: the number of its next element (R42)."""
+    generation: int = 0
+    """Grows with each eviction of the key.  A process has another writer id in each
+    generation, since it has forgotten what it wrote before (R45)."""
 
     def unseen(self, lane: bytes) -> int:
         """
@@ -263,6 +266,23 @@ class State(Content):
             history.size -= len(name) + len(self.items.pop(name))
             if len(mark) > TAG_BYTES:
                 history.removed[name] = when + mark
+
+    def forget_removed(self, writer: bytes) -> None:
+        """
+        Drop a writer's shares from the tombstones of items; only that writer may.
+
+        A tombstone keeps a share for the case that its writer goes on with it, unaware
+        of the removal.  Any sibling's older copy counts as seen, and so as removed.
+        """
+        for gone in self.history.removed, self.history.leaving:
+            for name in [name for name, packed in gone.items() if writer in packed]:
+                cell = self.cell(name)
+                share = cell.shares.get(writer)
+                if share is not None and share.last == share.spent_at:
+                    del cell.shares[writer]
+                    gone[name] = bytes(STAMP_BYTES) + pack_cell(cell)
+                if not cell.shares:
+                    del gone[name]
 
     def clear(self, stamp: int) -> None:
         """Remove all items; concurrent changes survive a merge."""

@@ -1,16 +1,20 @@
-"""How many bytes stored versions count against the cap on a node's data (R45)."""
+"""The bytes that versions take in a store, and those that count for the cap (R45)."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from typing import TypeAlias
 
 from msgspec import Struct
 
-from twisted_kvs.core.values import EMPTIED
+from twisted_kvs.core.rows import RECEIPTS
+from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import Version
 
 TOMBSTONE_BYTES = 100
 """About what a tombstone takes on disk beside its key."""
+Sized: TypeAlias = tuple[int, int, bool]
+"""A sibling's timestamp, its bytes unless it has expired, and whether it is a CRDT."""
 
 
 class Usage(Struct, frozen=True, array_like=True, gc=False):
@@ -42,15 +46,31 @@ def measure(versions: Iterable[tuple[str, int, int]]) -> Usage:
     return Usage(data, tombstones)
 
 
-def data_bytes(versions: Iterable[Version]) -> int:
-    """Return ``usage_of(versions).data``, in less time."""
-    return sum(
-        [
-            len(v.key.encode()) + len(v.value)
-            for v in versions
-            if v.value and v.expires != EMPTIED
-        ]
-    )
+def value_bytes(key: str, length: int) -> int:
+    """Return what a value counts while it is shown; a receipt counts nothing."""
+    return len(key.encode()) + length if length and key[0] != RECEIPTS else 0
+
+
+def counted_bytes(siblings: Sequence[Sized]) -> int:
+    """
+    Return what a key counts: its last writer, or of a CRDT its largest sibling, which
+    stands for the join.
+    """
+    if any(is_crdt for _, _, is_crdt in siblings):
+        return max([size for _, size, _ in siblings])
+    return max(siblings)[1] if siblings else 0
+
+
+def readable_bytes(siblings: Sequence[Version], wall_us: int) -> int:
+    """Return ``counted_bytes`` for the versions of one key."""
+    sizes = [
+        0 if one.is_over(wall_us) else value_bytes(one.key, len(one.value or b""))
+        for one in siblings
+    ]
+    if len(sizes) < 2:
+        return sum(sizes)
+    pairs = zip(siblings, sizes, strict=True)
+    return counted_bytes([(one.ts, size, merges(one.value)) for one, size in pairs])
 
 
 def usage_of(versions: Iterable[Version]) -> Usage:

@@ -17,7 +17,7 @@ Requests and their answers; any request can also be answered by ``Refused``::
     Pull      -> PullAnswer        Tell    -> TellAnswer
     NextPart  -> PartAnswer        ForwardGets -> Forwarded
     Publish   -> PublishAnswer     CountSubscribers -> SubscriberCounts
-    Join      -> JoinAnswer
+    Join      -> JoinAnswer        AskEvicted -> Evicted
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ MESSAGE_BYTES_MAX = 2 * VALUE_BYTES_MAX + 4 * 2**20
 pushes (R8) have one large value at most, the reply to a Redis command two."""
 READS_SENT_MAX = 50_000
 """Limit for the keys whose last read one message reports, for LRU eviction (R45)."""
-AWAITED_MAX = 1024
+AWAITED_MAX, ASKED_KEYS_MAX = 1024, 5000
 RequestIds: TypeAlias = Annotated[list[str], msgspec.Meta(max_length=AWAITED_MAX)]
 
 
@@ -94,16 +94,15 @@ class Cap(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 class Bypass(msgspec.Struct, frozen=True, kw_only=True):
     """
-    The record that compaction has gone on without some absent members, because the
-    tombstones took too much space (R45).
+    The record that a replica has dropped tombstones of evictions without waiting for
+    absent members, because they took too much space (R46).
     """
 
     members: list[Name]
     had: WireVector
     """The writes of these members that the replica had before; all others are late."""
     until_us: Natural
-    """The wall clock at the last pass without them.  Their late writes up to it are
-    evicted: they might undo compacted deletes (R45)."""
+    """The latest timestamp of these tombstones, which have hidden no later write."""
 
     def writes_in(self, vv: VersionVector) -> VersionVector:
         """Return the entries of a version vector that belong to these members."""
@@ -161,7 +160,7 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     cap: Cap | None = None
     """The sender's cap on its data, to detect differing settings; None: it has none."""
     bypass: Bypass | None = None
-    """The absent members without which the sender compacts its tombstones (R45)."""
+    """The absent members without which the sender has dropped evictions (R46)."""
     lag_ms: Natural = 0
     """The sender's event loop lag, so that its load is not taken for distance (R40)."""
     doubled: tuple[Name, ...] = ()
@@ -465,6 +464,18 @@ class HeldReceipts(PeerMessage, frozen=True, tag="HeldReceipts"):
     keys: list[str]
 
 
+class AskEvicted(PeerMessage, frozen=True, tag="AskEvicted"):
+    """Asks a replica which keys its dropped evictions may have had (R46)."""
+
+    keys: Annotated[list[str], msgspec.Meta(max_length=ASKED_KEYS_MAX)]
+
+
+class Evicted(PeerMessage, frozen=True, tag="Evicted"):
+    """Answers ``AskEvicted`` with some of its keys."""
+
+    keys: list[str]
+
+
 NOT_SERVING = 421
 """Status of a refusal by a node that cannot serve a forwarded request: the asking peer
 should try another node.  Not 503: the peer would take it for overload, and for the
@@ -502,6 +513,7 @@ PeerRequest: TypeAlias = (
     | CountSubscribers
     | Served
     | AskReceipts
+    | AskEvicted
 )
 PeerAnswer: TypeAlias = (
     HelloAnswer
@@ -517,5 +529,6 @@ PeerAnswer: TypeAlias = (
     | SubscriberCounts
     | ServedAnswer
     | HeldReceipts
+    | Evicted
     | Refused
 )

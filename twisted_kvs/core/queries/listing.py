@@ -28,6 +28,8 @@ READ_BYTES_MAX = 4 * 2**20
 """Limit for the values that are read for one page, also those that it does not show."""
 EXAMINED_MAX = 2000
 """Limit for the keys and folders that one page examines, deleted keys included."""
+DELETED_MAX = 16
+"""After so many keys without a value, a page jumps over the deleted ones."""
 _STATE_BYTES = 250
 """The most bytes that the metadata of one listed key takes in an answer."""
 _CODE_POINT_BYTES = 4
@@ -47,6 +49,9 @@ class KeyPage(NamedTuple):
     upto: VersionVector
     """For the client's causal payload: covers every version examined and its past, also
     tombstones and losing siblings."""
+    has_jumped: bool = False
+    """Whether deleted keys were not examined, so that ``upto`` may lack their
+    deletes."""
 
 
 def read_keys(antichains: PendingSiblings, selection: Selection) -> KeyPage:
@@ -94,6 +99,7 @@ def find_page(
     examined: list[Antichain] = []
     listed = antichains.lister(values=selection.values)
     room, read, last, deleted = bytes_max, 0, selection.after, ""
+    unseen = 0
     first: str | None = outside(_start(selection))
     while first is not None:
         found = listed(first)
@@ -114,7 +120,8 @@ def find_page(
                 or (shown and size > room)
                 or (last != selection.after and enough)
             ):
-                return KeyPage(keys, folders, last, join_upto(examined))
+                upto = join_upto(examined)
+                return KeyPage(keys, folders, last, upto, unseen >= DELETED_MAX)
             examined.append(siblings)
             read += value_bytes
             if visible(siblings, wall_us=wall_us) is None:
@@ -122,6 +129,10 @@ def find_page(
                     deleted = key  # As ``next`` it would skip the whole folder.
                 else:
                     last = key
+                if (unseen := unseen + 1) == DELETED_MAX:
+                    listed = antichains.lister(values=selection.values, deleted=False)
+                    first = key + "\0"
+                    break
                 continue
             room -= size
             if folder:
@@ -130,7 +141,7 @@ def find_page(
                 break
             keys.append((key, siblings))
             last = key
-    return KeyPage(keys, folders, None, join_upto(examined))
+    return KeyPage(keys, folders, None, join_upto(examined), unseen >= DELETED_MAX)
 
 
 def _start(selection: Selection) -> str:

@@ -56,6 +56,7 @@ class AppliedState:
         rng: random.Random,
         graves_min: int,
         tracks_reads: bool = False,
+        evicts: bool = False,
     ) -> None:
         """
         Load the durable state, and draw a new incarnation (R1).
@@ -64,6 +65,7 @@ class AppliedState:
         :param rng: draws the incarnation, and the number of the first stage.
         :param graves_min: how many graves the change feed can always keep (R26).
         :param tracks_reads: whether to remember when keys were read, for LRU (R45).
+        :param evicts: whether the node has a cap at which it evicts keys.
         """
         self.name = name
         self.recent_reads = RecentReads() if tracks_reads else None
@@ -76,7 +78,7 @@ class AppliedState:
         self.staging = Staging(self._commits, rng)
         """The multi-part deltas being received; ``finish_stage`` makes one visible."""
         self.executed = ExecutedRequests()
-        self.editor = CrdtEditor(lambda: self.actor)
+        self.editor = CrdtEditor(lambda: self.actor, evicts=evicts)
         self._load(stored)
         self.durable_commit = 0
 
@@ -103,8 +105,8 @@ class AppliedState:
         self._graveyard.load(stored, frontier.horizon)
         self._lamport = stored.lamport
         self._holds_all = stored.holds_all
-        self.bypass = stored.bypass
         self.blocked_since_us = stored.blocked_since_us
+        self.bypass, self.forgotten = stored.bypass, stored.forgotten
         self.membership = Membership(
             stored.membership, on_change=self._commits.state_changed
         )
@@ -160,17 +162,19 @@ class AppliedState:
             self.shared_generation = generation
             self._commits.state_changed()
 
-    def set_bypass(self, bypass: Bypass | None) -> None:
-        """
-        Store, with the next commit, the members that compaction has bypassed (R45).
-        """
-        self.bypass = bypass
+    def set_bypass(self, bypass: Bypass | None, forgotten: bytes = b"") -> None:
+        """Store ``ReplicaState.bypass`` and its filter with the next commit (R46)."""
+        self.bypass, self.forgotten = bypass, forgotten
         self._commits.state_changed()
 
     def set_blocked_since(self, since_us: dict[Name, int]) -> None:
         """Store, with the next commit, since when members block compaction."""
         self.blocked_since_us = since_us
         self._commits.state_changed()
+
+    def count_expired(self, wall_us: int) -> None:
+        """Let the next commit take expired values out of the store's count (R45)."""
+        self._commits.count_expired(wall_us)
 
     def take_incarnation(self, rng: random.Random) -> None:
         """Switch to new actors, so that no dot is used twice (R1)."""
@@ -180,6 +184,7 @@ class AppliedState:
         """Switch between replica, which pulls, and proxy, which does not (R13, R15)."""
         if holds_all != self._holds_all:
             self._holds_all = holds_all
+            self.membership.set_has_served(False)
             self._commits.state_changed()
 
     def forget_all(self, rng: random.Random) -> int:
@@ -197,7 +202,7 @@ class AppliedState:
         dropped = join(self._dropped, own_writes(self._vv, self.name))
         self._dropped = {a: n for a, n in dropped.items() if retired.get(a, 0) < n}
         self._vv = self._floor = EMPTY
-        self._holds_all = False
+        self.set_holds_all(False)
         self.executed.keep(EMPTY)
         self.take_incarnation(rng)
         self.antichains.forget_all(self._commits.number)
@@ -256,6 +261,7 @@ class AppliedState:
             cuts=_as_dict(self.cuts.known),
             bypass=self.bypass,
             blocked_since_us=self.blocked_since_us,
+            forgotten=self.forgotten,
         )
         return state, burials
 

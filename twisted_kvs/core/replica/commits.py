@@ -44,7 +44,7 @@ class CommitCollector:
         self._pasts: list[Pasts] = []
         self._stage_part: StagePart | None = None
         self._drop_stage: int | None = None
-        self._fold_versions = 0
+        self._fold_versions = self._wall_us = 0
         self._changed = False
 
     @property
@@ -95,6 +95,9 @@ class CommitCollector:
         """Let the open commit fold up to ``versions`` staged versions."""
         self._fold_versions = versions
 
+    def count_expired(self, wall_us: int) -> None:
+        self._wall_us, self._changed = wall_us, True
+
     def close(
         self, validate: ValidateStage | None = None, *, forget_all: bool = False
     ) -> int:
@@ -109,6 +112,8 @@ class CommitCollector:
                 insert=tuple(changes.inserted),
                 remove=tuple([(v.actor, v.counter) for v in changes.removed]),
                 removed=tuple(changes.removed),
+                lone=changes.lone,
+                wall_us=self._wall_us,
                 forget_pasts=tuple(changes.without_past),
                 forget_ranges=tuple(self._pasts),
                 stage=self._stage_part,

@@ -6,6 +6,7 @@ Opens CRDT values for changes by this process (R33), and garbage-collects their 
 from __future__ import annotations
 
 from collections.abc import Callable, Container
+from contextlib import suppress
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -17,22 +18,30 @@ from twisted_kvs.core.causality import (
     VersionVector,
     covers,
 )
-from twisted_kvs.core.crdt.cells import TAG_BYTES, make_tag
+from twisted_kvs.core.crdt.cells import TAG_BYTES, is_process, make_tag
 from twisted_kvs.core.crdt.contents import content_of
 from twisted_kvs.core.crdt.decoded import DecodedValues
 from twisted_kvs.core.crdt.draft import Draft
-from twisted_kvs.core.crdt.lanes import writer_of_lane
-from twisted_kvs.core.crdt.state import Lifetime, State, Sweep
+from twisted_kvs.core.crdt.lanes import lanes_of, row_numbers, writer_of_lane
+from twisted_kvs.core.crdt.state import History, Lifetime, State, Sweep
 from twisted_kvs.core.errors import TooLarge, ValueDamaged
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.values import DAMAGED, merges
-from twisted_kvs.core.versions import Antichain, doubted, winner
+from twisted_kvs.core.versions import Antichain, Version, doubted, winner
+
+_GENERATION_BITS = 2**24 - 2
 
 
 @lru_cache(maxsize=256)
-def writer_of(actor: Actor) -> bytes:
+def writer_of(actor: Actor, generation: int = 0) -> bytes:
     """Return the 8-byte writer id of a process; the same for both of its actors."""
-    return (int(actor[-16:], 16) | 1).to_bytes(8)
+    own = int(actor[-16:], 16) | 1
+    return (own ^ (2 * generation & _GENERATION_BITS)).to_bytes(8)
+
+
+def process_of(writer: bytes) -> bytes:
+    """Return what the writer ids of one process have in common."""
+    return writer[:5]
 
 
 class Forgettable(NamedTuple):
@@ -46,7 +55,7 @@ class Forgettable(NamedTuple):
     """CRDT history from this wall-clock time on is kept, for a removed node that may
     return."""
     ended: Callable[[], Container[bytes]] = tuple
-    """Returns the writer ids of retired actors, whose writes every member has (R20)."""
+    """Returns the processes that have retired, whose writes every member has (R20)."""
     writers_kept: int = Settings().writers_kept
 
 
@@ -56,9 +65,12 @@ class CrdtEditor:
     and drops history that is no longer needed.
     """
 
-    def __init__(self, actor: Callable[[], Actor]) -> None:
-        """:param actor: returns an actor under which the process writes now."""
-        self._actor = actor
+    def __init__(self, actor: Callable[[], Actor], *, evicts: bool = False) -> None:
+        """
+        :param actor: returns an actor under which the process writes now.
+        :param evicts: whether any new value may follow an eviction that is gone (R46).
+        """
+        self._actor, self._evicts = actor, evicts
         self.decoded = DecodedValues()
         self._stamp = 2**32
         """The last stamp; never goes back.  Starts at 2**32: with lower stamps a packed
@@ -128,7 +140,7 @@ class CrdtEditor:
         """
         Return a new draft of a state that is empty, or from ``begin`` in this turn.
         """
-        history, writer = state.history, writer_of(self._actor())
+        history = state.history
         # The stamp must be above every stamp that any node may fold; apart from that it
         # follows this node's clock.  Following the value's highest stamp would let one
         # fast clock decide all later conflicts of the value.
@@ -136,7 +148,29 @@ class CrdtEditor:
         if len(history.seen) > kept:
             floor = max(floor, sorted(history.seen.values())[-kept - 1])
         self._stamp = max(wall_us, self._stamp + 1, floor + 1)
+        if self._evicts and _is_new(history):
+            history.generation = self._stamp
+        writer = writer_of(self._actor(), history.generation)
         return Draft(state, self._tick, writer, wall_us)
+
+    def forgetting(self, shown: Version) -> bytes:
+        """
+        Return the emptied CRDT that evicts a value.  It has seen none of the items,
+        so a concurrent version keeps them all (R45).
+        """
+        state = State.of(None)
+        with suppress(ValueDamaged):
+            old = State.to_clear(shown.value, shown.ts, shown.expires)
+            if old.kind.is_sequence:
+                old = State.of(shown.value)
+                # The rows of popped elements are gone, so these stay removed.
+                state.history.lanes = old.history.lanes | {
+                    name: row_numbers(name, lane.runs[0]).start
+                    for name, lane in lanes_of(old.items).items()
+                }
+            state.kind, state.history.generation = old.kind, old.history.generation
+        state.history.generation = max(state.history.generation + 1, shown.ts)
+        return state.pack()
 
     def new_tag(self) -> bytes:
         """Return a tag that no other change or pop in the cluster has."""
@@ -174,7 +208,8 @@ class CrdtEditor:
         if len(history.seen) > kept:
             ended, until = known.ended(), min(known.passed_us, known.kept_from_us)
             oldest = sorted(history.seen, key=history.seen.__getitem__)[:-kept]
-            writers = [w for w in oldest if w in ended and history.seen[w] < until]
+            writers = [w for w in oldest if process_of(w) in ended]
+            writers = [w for w in writers if history.seen[w] < until]
         if writers or history.removed:
             history.leaving, history.removed = history.removed, {}
             history.sweep = Sweep(dot, ts, writers)
@@ -197,3 +232,7 @@ class CrdtEditor:
                     cell = state.cell(name)
                     cell.fold(writers)
                     state.store(name, cell)
+
+
+def _is_new(history: History) -> bool:
+    return not (history.generation or any(map(is_process, history.seen)))

@@ -1,18 +1,23 @@
 """
-The versions by which a replica evicts keys (R45).
+The versions by which a replica evicts keys, or frees the space of expired values (R45).
 
-Invariant: an eviction replaces only what its node has, and ranks just below the value
-that it removes.  So a concurrent write wins against the eviction if it would have won
-against the value, and a write that the value has beaten stays hidden.  The eviction
-also names the value, so that a write which has replaced it wins with any timestamp.
+Invariant: an eviction replaces only what its node has, and loses against a concurrent
+write as a whole.  That of a plain value ranks just below the value, so that a write
+which the value has beaten stays hidden.  It also names the value, so that a write which
+has replaced it wins with any timestamp.  That of a CRDT is a value that has seen
+nothing, so it removes no item from a concurrent version.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import TypeAlias
 
 from twisted_kvs.core.causality import VersionVector, join, leq
+from twisted_kvs.core.crdt.state import State
+from twisted_kvs.core.errors import ValueDamaged
+from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import (
     SEAL_TS,
     Antichain,
@@ -20,6 +25,8 @@ from twisted_kvs.core.versions import (
     Version,
     has_crdt,
     stands_for,
+    visible,
+    winner,
 )
 
 from .replica import Replica
@@ -29,11 +36,7 @@ _Removal: TypeAlias = tuple[tuple[str, bytes | None, int], int, Evicted]
 
 
 def evict(
-    replica: Replica,
-    shown: Sequence[Version],
-    stable: VersionVector,
-    *,
-    wall_us: int,
+    replica: Replica, shown: Sequence[Version], stable: VersionVector
 ) -> list[Version]:
     """
     Evict keys, and return the new versions.
@@ -43,12 +46,46 @@ def evict(
     :param shown: the winners of different keys in the applied state.
     :param stable: the writes that every member has (R12).
     """
-    return _remove(replica, [_removal(replica, one, stable, wall_us) for one in shown])
+    return _remove(replica, [_eviction(replica, one, stable) for one in shown])
 
 
-def seal_rows(replica: Replica, keys: list[str]) -> None:
-    """Remove unused rows of lists (R42), also while the replica lacks writes."""
-    _remove(replica, [((key, None, 0), SEAL_TS, ()) for key in keys])
+def free_expired(
+    replica: Replica,
+    keys: list[str],
+    *,
+    made_after_us: int,
+    passed_us: int,
+    absent_clock_us: int,
+) -> list[Version]:
+    """
+    Replace values that have expired by tombstones, and return these (R27).
+
+    :param made_after_us: an absent member may have the older values.  Such a CRDT
+        stays, since emptying it would take the items from a concurrent renewal.
+    :param absent_clock_us: such a plain value stays if it outlasts this time.
+    :param passed_us: no other member renews a value that had expired by then.
+    """
+    removals: list[_Removal] = []
+    replica.antichains.prepare(keys)
+    for siblings in map(replica.antichains.applied, keys):
+        won = visible(siblings)
+        if not (won and won.is_over(passed_us)):
+            continue
+        is_new = _born(won) > made_after_us
+        if not has_crdt(siblings):
+            if is_new or won.is_over(absent_clock_us):
+                removals.append(
+                    ((won.key, None, EMPTIED), won.ts - 1, _names(siblings))
+                )
+        elif is_new:
+            emptied = replica.editor.replacing(siblings, None, 0, won.ts)
+            removals.append(((won.key, *emptied), won.ts - 1, ()))
+    return _remove(replica, removals)
+
+
+def seal(replica: Replica, keys: list[str]) -> list[Version]:
+    """Seal keys at once (R9), also while the replica lacks writes."""
+    return _remove(replica, [((key, None, 0), SEAL_TS, ()) for key in keys])
 
 
 def _remove(replica: Replica, removals: list[_Removal]) -> list[Version]:
@@ -63,25 +100,48 @@ def _remove(replica: Replica, removals: list[_Removal]) -> list[Version]:
     return made
 
 
-def _removal(
-    replica: Replica, shown: Version, stable: VersionVector, wall_us: int
-) -> _Removal:
+def _eviction(replica: Replica, shown: Version, stable: VersionVector) -> _Removal:
     key, below = shown.key, max(shown.ts - 1, 0)
     siblings = replica.antichains.applied(key)
     if has_crdt(siblings):
-        # Otherwise a concurrent change would bring back old contents of other items.
-        return (key, *replica.editor.replacing(siblings, None, 0, wall_us)), below, ()
+        return (key, replica.editor.forgetting(shown), EMPTIED), below, ()
     # No older write can follow a stable value, so the first phase of R9 is not needed.
-    is_final = len(siblings) == 1 and leq(shown.upto, stable)
-    if is_final:
-        return (key, None, 0), SEAL_TS, ()
-    evicted = {gone for one in siblings for gone in stands_for(one, siblings)}
-    return (key, None, 0), below, tuple(sorted(evicted))
+    if len(siblings) == 1 and leq(shown.upto, stable):
+        return (key, None, EMPTIED), SEAL_TS, ()
+    return (key, None, 0), below, _names(siblings)
 
 
-def may_be_evicted(siblings: Antichain) -> bool:
-    """Return whether a key without a value has any version but a client's tombstone."""
-    return any(one.is_seal or one.evicted or one.value is not None for one in siblings)
+def _names(siblings: Antichain) -> Evicted:
+    return tuple(sorted({one for v in siblings for one in stands_for(v, siblings)}))
+
+
+def _born(shown: Version) -> int:
+    with suppress(ValueDamaged):
+        return State.of(shown.value).history.born if merges(shown.value) else shown.ts
+    return 0
+
+
+def is_evicting(version: Version) -> bool:
+    """
+    Return whether an eviction has written a version.
+
+    Its seal has an expiry, unlike those of compaction.  Its tombstone names versions,
+    and lacks the expiry ``EMPTIED`` with which ``free_expired`` marks its own.
+    """
+    if version.value is None:
+        is_marked = version.expires == EMPTIED
+        return is_marked if version.is_seal else bool(version.evicted) and not is_marked
+    with suppress(ValueDamaged):
+        return version.expires == EMPTIED and not State.of(version.value).history.seen
+    return False
+
+
+def winning_eviction(siblings: Antichain) -> Version | None:
+    """Return the winner of a key if it has no value, and only evictions and seals."""
+    won = winner(siblings)
+    if won is None or won.is_seal or not won.is_over(0):
+        return None
+    return won if all(one.is_seal or is_evicting(one) for one in siblings) else None
 
 
 def is_eviction(shown: Version, removal: Version) -> bool:

@@ -64,6 +64,10 @@ class Membership:
         if after_move != self.record.after_move:
             self._change(after_move=after_move)
 
+    def set_has_served(self, has_served: bool) -> None:
+        if has_served != self.record.has_served:
+            self._change(has_served=has_served)
+
     def use_protocol(self, version: int) -> None:
         """Use a newer protocol version from the next commit on (R29)."""
         if version > self.record.protocol:

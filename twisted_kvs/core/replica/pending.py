@@ -32,7 +32,7 @@ from twisted_kvs.core.causality import Dot, VersionVector, covers
 from twisted_kvs.core.databases import FIRST_PLAIN
 from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.gc.fence import Fence
-from twisted_kvs.core.gc.usage import data_bytes
+from twisted_kvs.core.gc.usage import readable_bytes
 from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.rows import AFTER_INTERNAL, ROWS, is_internal
 from twisted_kvs.core.versions import Antichain, Version, maximal
@@ -71,6 +71,8 @@ class Difference(NamedTuple):
     """The versions whose past compaction drops (R11)."""
     conflicts: int
     """The number of keys that got a version and now have several, for the metrics."""
+    lone: bool
+    """Whether no key has several versions, before or after."""
 
 
 class PendingSiblings:
@@ -169,7 +171,8 @@ class PendingSiblings:
         Yield the chosen keys with a prefix and their siblings, in no order; for KEYS or
         SCAN in a script.
 
-        Of the other keys only the names are read.  Values may be ``UNREAD``.
+        Of the other keys only the names are read, and deleted keys may be left out.
+        Values may be ``UNREAD``.
 
         :raises Overloaded: if ``applied`` cannot be listed until a commit is durable.
         """
@@ -192,15 +195,18 @@ class PendingSiblings:
         """Return the keys with changes that are not durable yet."""
         return list(self._steps)
 
-    def growth_bytes(self) -> int:
-        """Return the bytes of data that the commits in flight add; may be negative."""
-        changes = self._steps.values()
-        after = data_bytes([version for steps in changes for version in steps[-1][1]])
-        before = data_bytes([version for steps in changes for version in steps[0][1]])
-        return after - before
+    def growth_bytes(self, wall_us: int) -> int:
+        """Return what the commits in flight add for the cap; may be negative."""
+        return sum(
+            [
+                readable_bytes(steps[-1][1], wall_us)
+                - readable_bytes(steps[0][1], wall_us)
+                for steps in self._steps.values()
+            ]
+        )
 
     def lister(
-        self, *, values: bool = True, applied: bool = False
+        self, *, values: bool = True, applied: bool = False, deleted: bool = True
     ) -> Callable[[str], Iterator[tuple[str, Antichain]]]:
         """
         Return a function that lists durable or ``applied`` keys, from a given one on.
@@ -211,13 +217,14 @@ class PendingSiblings:
         :raises Overloaded: if ``applied`` cannot be listed until a commit is durable.
         """
         step = self._listed_step(applied=applied)
+        from_store = partial(self._listed, values=values, deleted=deleted)
         if not self._steps:
-            return partial(_around_rows, partial(self._listed, values=values))
+            return partial(_around_rows, from_store)
         # The store may already show commits that are not published.
         pending = sorted(self._steps)
 
         def listed(first: str) -> Iterator[tuple[str, Antichain]]:
-            stored = self._listed(first, values=values)
+            stored = from_store(first)
             places = range(bisect_left(pending, first), len(pending))
             return heapq.merge(
                 ((pending[at], self._steps[pending[at]][step][1]) for at in places),
@@ -233,8 +240,10 @@ class PendingSiblings:
             raise Overloaded("this node is storing many writes of others; try again")
         return -1 if applied else 0
 
-    def _listed(self, first: str, *, values: bool) -> Iterator[tuple[str, Antichain]]:
-        for key, siblings in self._reader.listed(first, values=values):
+    def _listed(
+        self, first: str, *, values: bool, deleted: bool
+    ) -> Iterator[tuple[str, Antichain]]:
+        for key, siblings in self._reader.listed(first, values=values, deleted=deleted):
             if not values and len(siblings) > 1:
                 # Which of several siblings a read shows depends on their values (R31,
                 # R32).
@@ -316,7 +325,7 @@ class PendingSiblings:
         inserted: list[Version] = []
         removed: list[Version] = []
         without_past: list[Dot] = []
-        conflicts = 0
+        conflicts, lone = 0, True
         for key in keys:
             steps = self._steps[key]
             assert steps[-1][0] == commit and len(steps) > 1
@@ -330,6 +339,7 @@ class PendingSiblings:
                 elif before[0].past and not after[0].past:
                     without_past.append(dot)
                 continue
+            lone = lone and not after and len(before) < 2
             if not after:
                 removed += before
                 continue
@@ -340,7 +350,7 @@ class PendingSiblings:
             removed += [v for v in before if v.dot not in stayed]
             without_past += [d for d, v in stayed.items() if old[d].past and not v.past]
             conflicts += len(after) > 1 and bool(came)
-        return Difference(inserted, removed, without_past, conflicts)
+        return Difference(inserted, removed, without_past, conflicts, lone)
 
     def validate(
         self,

@@ -36,11 +36,12 @@ class VersionReader(Protocol):
     def keys(self, first: str, count: int) -> list[str]:
         """
         Return up to ``count`` sorted keys from ``first`` on, without reading their
-        versions; some may have no siblings.
+        versions.  Those with only tombstones or emptied CRDTs are left out, and take no
+        time; some may have no siblings.
         """
 
     def listed(
-        self, first: str, *, values: bool = True
+        self, first: str, *, values: bool = True, deleted: bool = True
     ) -> Iterator[tuple[str, Antichain]]:
         """
         Iterate over the keys from ``first`` on, with their siblings, in UTF-8 order.
@@ -49,6 +50,7 @@ class VersionReader(Protocol):
         enough; use and close the iterator in one turn of the reactor.
 
         :param values: whether to read the values; else ``UNREAD`` takes their place.
+        :param deleted: False: only the keys that ``keys`` would return.
         """
 
     def changed(

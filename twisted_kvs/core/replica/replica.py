@@ -478,14 +478,17 @@ class Replica(AppliedState):
         changed += len(dropped)
         return Compacted(commit=self.last_commit, changed=changed, seals=seals)
 
-    def seal(self, keys: list[str]) -> None:
-        """Remove unused rows (R42), by seals; only while ``may_seal``."""
-        self.put_together(
-            [(key, None, 0) for key in keys],
-            Payload(EMPTY, 0),
-            wall_us=0,
-            renewed=dict.fromkeys(keys, SEAL_TS),
-        )
+    def drop_seals(self, keys: list[str], reported: VersionVector) -> None:
+        """
+        Drop the seals of keys that have nothing else, although members are away; these
+        return by a full join (R46).
+
+        :param reported: what all other members have reported.
+        """
+        self.antichains.prepare(keys)
+        lone = [one for one in map(self.antichains.applied, keys) if len(one) == 1]
+        sealed = [one[0].key for one in lone if one[0].is_seal]
+        self.compact(sealed, reported, seal=False)
 
     def is_stable(self, key: str) -> bool:
         """Return whether every member is known to have all versions of a key (R12)."""

@@ -41,8 +41,10 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     cuts: Cuts = {}
     """``vv`` also covers the writes above these, which were given up as lost (R28)."""
     bypass: Bypass | None = None
-    """The absent members that compaction has gone on without.  Their late writes are
-    evicted, because the tombstones that would hide them may be gone (R45)."""
+    """The absent members without which tombstones of evictions were dropped.  Their
+    late writes are evicted if such a tombstone may have hidden them (R46)."""
+    forgotten: bytes = b""
+    """A filter of the keys of these tombstones; see ``key_filter.py``."""
     blocked_since_us: dict[Name, int] = {}
     """The members that block compaction, and since when; only for operators."""
 
@@ -97,6 +99,12 @@ class Commit:
     removed: tuple[Version, ...] = ()
     """The versions of ``remove``, in the same order; empty if they are not known.  A
     store without stages contains all of them, so it need not look them up."""
+    lone: bool = False
+    """Whether no changed key has siblings, before or after.  A store without stages
+    then need not look the keys up to count them."""
+    wall_us: int = 0
+    """A time by which values count as expired for the cap from now on; 0: as before.
+    One commit may get only a part of the way (R45)."""
     forget_pasts: tuple[Dot, ...] = ()
     """The stored versions whose past compaction drops (R11)."""
     forget_ranges: tuple[Pasts, ...] = ()

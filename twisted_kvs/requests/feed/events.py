@@ -136,7 +136,9 @@ class KeyEvents:
             change = describe(version.dot, before, after, wall_us)
             if not version.is_seal and version.ts < change.lapsed:
                 in_time = describe(version.dot, before, after, version.ts)
-                change = in_time._replace(late=change)
+                # An expired value is freed by a version with an earlier timestamp.
+                if in_time.names != ("evicted",):
+                    change = in_time._replace(late=change)
             changes.append(change)
         return changes
 

@@ -172,7 +172,7 @@ class BatchWriter:
         self, copies: int, batch: OpenBatch, done: list[Executed], last: Minted
     ) -> None:
         payload = with_rest(last.payload, batch.unread)
-        fresh = self.standing.serves and not batch.unread
+        fresh = self.standing.is_fresh and not batch.unread
         is_large = batch.size > LARGE_BYTES
         for accepted, executed in zip(batch.accepted, done, strict=True):
             changed = Changed(
@@ -192,7 +192,7 @@ class BatchWriter:
         self, accepted: Accepted, changed: Changed, last: Minted
     ) -> None:
         copies = await self.pending_acks.copies(accepted.request, last.version.dot)
-        fresh = changed.fresh and self.standing.serves
+        fresh = changed.fresh and self.standing.is_fresh
         accepted.result.callback(replace(changed, copies=copies, fresh=fresh))
 
 

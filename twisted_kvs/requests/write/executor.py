@@ -47,6 +47,7 @@ from twisted_kvs.core.errors import (
     Unanswered,
 )
 from twisted_kvs.core.gc.retired_actors import has_marker
+from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
 from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.messages.requests import (
     WRITES_MAX,
@@ -57,7 +58,6 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.core.messages.results import Changed, Rejected, Result
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.replica.eviction import may_be_evicted
 from twisted_kvs.core.replica.executed import FORWARDED_S, is_forwarding_id
 from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.eviction.evictor import Evictor
@@ -224,7 +224,8 @@ class WriteExecutor:
             return IdempotencyMismatch(text), []
         if request.needs_primary and (error := self._check_as_primary(request)):
             return error, []
-        if (full := self._evictor.refusal()) and any(w.value for w in request.writes):
+        has_values = any(write.value for write in request.writes)
+        if has_values and (full := self._evictor.refusal()) and self._adds(request):
             return full, []
         try:
             if (self._run_steps if request.options.steps else self._write)(accepted):
@@ -235,6 +236,21 @@ class WriteExecutor:
             # As a result: after an error, a proxy would try another node.
             return refusal, []
         return None, accepted.replies or []
+
+    def _adds(self, request: KeyRequest) -> bool:
+        """Whether the writes of a request take more room than they free (R45)."""
+        applied = self._replica_set.replica.antichains.applied
+        wall_us = self._runtime.wall_us()
+        return (
+            request.has_lists
+            or sum(
+                value_bytes(write.key, len(write.value or b""))
+                - readable_bytes(applied(write.key), wall_us)
+                for write in request.writes
+                if not write.checks_only
+            )
+            > 0
+        )
 
     def _check_as_primary(self, request: KeyRequest) -> KVSError | None:
         """
@@ -434,7 +450,7 @@ class WriteExecutor:
             store_view.siblings = antichains.reading_ahead(request.keys)
         goes_on = self._runtime.turn.piece()
         accepted.replies, edits = run_steps(request.options.steps, store_view, goes_on)
-        evicts = self._runtime.settings.evicts
+        evicted = self._evictor.may_have_evicted
         accepted.values = [
             (key, *edit.held) if edit.held else (key, None, 0)
             for key, edit in edits.items()
@@ -443,7 +459,7 @@ class WriteExecutor:
             or visible(store_view.siblings(key))
             or self.lacks(request)
             # The value may have been evicted here, and renewed elsewhere (R45).
-            or (evicts and may_be_evicted(store_view.siblings(key)))
+            or evicted(store_view.siblings(key))
         ]
         batch.renewed = {
             k: e.renewed_ts for k, e in edits.items() if e.renewed_ts is not None
@@ -515,7 +531,8 @@ class WriteExecutor:
                     return Rejected.of(found, seen)
                 wall_us = self._runtime.wall_us()
                 read = replica.read(keys[found.at or 0], payload, wall_us=wall_us)
-                return Rejected.of(found, seen, read.etag)
+                failed = Rejected.of(found, seen, read.etag)
+                return msgspec.structs.replace(failed, fresh=self._standing.is_fresh)
             repeated = found is not None
             copies = (
                 await self._pending_acks.copies(request, found.first) if found else 0
@@ -524,7 +541,7 @@ class WriteExecutor:
             if request.options.steps:
                 # A script has read keys that the request does not name.
                 seen = Payload(join(seen.vector, replica.durable.closed), seen.lamport)
-            serves = self._standing.serves or (
+            serves = self._standing.is_fresh or (
                 found is not None and self._was_served(found)
             )
             return Changed(

@@ -57,7 +57,7 @@ def _memory(client: RedisClient) -> Fields:
     except OSError:
         used = peak
     node = client.shared.node
-    cap, data = node.settings.data_bytes_max, node.reports.store().usage.data
+    cap, data = node.settings.data_bytes_max, node.reports.store().data_bytes
     sizes = {
         # Tools divide this by maxmemory.
         "used_memory": data if cap else used,

@@ -33,8 +33,8 @@ from twisted_kvs.simulation.model.crdt_spec import (
     ModelVersion,
     Ttl,
     ends_whole,
-    evicted_for_good,
     is_plain,
+    not_evicted,
     numbers_of,
 )
 from twisted_kvs.simulation.model.crdt_ttl import (
@@ -144,11 +144,9 @@ class CrdtChecks:
         self._add(entry)
         self._events["merged"] += len(siblings) > 1
 
-    def evicted(self, seal: Dot, siblings: Antichain) -> None:
-        """Model a seal that evicts a plain value, which had no sibling (R45)."""
-        value, *others = [self._entry(one.dot) for one in siblings]
-        assert is_plain(value.write) and not others, f"{seal} evicts {siblings}"
-        self._entry(seal).evicted = value.live
+    def evicted(self, dot: Dot) -> None:
+        """Model an eviction: it has seen no effect, and so removes none (R45)."""
+        self._entry(dot).is_eviction = True
 
     def _take_ttl(self, entry: ModelVersion, allowed: set[Ttl]) -> None:
         """Check that a new version has an allowed TTL, and record those that match."""
@@ -259,16 +257,17 @@ class CrdtChecks:
 
         :param known: the versions of the key that the node's version vector covers.
         """
+        # A version may come after a compacted removal that has not arrived yet.
+        past = joined(*[entry.write.past for entry in known])
+        named = self._known(known[0].write.key, past) if known else []
+        missing = [other for other in named if other not in known]
+        evictions = [one for one in (*known, *missing) if one.is_eviction]
+        known, missing = not_evicted(known, evictions), not_evicted(missing, evictions)
         live, removed, unsure = set[Effect](), set[Effect](), set[Effect]()
         for entry in known:
             live |= entry.added
             removed |= entry.removed
             unsure |= entry.unsure
-        # A version may come after a compacted removal that has not arrived yet.
-        past = joined(*[entry.write.past for entry in known])
-        named = self._known(known[0].write.key, past) if known else []
-        missing = [other for other in named if other not in known]
-        live -= evicted_for_good([*known, *[seal for seal in missing if seal.evicted]])
         for other in missing:
             unsure |= self._excuse(other.removed | other.unsure, Event.PARTITION)
         for event, (lost, back) in (

@@ -4,13 +4,14 @@ Checks that an eviction removes the value that its node showed, and nothing else
 * It replaces no write that its node has neither received nor replaced.
 * A key shows what it would without evictions, or nothing if that value was evicted.  So
   no eviction wins against a concurrent write, or brings an older value back.
+* It removes no item from a concurrent version of a CRDT: see ``crdts.py``.
 * With any clocks, an eviction hides no write that has replaced all that it removed.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable
 from functools import partial
 
 from twisted_kvs.core.causality import VersionVector
@@ -23,8 +24,6 @@ from twisted_kvs.simulation.world.cluster import Process
 
 from .crdts import KEYS, CrdtChecks
 from .facts import Facts
-
-_Evict = Callable[[Mapping[str, float]], list[Version]]
 
 
 class EvictionChecks:
@@ -47,35 +46,57 @@ class EvictionChecks:
 
     def watch(self, process: Process) -> None:
         """Begin to see the evictions of a new process."""
-        evictor = process.node.evictor
-        # A version does not say whether it is an eviction.
-        vars(evictor)["evict"] = partial(self._evict, process, evictor.evict)
+        evictor, absences = process.node.evictor, process.node.compactor.absences
+        vars(evictor)["evict"] = partial(
+            self._watched, process, evictor.evict, self._evicted
+        )
+        vars(absences)["free"] = partial(
+            self._watched, process, absences.free, self._freed
+        )
 
     def any_since(self, since: float, keys: Iterable[str]) -> bool:
         """Return whether an eviction of a key may have reached a node since then."""
         earliest = since - CONVERGE_S
         return any(self.last_at.get(key, -math.inf) >= earliest for key in keys)
 
-    def _evict(
-        self, process: Process, evict: _Evict, keys: Mapping[str, float]
+    def _watched(
+        self,
+        process: Process,
+        evict: Callable[..., list[Version]],
+        check: Callable[[Process, Version, Antichain, VersionVector], None],
+        keys: Collection[str],
+        *more: object,
     ) -> list[Version]:
         # The timers of a killed process still fire, but nothing leaves it.
         if process not in self._cluster.processes:
-            return evict(keys)
+            return evict(keys, *more)
         replica, made = process.node.replica, list[Version]()
         before = {key: replica.antichains.applied(key) for key in keys}
         vv = replica.applied.vv
         try:
             self._note()
-            made = evict(keys)
+            made = evict(keys, *more)
             self._oracle.evictions.update(version.dot for version in made)
             self._note()
             for version in made:
-                self._evicted(process, version, before[version.key], vv)
+                check(process, version, before[version.key], vv)
         except Violation as violation:
             # Not raised here: the node would take it for an error of its own.
             self._cluster.deaths.append(violation)
         return made
+
+    def _freed(
+        self, process: Process, version: Version, before: Antichain, vv: VersionVector
+    ) -> None:
+        """Check that a freed value has expired at all live nodes (R46)."""
+        self._events["freed"] += 1
+        shown, live = visible(before), process.node.members.alive()
+        passed_us = min(self._cluster.latest_us.get(name, 0) for name in live)
+        with checking("eviction"):
+            assert shown and 0 < shown.expires <= passed_us, f"{shown} has not expired"
+        if version.key in KEYS and version.value and self._verdicts.judges("eviction"):
+            with checking("merging"):
+                self._merges.made(process, version.dot, before, [("DEL", version.key)])
 
     def _evicted(
         self, process: Process, version: Version, before: Antichain, vv: VersionVector
@@ -95,11 +116,8 @@ class EvictionChecks:
                 assert covered(write, had) or not after(eviction, write), (
                     f"the eviction {eviction} replaces {write}, which its node lacks"
                 )
-        with checking("merging"):
-            if version.key in KEYS and version.is_seal:
-                self._merges.evicted(version.dot, before)
-            elif version.key in KEYS:
-                self._merges.made(process, version.dot, before, [("DEL", version.key)])
+        if version.key in KEYS:
+            self._merges.evicted(version.dot)
 
     def check_no_loss(self, siblings: Antichain) -> None:
         """Check that evictions hide no value that has replaced all they removed."""

@@ -86,8 +86,7 @@ class ModelVersion:
     undone: set[Effect] = field(default_factory=set)
     """Removed effects that may come back: a SET or DEL replaced the versions that
     removed them, at a node that had not received those."""
-    evicted: set[Effect] = field(default_factory=set)
-    """For a seal that evicts a plain value: that value."""
+    is_eviction: bool = False
     missed: set[ModelVersion] = field(default_factory=set)
     """The versions that became stable at a node that lacked this one.  That node may
     have dropped the history that is needed to join them with it."""
@@ -122,20 +121,16 @@ class ModelVersion:
             self.added.add(Effect(cell, number, counts, self.write, self.latest_us))
 
 
-def evicted_for_good(known: Sequence[ModelVersion]) -> set[Effect]:
+def not_evicted(
+    versions: Sequence[ModelVersion], evictions: Sequence[ModelVersion]
+) -> list[ModelVersion]:
     """
-    Return the plain values that a key with the versions ``known`` must no longer show,
-    because a node has evicted them by a seal (R45).
+    Return the versions that no eviction has replaced (R45).
 
-    A seal loses against every concurrent write, so the value stays if such a write
-    contains it, as an increment or a renewal does.
+    A version counts with all that it has seen, so a concurrent one keeps the whole
+    value, and no value is ever torn.
     """
-    seals = [one for one in known if one.evicted]
-    gone = {effect for seal in seals for effect in seal.evicted}
-    for one in known:
-        if not any(after(seal.write, one.write) for seal in seals):
-            gone -= one.added
-    return gone
+    return [v for v in versions if not any(after(e.write, v.write) for e in evictions)]
 
 
 class Bounds(NamedTuple):

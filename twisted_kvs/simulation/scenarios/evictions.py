@@ -7,6 +7,7 @@ from random import Random
 
 from twisted_kvs.simulation.checks.crdts import KEYS
 from twisted_kvs.simulation.faults.injector import FaultInjector
+from twisted_kvs.simulation.model.jobs import QUEUE
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.clients import Clients
 
@@ -41,6 +42,12 @@ class EvictionScenarios:
     def evict_crdts(self, node: int) -> None:
         """A node evicts all CRDTs, as if it were full."""
         for key in KEYS:
+            self._evict(node, key)
+
+    @operation
+    def evict_all(self, node: int) -> None:
+        """A node evicts the plain keys, the CRDTs and a queue."""
+        for key in (*self._clients.keys, *KEYS, QUEUE):
             self._evict(node, key)
 
     @operation

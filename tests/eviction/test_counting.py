@@ -1,0 +1,86 @@
+"""R45: the cap counts what clients can read."""
+
+from __future__ import annotations
+
+from .capped import CAP, VALUE, CappedCase
+
+RESERVE = """
+local job = redis.call('LPOP', KEYS[1])
+if job then redis.call('ZADD', KEYS[2], 1, job) end
+return job
+"""
+
+
+class UnreadTests(CappedCase):
+    """What no read shows takes no room, however long compaction waits."""
+
+    def test_expired_values(self) -> None:
+        """They neither block writes nor push out live keys."""
+        for policy in "noeviction", "allkeys-lru":
+            self.start_capped(policy, 3)
+            self.fill("session", 40)
+            self.cluster.kill(self.names[2])
+            for turn in range(10):
+                self.fill(f"page{turn}.", 50, "PX", 900)
+                self.cluster.advance(0.9)
+            self.assertEqual(len(self.held("session")), 40)
+            self.assertEqual(self.figures()["evicted_keys"], 0)
+
+    def test_expired_list(self) -> None:
+        """Its rows take no room, although they wait for the absent member."""
+        self.start_capped("noeviction", 2)
+        self.ask("RPUSH", "list", *[VALUE] * 80)
+        self.ask("EXPIRE", "list", 6)
+        self.cut_off(1)
+        self.cluster.advance(1)
+        self.fill("k", 90)
+
+    def test_clock_is_set_back(self) -> None:
+        """Values that are shown again count again."""
+        self.start_capped("noeviction", 2)
+        self.fill("k", 50, "EX", 1000)
+        self.cut_off(1)
+        for skew_s, count in (2000, 0), (0, 50):
+            self.cluster.set_skew(self.names[0], skew_s * 10**6)
+            self.cluster.advance(1)
+            self.assertEqual(round(self.figures()["bytes"] / 1000), count)
+
+    def test_losing_siblings(self) -> None:
+        """Keys that both sides have written count once, and keep their siblings."""
+        self.start_capped("noeviction", 2)
+        self.cut_off(1)
+        for at in range(2):
+            self.fill("k", 60, at=at)
+        self.heal()
+        self.fill("more", 35)
+        self.assertEqual(len(self.node(0).replica.antichains.durable("k0000")), 2)
+
+
+class FullTests(CappedCase):
+    """A queue has filled the cap."""
+
+    def setUp(self) -> None:
+        self.start_capped("noeviction")
+        self.ask("SET", "key", VALUE)
+        self.ask("RPUSH", "jobs", *[f"{n}{VALUE}" for n in range(110)])
+        self.assert_refused(self.ask("SET", "new", 1), "OOM")
+
+    def test_write_that_frees_room(self) -> None:
+        """It is taken at both ports; one that adds data is not."""
+        self.assertEqual(self.ask("SET", "key", VALUE[:500]), "OK")
+        self.assertEqual(self.client().put(self.names[0], "key", 1).status, 200)
+        self.assertEqual(self.client().put(self.names[0], "key", 10).status, 507)
+        self.assert_refused(self.ask("APPEND", "key", VALUE), "OOM")
+
+    def test_script_that_has_written(self) -> None:
+        """It goes on, as in Redis; one that begins by adding data does not."""
+        self.assertEqual(
+            self.ask("EVAL", RESERVE, 2, "jobs", "taken"), b"0" + VALUE.encode()
+        )
+        adds = "redis.call('SET', 'new', 1) return redis.call('DEL', 'none')"
+        self.assert_refused(self.ask("EVAL", adds, 0), "OOM")
+
+    def test_deleted_list(self) -> None:
+        """Its room is free for the next command."""
+        self.ask("DEL", "jobs")
+        self.assertEqual(self.ask("SET", "new", "v" * (CAP // 2)), "OK")

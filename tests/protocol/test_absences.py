@@ -1,0 +1,136 @@
+"""R46: a member that is away costs the space of deleted keys, and nothing else."""
+
+from __future__ import annotations
+
+from tests.eviction.capped import VALUE, CappedCase
+from twisted_kvs.core.queries.listing import DELETED_MAX
+from twisted_kvs.core.rows import is_internal
+
+
+class AbsenceTests(CappedCase):
+    """Node 2 is cut off for long."""
+
+    def setUp(self) -> None:
+        self.start_capped("noeviction", 3, tombstone_bytes_min=2000)
+        self.ask("RPUSH", "jobs", *[VALUE] * 20)
+        self.ask("HSET", "session", "user", "ann")
+        self.ask("EXPIRE", "session", 20)
+        self.ask("SET", "token", "t", "EX", 600)
+        self.cluster.advance(5)
+        self.cut_off(2)
+        self.ask_other = self.connect(2).ask
+        self.disk = self.cluster.disks[self.names[0]]
+
+    def test_queue_leaves_nothing(self) -> None:
+        """The member still learns that the jobs which it has were popped."""
+        for _ in range(200):
+            self.ask("RPUSH", "jobs", "job")
+            self.ask("LPOP", "jobs")
+            self.cluster.advance(0.2)
+        self.ask("RPUSH", "deleted", *[VALUE] * 40)
+        self.ask("DEL", "deleted")
+        self.cluster.advance(15)
+        self.assertLess(sum(is_internal(key) for key, _ in self.disk.listed("")), 25)
+        self.heal()
+        self.assertEqual(self.ask_other("LRANGE", "jobs", 0, -1), [b"job"] * 20)
+
+    def test_tombstones_refuse_no_write(self) -> None:
+        """Not even if they take more than the cap."""
+        keys = [f"k{number}" for number in range(2000)]
+        self.ask("MSET", *[word for key in keys for word in (key, "v")])
+        self.ask("DEL", *keys)
+        self.cluster.advance(15)
+        self.assertEqual(self.ask("SET", "new", 1), "OK")
+
+    def test_expired_values_free_their_space(self) -> None:
+        """They still hide the older writes of the other side."""
+        before = self.disk.usage.data
+        self.ask_other("SET", "page0000", "older")
+        self.fill("page", 20, "EX", 1)
+        self.ask("HSET", "hash", "field", VALUE)
+        self.ask("RPUSH", "list", *[VALUE] * 20)
+        self.ask("EXPIRE", "hash", 1)
+        self.ask("EXPIRE", "list", 1)
+        self.cluster.advance(20)
+        self.assertEqual(self.disk.usage.data, before)
+        self.heal()
+        self.assertEqual(self.ask_other("EXISTS", "page0000", "hash", "list"), 0)
+
+    def test_renewal_at_the_member(self) -> None:
+        """A value that the member has is kept whole, although it has expired here."""
+        self.ask("HSET", "session", "cart", "book")
+        self.ask_other("EXPIRE", "session", 1000)
+        self.cluster.advance(40)
+        self.heal()
+        self.assertEqual(self.ask("HLEN", "session"), 2)
+
+    def test_clocks_ahead(self) -> None:
+        """A value stays that has not expired for the member."""
+        for skew_s in 3600, 0:
+            for name in self.names[:2]:
+                self.cluster.set_skew(name, skew_s * 10**6)
+            self.cluster.advance(20)
+        self.heal()
+        self.assertEqual(self.ask("GET", "token"), b"t")
+
+    def test_listing_jumps_over_deleted_keys(self) -> None:
+        """One page suffices, and its reader is not shown a deleted key elsewhere."""
+        keys = [f"k{number:04}" for number in range(3000)]
+        self.ask("MSET", *[word for key in keys for word in (key, "v")])
+        kept = keys[DELETED_MAX + 1 :: 1000]
+        self.ask("DEL", *sorted({*keys} - {*kept}))
+        page = self.ask("SCAN", 0, "MATCH", "k*", "COUNT", 100)
+        self.assertEqual(page, [b"0", [key.encode() for key in kept]])
+
+    def test_fields_that_come_and_go(self) -> None:
+        """A hash keeps nothing of the counts that its writer has removed."""
+        self.ask("HINCRBY", "open", "all", 1)
+        for number in range(200):
+            self.ask("HINCRBY", "open", number, 1)
+            self.ask("HDEL", "open", number)
+        self.assertLess(len(self.disk.versions("open")[0].value or b""), 200)
+
+    def test_fields_of_two_writers(self) -> None:
+        """Each drops its own removed totals, although the key always has siblings."""
+        for number in range(12):
+            self.cluster.network.heal()
+            self.cluster.advance(4)
+            self.cut_off(2)
+            for ask, other in (self.ask, "b"), (self.ask_other, "a"):
+                ask("HDEL", "open", *[f"{other}{number - 1}.{n}" for n in range(5)])
+                for n in range(5):
+                    ask("HINCRBY", "open", f"{'ab'.strip(other)}{number}.{n}", 1)
+        self.heal()
+        self.assertEqual(self.ask("HLEN", "open"), 10)
+        for version in self.disk.versions("open"):
+            self.assertLess(len(version.value or b""), 1200)
+
+
+class ResumeTests(CappedCase):
+    """R15: node 1 restarts while it reaches no other replica."""
+
+    def setUp(self) -> None:
+        self.start_capped("noeviction", 2)
+        self.ask("RPUSH", "jobs", "first", "second")
+        self.cluster.advance(1)
+        self.cut_off(1)
+
+    def test_own_disk(self) -> None:
+        """It becomes the primary of its side; HTTP answers are stale until the heal."""
+        self.restart(1)
+        self.cluster.advance(3)
+        ask, client = self.connect(1).ask, self.client()
+        self.assertEqual(ask("LPOP", "jobs"), b"first")
+        self.assertEqual(ask("SET", "lock", 1, "NX"), "OK")
+        self.assertEqual((client.get(self.names[1], "lock"), client.stale), ("1", True))
+        self.heal()
+        self.assertEqual(
+            (client.get(self.names[1], "lock"), client.stale), ("1", False)
+        )
+
+    def test_empty_disk(self) -> None:
+        """Without its data it would grant every lock."""
+        self.cluster.kill(self.names[1], keep_disk=False)
+        self.cluster.start([self.names[1]], view=self.names)
+        self.cluster.advance(20)
+        self.assert_refused(self.connect(1).ask("SET", "lock", 1, "NX"), "TRYAGAIN")

@@ -1,0 +1,163 @@
+"""
+Evicts the writes of a returning member that a dropped eviction may have hidden (R46).
+
+Such a write is *outdated*: to keep it could bring back an older value.  The member
+evicts its outdated writes before it exchanges deltas.  The replica that has dropped the
+evictions does so with any that arrive nevertheless.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
+from functools import partial
+from typing import TypeAlias
+
+from twisted.internet.defer import ensureDeferred
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import EMPTY, Name, VersionVector, join
+from twisted_kvs.core.errors import KVSError, NotServing, PeerError
+from twisted_kvs.core.gc.key_filter import may_have
+from twisted_kvs.core.messages.peer import ASKED_KEYS_MAX, AskEvicted, Bypass, Evicted
+from twisted_kvs.core.protocol import PROTOCOL_MIN
+from twisted_kvs.core.versions import Version, has_crdt
+from twisted_kvs.replication.absences import AbsenceCompaction
+from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.storage.api import (
+    OUTLINES_MAX,
+    Outline,
+    first_outlines,
+    outlines_between,
+)
+
+_ASKED_BYTES = 256 * 1024
+_Filter: TypeAlias = Callable[[list[str]], Awaitable[list[str]]]
+
+
+@dataclass(eq=False, repr=False)
+class OutdatedWrites:
+    """Finds and evicts outdated writes, in slices."""
+
+    _log = Logger()
+
+    runtime: Runtime
+    replica_set: ReplicaSet
+    _: KW_ONLY
+    absences: AbsenceCompaction
+    messenger: Messenger
+    evict: Callable[[Mapping[str, float]], list[Version]]
+    is_able: Callable[[], bool]
+    """Returns whether ``evict`` can write now."""
+    dropped: int = 0
+    """How many outdated writes this node has evicted since its start."""
+
+    def __post_init__(self) -> None:
+        self._running = False
+        self._done: tuple[object, VersionVector] = None, EMPTY
+        """The writes that were checked against this node's own record."""
+
+    def beat(self) -> None:
+        """Look for outdated writes if there may be any; call it in every round."""
+        replica = self.replica_set.replica
+        if replica.bypass and not (self.runtime.settings.evicts and replica.holds_all):
+            replica.set_bypass(None)
+        if not self._running and (replica.bypass or self.replica_set.bypassed_by()):
+            self._running = True
+            ensureDeferred(self._run())
+
+    def answer(self, asked: AskEvicted) -> Evicted:
+        """Return which of a returning member's keys this node may have evicted."""
+        replica = self.replica_set.replica
+        keys = asked.keys if replica.bypass else []
+        return Evicted([key for key in keys if may_have(replica.forgotten, key)])
+
+    async def _run(self) -> None:
+        replica_set, replica = self.replica_set, self.replica_set.replica
+        before = self.dropped
+        try:
+            # The next round tries again.
+            with suppress(KVSError):
+                while (name := replica_set.bypassed_by()) and (
+                    heard := replica_set.of(name).bypass
+                ):
+                    await self._evict_all(heard, EMPTY, partial(self._ask, name))
+                    replica_set.of(name).purged = heard
+                if bypass := replica.bypass:
+                    await self._evict_arrived(bypass)
+        finally:
+            self._running = False
+        if self.dropped > before:
+            self._log.warn(
+                "dropped {count} writes that were made during a partition: the other "
+                "side has evicted more keys than it could remember; a larger "
+                "KVS_DATA_BYTES_MAX makes this rarer",
+                count=self.dropped - before,
+            )
+
+    async def _evict_arrived(self, bypass: Bypass) -> None:
+        replica = self.replica_set.replica
+        is_over = self.absences.has_heard_bypassed()
+        # Under a new actor, earlier evictions may have been rolled back (R6).
+        state = bypass, replica.actor
+        done = self._done[1] if self._done[0] == state else EMPTY
+        self._done = state, await self._evict_all(bypass, done, self._look_up)
+        if is_over and replica.bypass is bypass:
+            replica.set_bypass(None)
+
+    async def _look_up(self, keys: list[str]) -> list[str]:
+        return self.answer(AskEvicted(keys)).keys
+
+    async def _ask(self, peer: Name, keys: list[str]) -> list[str]:
+        if self.messenger.version == PROTOCOL_MIN:
+            return keys
+        settings = self.runtime.settings
+        answer = await self.messenger.ask(
+            peer,
+            AskEvicted(keys),
+            connect_s=settings.gossip_connect_s,
+            total_s=settings.gossip_total_s,
+        )
+        if not isinstance(answer, Evicted):
+            raise PeerError(f"{peer} does not say which keys it has evicted")
+        return answer.keys
+
+    async def _evict_all(
+        self, bypass: Bypass, done: VersionVector, evicted: _Filter
+    ) -> VersionVector:
+        """Evict outdated writes above ``done``, durably; return the new ``done``."""
+        replica_set = self.replica_set
+        upto = bypass.writes_in(replica_set.replica.durable.vv)
+        late, size = list[Outline](), 0
+        for _, found in outlines_between(
+            replica_set.storage, join(done, bypass.had), upto
+        ):
+            found = [one for one in found if one.length and one.ts <= bypass.until_us]
+            late, size = late + found, size + sum([len(one.key) for one in found])
+            if len(late) > ASKED_KEYS_MAX - OUTLINES_MAX or size > _ASKED_BYTES:
+                await self._evict_some(late, bypass, evicted)
+                late, size = [], 0
+            await deferLater(self.runtime.clock, 0)
+        await self._evict_some(late, bypass, evicted)
+        return upto
+
+    async def _evict_some(
+        self, late: list[Outline], bypass: Bypass, evicted: _Filter
+    ) -> None:
+        replica = self.replica_set.replica
+        keys = set(await evicted([one.key for one in late]) if late else ())
+        outdated = [one for one in late if one.key in keys]
+        while some := first_outlines(outdated):
+            if not self.is_able():
+                raise NotServing("this node cannot evict now")
+            del outdated[: len(some)]
+            # No eviction hides a CRDT.
+            plain = [v for v in some if not has_crdt(replica.antichains.applied(v.key))]
+            self.dropped += len(self.evict({v.key: bypass.until_us for v in plain}))
+            # A delta shows the durable state.
+            await self.replica_set.committer.durable(replica.last_commit)
+            await deferLater(self.runtime.clock, 0)

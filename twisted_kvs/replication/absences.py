@@ -1,0 +1,253 @@
+"""
+The compaction that goes on while members are away, without them (R46).
+
+An absent member must still learn of deletes, so their tombstones stay.  It needs
+neither seals nor expired values, except CRDTs that it may have renewed.  The
+tombstones of evictions stay until they exceed their budget; then a filter of their keys
+takes their place.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from twisted.logger import Logger
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import EMPTY, Name, VersionVector, actor_name, join, leq
+from twisted_kvs.core.gc.key_filter import add_key
+from twisted_kvs.core.gc.usage import usage_of
+from twisted_kvs.core.messages.peer import Bypass
+from twisted_kvs.core.replica.eviction import (
+    free_expired,
+    is_evicting,
+    seal,
+    winning_eviction,
+)
+from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.core.rows import is_internal
+from twisted_kvs.core.values import EMPTIED
+from twisted_kvs.core.versions import SEAL_TS, Version
+from twisted_kvs.storage.api import END, Expiry, Outline, outlines_between
+
+from .replica_set import ReplicaSet
+
+EVICTIONS_SHARE, FILTER_SHARE = 4, 64
+"""The cap divided by these numbers: the budget for the tombstones of evictions, and the
+size of the filter."""
+FILTER_BYTES_MIN, FILTER_BYTES_MAX = 4096, 16 * 2**20
+"""A byte holds about one key with 2 % of false positives."""
+
+
+class Absence(NamedTuple):
+    """The members that are away, and what the others have reported."""
+
+    members: frozenset[Name]
+    since_us: int
+    """The absent members have no write with a later timestamp."""
+    stable: VersionVector
+    """What all other members have reported (R12)."""
+    passed_us: int
+    """The clocks of the other members had passed this time before their reports."""
+    absent_clock_us: int
+    """The slowest clock of the absent members, if they have kept going; 0: unknown."""
+
+
+class AbsenceCompaction:
+    """Finds the absent members, and removes what they do not need."""
+
+    _log = Logger()
+
+    def __init__(
+        self, runtime: Runtime, members: Members, replica_set: ReplicaSet
+    ) -> None:
+        self._runtime, self._members, self._replica_set = runtime, members, replica_set
+        settings = runtime.settings
+        self._cap = (settings.data_bytes_max or 0) if settings.evicts else 0
+        self._left_us: dict[Name, int] = {}
+        """For each member that is believed dead: the latest wall clock when it was."""
+        self._passed_us, self._passing = 0, (runtime.now(), 0)
+        self._bypassed_at = runtime.now()
+        self._begin()
+
+    def _begin(self) -> None:
+        self._actor = self._replica_set.replica.actor
+        self._freed = Expiry(EMPTIED, END)
+        self._walked: VersionVector = EMPTY
+        self._forgotten: VersionVector = EMPTY
+        self._filter: bytearray | None = None
+        self._were_sealed = False
+        self._evicted_bytes = self._evicted_us = 0
+        """The size of the tombstones of evictions between ``_forgotten`` and
+        ``_walked``, and their latest timestamp."""
+
+    def beat(self, passed_us: int) -> None:
+        """
+        Note who has left, and when; call it in every round of gossip.
+
+        :param passed_us: a time that the clocks of all live members have passed.
+        """
+        of, now = self._replica_set.of, self._runtime.now()
+        peers, alive = self._members.peers, self._members.alive()
+        live = [of(name) for name in peers & alive]
+        latest_us = max([self._runtime.wall_us(), *[peer.wall_us for peer in live]])
+        self._left_us = {n: self._left_us.get(n, latest_us) for n in peers - alive}
+        # A renewal that a member made before that time has arrived with its report.
+        if all(peer.reported_at > self._passing[0] for peer in live):
+            self._passed_us, self._passing = self._passing[1], (now, passed_us)
+
+    @property
+    def dead(self) -> frozenset[Name]:
+        return frozenset(self._left_us)
+
+    def find(self, blocking: set[Name], stable: VersionVector) -> Absence | None:
+        """
+        Return the absence of the dead members, if one of them blocks compaction.
+
+        :param stable: what the live members have reported.
+        """
+        is_absent = not blocking.isdisjoint(self._left_us)
+        # Under a new actor, earlier slices may have been rolled back (R6).
+        if not self._left_us or self._actor != self._replica_set.replica.actor:
+            self._begin()
+        if not is_absent:
+            return None
+        since_us, clocks = max(self._left_us.values()), map(self._clock_us, self.dead)
+        return Absence(self.dead, since_us, stable, self._passed_us, min(clocks))
+
+    def _clock_us(self, name: Name) -> int:
+        told_us = self._replica_set.of(name).wall_us
+        silent_s = self._runtime.now() - self._members.peer(name).heard_at
+        return told_us and told_us + int(silent_s * 1e6)
+
+    def slices(self, absence: Absence, *, seals: bool) -> Iterator[int]:
+        """
+        Do the work of one pass in slices; yield how many versions each has read.
+
+        :param seals: whether this node is the one that writes seals (R9).
+        """
+        if seals:
+            yield from self._free_expired(absence)
+        settings, storage = self._runtime.settings, self._replica_set.storage
+        budget = self._cap // EVICTIONS_SHARE or settings.tombstone_bytes_min
+        # Not for a few: each dropped seal makes the members return by a full join.
+        are_many = storage.usage.tombstones > min(budget, settings.tombstone_bytes_min)
+        wanted = absence.stable if are_many else EMPTY
+        for upto, found in outlines_between(storage, self._walked, wanted):
+            self._drop_seals(found, absence.stable)
+            if self._cap:
+                self._remember(evictions := self._evictions(found, absence.stable))
+                self._evicted_bytes += usage_of(evictions).tombstones
+            self._walked = join(self._walked, upto)
+            yield len(found)
+        is_over = min(self._evicted_bytes, storage.usage.tombstones) > budget
+        peers = map(self._replica_set.of, self._members.peers - absence.members)
+        if seals and is_over:
+            self._record(absence, budget)
+            for _, found in outlines_between(storage, self._forgotten, self._walked):
+                evictions = self._evictions(found, self._walked)
+                seal(self._replica_set.replica, [one.key for one in evictions])
+                yield len(found)
+            self._forgotten, self._evicted_bytes = self._walked, 0
+        elif self._were_sealed and not seals and any(one.bypass for one in peers):
+            # A returning member may meet this replica first.
+            self._record(absence, budget)
+
+    def committed(self, commit: Commit) -> None:
+        """Note the evictions that another replica has sealed while members are away."""
+        if self._left_us and self._cap and (gone := commit.removed):
+            sealed = {one.key for one in commit.insert if one.is_seal}
+            evictions = [v for v in gone if v.key in sealed and is_evicting(v)]
+            self._remember(evictions)
+            self._were_sealed |= bool(evictions)
+
+    def _free_expired(self, absence: Absence) -> Iterator[int]:
+        replica_set = self._replica_set
+        while replica_set.replica.may_seal and (
+            due := [
+                one
+                for one in replica_set.storage.by_expiry(self._freed)
+                if one.expires <= absence.passed_us
+            ]
+        ):
+            self._freed = Expiry(due[-1].expires, due[-1].cursor)
+            self.free(list({one.key: None for one in due if one.length}), absence)
+            yield len(due)
+
+    def free(self, keys: list[str], absence: Absence) -> list[Version]:
+        """Free the space of the expired values among ``keys``; return the writes."""
+        made = free_expired(
+            self._replica_set.replica,
+            keys,
+            made_after_us=absence.since_us,
+            passed_us=absence.passed_us,
+            absent_clock_us=absence.absent_clock_us,
+        )
+        self._replica_set.committer.expect(made)
+        return made
+
+    def _drop_seals(self, found: list[Outline], stable: VersionVector) -> None:
+        keys = {one.key: None for one in found if one.ts == SEAL_TS}
+        self._replica_set.replica.drop_seals(list(keys), stable)
+
+    def _evictions(self, found: list[Outline], upto: VersionVector) -> list[Version]:
+        """Return the winners of the keys that have only evictions below ``upto``."""
+        antichains = self._replica_set.replica.antichains
+        keys = {
+            one.key: None
+            for one in found
+            if one.ts != SEAL_TS and not is_internal(one.key)
+            if one.expires == EMPTIED or not one.length
+        }
+        antichains.prepare(keys)
+        return [
+            won
+            for siblings in map(antichains.applied, keys)
+            if (won := winning_eviction(siblings))
+            if all(leq(one.upto, upto) for one in siblings)
+        ]
+
+    def _remember(self, evictions: list[Version]) -> None:
+        """Add the keys of evictions to the filter in memory."""
+        if evictions and self._filter is None:
+            size = max(
+                min(self._cap // FILTER_SHARE, FILTER_BYTES_MAX), FILTER_BYTES_MIN
+            )
+            self._filter = bytearray(self._replica_set.replica.forgotten or size)
+        for one in evictions:
+            # That of a CRDT hides no write.
+            if one.evicted and self._filter is not None:
+                add_key(self._filter, one.key)
+                self._evicted_us = max(self._evicted_us, one.ts)
+
+    def _record(self, absence: Absence, budget: int) -> None:
+        """Store the filter and the absent members, before the tombstones go."""
+        replica = self._replica_set.replica
+        last = replica.bypass or Bypass(members=[], had={}, until_us=0)
+        new = sorted(absence.members.difference(last.members))
+        for name in new:
+            self._log.warn(
+                "the tombstones of evictions take more than {budget} bytes, so they no "
+                "longer wait for {peer}; when it returns, its writes of the evicted "
+                "keys are dropped",
+                budget=budget,
+                peer=name,
+            )
+        had = {a: n for a, n in replica.durable.vv.items() if actor_name(a) in new}
+        until_us = max(last.until_us, self._evicted_us)
+        replica.set_bypass(
+            Bypass(members=last.members + new, had=last.had | had, until_us=until_us),
+            bytes(self._filter or b""),
+        )
+        self._bypassed_at, self._were_sealed = self._runtime.now(), False
+
+    def has_heard_bypassed(self) -> bool:
+        """
+        Whether this node has all that bypassed members wrote meanwhile: each has
+        reported since.
+        """
+        bypass, of = self._replica_set.replica.bypass, self._replica_set.of
+        names = self._members.peers.intersection(bypass.members if bypass else ())
+        return all(of(name).reported_at > self._bypassed_at for name in names)

@@ -1,0 +1,65 @@
+"""Members that stay away under load, until compaction goes on without them (R46)."""
+
+from __future__ import annotations
+
+from random import Random
+
+from twisted_kvs.simulation.faults.injector import FaultInjector
+from twisted_kvs.simulation.testbed import Testbed, operation
+from twisted_kvs.simulation.workloads.clients import Clients
+from twisted_kvs.simulation.workloads.crdt_clients import CrdtClients
+from twisted_kvs.simulation.workloads.queue_clients import QueueClients
+
+from .evictions import EvictionScenarios
+
+ROUNDS = 3
+"""How often the clients work during an absence."""
+
+
+class AbsenceScenarios:
+    """Both sides of a long partition write; either may restart, or evict."""
+
+    def __init__(
+        self,
+        testbed: Testbed,
+        clients: Clients,
+        injector: FaultInjector,
+        *,
+        others: tuple[CrdtClients, QueueClients, EvictionScenarios],
+    ) -> None:
+        self._testbed, self._clients, self._injector = testbed, clients, injector
+        self._crdts, self._workers, self._evictions = others
+
+    @operation
+    def stay_away(self, node: int, draw: int, load: str, restarts: bool) -> None:
+        """
+        A member is cut off for long, while clients use plain values, CRDTs or queues.
+
+        :param restarts: whether one node restarts meanwhile.
+        """
+        rng, cluster = Random(draw), self._testbed.cluster
+        settings = cluster.settings
+        absent_s = max(settings.compact_held_s, settings.dead_after_s)
+        self._injector.partition(1 << node % len(self._testbed.names))
+        for number in range(ROUNDS):
+            for side in rng.sample((node, node + 1), 2):
+                self._work(load, side, rng)
+                if settings.evicts and rng.random() < 0.4:
+                    self._evictions.evict_all(side)
+            if restarts and not number:
+                self._injector.restart(node + rng.randrange(2))
+            passes_s = 2 * settings.compact_interval_s + 1.5
+            cluster.advance(passes_s if number else absent_s + 1.5)
+        self._injector.heal()
+
+    def _work(self, load: str, node: int, rng: Random) -> None:
+        if load == "queues":
+            self._workers.produce(node, rng.randrange(1000))
+            self._workers.work_queue(rng.randrange(1000))
+        elif load == "merging":
+            for _ in range(3):
+                self._crdts.change_crdt(node, rng.randrange(1000))
+        else:
+            self._clients.forget(0)
+            self._clients.put_with_ttl(0, node, rng.randrange(3), rng.choice((1, 3600)))
+            self._clients.until_answered(self._clients.sessions[0])
