@@ -134,3 +134,28 @@ class ResumeTests(CappedCase):
         self.cluster.start([self.names[1]], view=self.names)
         self.cluster.advance(20)
         self.assert_refused(self.connect(1).ask("SET", "lock", 1, "NX"), "TRYAGAIN")
+
+
+class RolesTests(CappedCase):
+    """R15: which of the nodes beyond the first K resume."""
+
+    def test_former_stand_in(self) -> None:
+        """A proxy that still has the data of its time as a replica does not."""
+        self.start_capped("noeviction", 4)
+        self.cut_off(0)
+        self.assertTrue(self.node(3).standing.serves)
+        self.cluster.network.heal()
+        self.cluster.advance(5)
+        self.cut_off(3)
+        self.cluster.advance(10)
+        self.assertFalse(self.node(3).standing.serves)
+
+    def test_stand_in(self) -> None:
+        """A node does that was a replica until it restarted, as that of a site is."""
+        self.start_capped("noeviction", 4)
+        self.cut_off(0)
+        self.cut_off(3)
+        self.restart(3)
+        self.cluster.advance(6.5)
+        self.assertEqual(self.connect(3).ask("SET", "lock", 1, "NX"), "OK")
+        self.assertTrue(self.node(3).standing.serves)

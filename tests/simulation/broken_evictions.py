@@ -83,6 +83,13 @@ ABSENCES = (
     ),
     _absent(
         "R15",
+        "a former replica resumes with its old data",
+        "if not members.liveness.presumes_any(members.replicas()):",
+        "if False:",
+        "RolesTests.test_former_stand_in",
+    ),
+    _absent(
+        "R15",
         "a replica that has resumed marks no answer",
         "self.serves and not self._has_resumed",
         "self.serves",

@@ -184,6 +184,9 @@ class OwnStanding:
         if not is_replica:
             # Pushes no longer come here, so no peer may catch up with this node.
             self.level, self._has_resumed = Standing.LAGGING, False
+            # Not at a start: the replica of a site is a proxy until it knows who lives.
+            if not members.liveness.presumes_any(members.replicas()):
+                replica.membership.set_has_served(False)
         elif not replica.holds_all or self.was_replica is False:
             # A demoted node may still have its data, but lacks what was written since.
             replica.set_holds_all(True)

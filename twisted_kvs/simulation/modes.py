@@ -55,8 +55,8 @@ def drawn(rng: Random, forms: Iterable[Form], count: int) -> list[Op]:
     return [one.draw(rng) for one in rng.choices(able, weights, k=count)]
 
 
-def _absences(load: str, weight: int = 1) -> tuple[Form, ...]:
-    away = partial(form, "stay_away", NODE, DRAW, (load,), weight=weight)
+def _absences(name: str, weight: int = 1) -> tuple[Form, ...]:
+    away = partial(form, name, NODE, DRAW, weight=weight)
     return away((False,), needs="partition"), away((True,), needs="partition restart")
 
 
@@ -132,7 +132,7 @@ PLAIN = Mode(
         form("give_up_on_both_sides", NODE, NODE, needs="exile"),
         form("return_deleted_write", NODE, NODE, needs="exile"),
         form("update_all_but_one", NODE, NODE, needs="updates"),
-        *_absences("plain"),
+        *_absences("stay_away"),
     ),
     checkers=("sessions", "conditions", "order", "renewals", "feed", "messages"),
 )
@@ -162,7 +162,7 @@ MERGING = Mode(
         form("change_in_old_backup", NODE, KEY, needs="old-backup", weight=5),
         form("change_at_removed_member", NODE, KEY, needs="exile", weight=5),
         form("empty_with_dead_member", NODE, NODE, needs="exile", weight=5),
-        *_absences("merging", weight=4),
+        *_absences("stay_away_merging", weight=4),
     ),
     checkers=("merging",),
 )
@@ -189,7 +189,7 @@ QUEUES = Mode(
     ),
     counts=range(1, 4),
     kinds=(0, 1, 1, 1, 1, 2, 2, 3),
-    scenarios=_absences("queues", weight=3),
+    scenarios=_absences("stay_away_at_work", weight=3),
     causes=(
         form(
             "restart_at_work", _AFTER_PRIMARY, DRAW, (False, False, True), needs="stop"

@@ -263,7 +263,7 @@ class ViewRecord(msgspec.Struct, frozen=True, kw_only=True):
     and it has not served since.  It then waits for the data of all members, silent ones
     too, since any of them may have been a replica (R16)."""
     has_served: bool = False
-    """Whether the stored data is that of a replica that had caught up (R15)."""
+    """Whether this node has caught up as a replica, and was no proxy since (R15)."""
 
 
 NO_MEMBERSHIP = ViewRecord()

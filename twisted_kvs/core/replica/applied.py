@@ -184,7 +184,6 @@ class AppliedState:
         """Switch between replica, which pulls, and proxy, which does not (R13, R15)."""
         if holds_all != self._holds_all:
             self._holds_all = holds_all
-            self.membership.set_has_served(False)
             self._commits.state_changed()
 
     def forget_all(self, rng: random.Random) -> int:
@@ -202,7 +201,7 @@ class AppliedState:
         dropped = join(self._dropped, own_writes(self._vv, self.name))
         self._dropped = {a: n for a, n in dropped.items() if retired.get(a, 0) < n}
         self._vv = self._floor = EMPTY
-        self.set_holds_all(False)
+        self._holds_all = False
         self.executed.keep(EMPTY)
         self.take_incarnation(rng)
         self.antichains.forget_all(self._commits.number)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from random import Random
 
 from twisted_kvs.simulation.faults.injector import FaultInjector
@@ -31,19 +32,35 @@ class AbsenceScenarios:
         self._crdts, self._workers, self._evictions = others
 
     @operation
-    def stay_away(self, node: int, draw: int, load: str, restarts: bool) -> None:
-        """
-        A member is cut off for long, while clients use plain values, CRDTs or queues.
+    def stay_away(self, node: int, draw: int, restarts: bool) -> None:
+        """A member is cut off for long, while clients write values with a TTL."""
+        self._stay_away(self._put, node, draw, restarts=restarts)
 
-        :param restarts: whether one node restarts meanwhile.
-        """
+    @operation
+    def stay_away_merging(self, node: int, draw: int, restarts: bool) -> None:
+        """The same, while clients change CRDTs."""
+        self._stay_away(self._change, node, draw, restarts=restarts)
+
+    @operation
+    def stay_away_at_work(self, node: int, draw: int, restarts: bool) -> None:
+        """The same, while clients push and pop jobs."""
+        self._stay_away(self._work, node, draw, restarts=restarts)
+
+    def _stay_away(
+        self,
+        work: Callable[[int, Random], None],
+        node: int,
+        draw: int,
+        *,
+        restarts: bool,
+    ) -> None:
         rng, cluster = Random(draw), self._testbed.cluster
         settings = cluster.settings
         absent_s = max(settings.compact_held_s, settings.dead_after_s)
         self._injector.partition(1 << node % len(self._testbed.names))
         for number in range(ROUNDS):
             for side in rng.sample((node, node + 1), 2):
-                self._work(load, side, rng)
+                work(side, rng)
                 if settings.evicts and rng.random() < 0.4:
                     self._evictions.evict_all(side)
             if restarts and not number:
@@ -52,14 +69,15 @@ class AbsenceScenarios:
             cluster.advance(passes_s if number else absent_s + 1.5)
         self._injector.heal()
 
-    def _work(self, load: str, node: int, rng: Random) -> None:
-        if load == "queues":
-            self._workers.produce(node, rng.randrange(1000))
-            self._workers.work_queue(rng.randrange(1000))
-        elif load == "merging":
-            for _ in range(3):
-                self._crdts.change_crdt(node, rng.randrange(1000))
-        else:
-            self._clients.forget(0)
-            self._clients.put_with_ttl(0, node, rng.randrange(3), rng.choice((1, 3600)))
-            self._clients.until_answered(self._clients.sessions[0])
+    def _put(self, node: int, rng: Random) -> None:
+        self._clients.forget(0)
+        self._clients.put_with_ttl(0, node, rng.randrange(3), rng.choice((1, 3600)))
+        self._clients.until_answered(self._clients.sessions[0])
+
+    def _change(self, node: int, rng: Random) -> None:
+        for _ in range(3):
+            self._crdts.change_crdt(node, rng.randrange(1000))
+
+    def _work(self, node: int, rng: Random) -> None:
+        self._workers.produce(node, rng.randrange(1000))
+        self._workers.work_queue(rng.randrange(1000))
