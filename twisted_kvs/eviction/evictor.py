@@ -244,7 +244,8 @@ class Evictor:
         """
         Let the store take the values that have expired out of its count.
 
-        :returns: their bytes, which it still counts; infinite if they are many.
+        :returns: about their bytes, which it still counts; infinite if the last commit
+            could not take them all.
         """
         storage, now = self.replica_set.storage, Expiry(self.runtime.wall_us(), END)
         until = storage.readable.until
@@ -254,7 +255,8 @@ class Evictor:
         if (due or until > now) and not self.replica_set.committer.full:
             self._replica.count_expired(now.expires)
             self._schedule()
-        return math.inf if is_full(due) else sum([len(v.key) + v.length for v in due])
+        is_behind = is_full(due) and until.dot != END
+        return math.inf if is_behind else sum([len(v.key) + v.length for v in due])
 
     def _slice(self, excess: int) -> int:
         """Free some of ``excess`` bytes; return how many are left and can be freed."""

@@ -72,7 +72,7 @@ class _Head(NamedTuple):
 
     lanes: dict[bytes, Lane]
     states: list[State]
-    has_expired: bool
+    expires: int
 
 
 class RowSweeper:
@@ -107,7 +107,7 @@ class RowSweeper:
         self.orphaned_bytes = 0
         """The size of the orphaned rows that were found so far."""
         self._expiring: dict[str, int] = {}
-        """When the lists with rows expire, by their prefixes; only with a cap."""
+        """When the lists expire that ``hurry`` has examined, by their prefixes."""
         self._next_expiry = math.inf
 
     def committed(self, commit: Commit) -> None:
@@ -156,6 +156,7 @@ class RowSweeper:
             self._hurried = {ROWS: ROWS}
         elif self._runtime.settings.data_bytes_max:
             self._hurried.setdefault(rows_of(head), rows_of(head))
+        self._expiring.pop(rows_of(head), None)
         if rows_of(head) in self._orphans:
             self._read_head(rows_of(head))
 
@@ -223,7 +224,7 @@ class RowSweeper:
         """
         replica = self._replica_set.replica
         unused, own, head, rest, count = list[str](), "", None, None, SEEK_ROWS
-        rows = self._replica_set.storage.by_key(first)
+        rows, has_expired = self._replica_set.storage.by_key(first), False
         for key, siblings in groupby(rows, attrgetter("key")):
             if not key.startswith(prefix):
                 break
@@ -232,6 +233,7 @@ class RowSweeper:
                 break
             if not own:
                 head = self._read_head(own := rows_of(head_of(key)))
+                has_expired = self._note_expiry(own, head, hurries=hurries)
             size = value_bytes(key, max([one.length for one in siblings]))
             count += 1 + size // ROW_BYTES
             if head is None:
@@ -239,7 +241,7 @@ class RowSweeper:
             name, number = parse_row_name(key[len(own) :])
             runs = head.lanes[name].runs if name in head.lanes else []
             is_named = overlaps(runs, numbers := row_numbers(name, number))
-            if is_named and not head.has_expired:
+            if is_named and not has_expired:
                 stop = runs[bisect_right(runs, number) | 1]
                 if stop - number > SLICE_ROWS // 10 * len(numbers):
                     rest, count = own + row_name(name, stop), count + len(runs) // 20
@@ -248,7 +250,7 @@ class RowSweeper:
                 one.history.lanes.get(name, 0) > number for one in head.states
             ):
                 unused.append(key)  # The list has had this row, and has emptied it.
-            elif runs and not head.has_expired:
+            elif runs and not has_expired:
                 # A row that returns (R28) may arrive before the value that names it.
                 self._end_wait(key, own, EMPTY, number, unused)
             else:
@@ -268,6 +270,17 @@ class RowSweeper:
         unused = [key for key in unused if has_any_value(applied(key))]
         self.sealed += len(seal(replica, unused))
         return rest, count
+
+    def _note_expiry(self, prefix: str, head: _Head | None, *, hurries: bool) -> bool:
+        """Return whether a list has expired; else let ``hurry`` return when it does."""
+        if not (head and head.expires):
+            return False
+        if head.expires <= self._runtime.wall_us():
+            return True
+        if hurries:
+            self._expiring[prefix] = head.expires
+            self._next_expiry = min(self._next_expiry, head.expires)
+        return False
 
     def _orphan(self, prefix: str, name: bytes) -> _Orphan:
         vv = self._replica_set.replica.applied.vv
@@ -310,12 +323,8 @@ class RowSweeper:
             return None
         spare_stale_pushes(states)
         lanes, shown = join_lanes(states), visible(siblings)
-        has_expired = bool(shown and shown.is_over(self._runtime.wall_us()))
-        if not has_expired:
+        expires = shown.expires if shown else 0
+        if not 0 < expires <= self._runtime.wall_us():
             for name in lanes.keys() & self._orphans.get(prefix, {}).keys():
                 self._adopt(prefix, name)
-            self._expiring.pop(prefix, None)
-            if shown and shown.expires and self._runtime.settings.data_bytes_max:
-                self._expiring[prefix] = shown.expires
-                self._next_expiry = min(self._next_expiry, shown.expires)
-        return None if DAMAGED in values else _Head(lanes, states, has_expired)
+        return None if DAMAGED in values else _Head(lanes, states, expires)

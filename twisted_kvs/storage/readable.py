@@ -25,7 +25,7 @@ from .liveness import ANY_LIVENESS
 from .pieces import IS_CRDT, LENGTH
 from .queries import EXPIRING, KEYS_AT_ONCE
 
-PASSED_ROWS, PASSED_BYTES = 2000, 4 * 2**20
+PASSED_ROWS, PASSED_BYTES = 2000, 64 * 2**20
 """Limits for the values whose expiry one commit takes into account."""
 _Row: TypeAlias = tuple[int, str, int, int, int, int, int]
 """Dot, key, length, expiry, timestamp, whether it is a CRDT, and stage."""

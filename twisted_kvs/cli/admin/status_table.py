@@ -299,7 +299,7 @@ def _cap(data: _Usage) -> Iterator[str]:
             "KVS_DATA_BYTES_MAX and KVS_EVICTION_POLICY"
         )
     for name in data.bypassed:
-        yield f"compaction has gone on without {name}: its writes will be evicted"
+        yield f"evictions no longer wait for {name}: its writes of these keys will go"
 
 
 def describe_similar(site: str, other: str) -> str:
