@@ -240,7 +240,10 @@ class OldDiskTests(MergingCase):
 
     def test_a_forgotten_removal_still_holds(self) -> None:
         """The old copy knows an earlier removal of the score, the others none."""
-        for command in ("ZADD k 1 y", "ZINCRBY k 1 x", "ZREM k x", "ZINCRBY k 64 x"):
+        # At another node: a removal keeps nothing of its own writer's share.
+        self.ask(1, "ZINCRBY k 1 x")
+        self.cluster.advance(0.1)
+        for command in ("ZADD k 1 y", "ZREM k x", "ZINCRBY k 64 x"):
             self.ask(0, command)
         self.cluster.advance(1)
         self.injector.backup(2)

@@ -6,7 +6,7 @@ import msgspec
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.protocol.written import play_at_sites
+from tests.protocol.written import play, play_at_sites
 from tests.resp.test_failover import FailoverCase
 from twisted_kvs.core.messages.peer import Hello
 from twisted_kvs.simulation.world.sites import Sites
@@ -17,7 +17,13 @@ class FarRestartTests(SynchronousTestCase):
 
     def test_restart_beside_a_stand_in(self) -> None:
         """A restarted replica finds a primary that stands in for a dead member."""
-        play_at_sites("kill 1; restart_site 3 497", Sites("aabb", 140), k=3)
+        history = "kill 1; advance 6000; stop 2; advance 3000; start 2; advance 1500"
+        simulation = play(history, nodes=4, k=3, sites=Sites("aabb", 140))
+        dead, restarted, stand_in = simulation.names[1:]
+        node = simulation.cluster.nodes[restarted]
+        self.assertIn(dead, node.members.replicas())
+        order = node.primary_order.of(node.settings.site)
+        self.assertEqual(order.queue()[:1], [stand_in])
 
     def test_order_through_restarts(self) -> None:
         """The primary of a site moves to another site and back, in one order."""

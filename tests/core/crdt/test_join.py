@@ -261,7 +261,8 @@ class StrangerTests(SynchronousTestCase):
         world.run([("calm", 0), ("count", 0, b"a", Decimal(8))])
         world.run([("pull", 2, 0), ("pull", 1, 0), ("settle", 1)])
         world.sites[2] = Site(world._actor())
-        self.stranger: list[Op] = [("count", 2, b"a", Decimal(16)), ("remove", 2, b"a")]
+        # With a restart, since a removal keeps nothing of its own writer's share.
+        self.stranger: list[Op] = [("restart", 2, b"a", Decimal(16)), ("remove", 2, b"a")]
 
     def test_the_other_site_removes(self) -> None:
         """The folded share does not come back in a join of all three."""
