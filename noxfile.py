@@ -435,6 +435,13 @@ def worst(session: nox.Session) -> None:
 
 
 @with_tools
+def absence(session: nox.Session) -> None:
+    """Cut two sites with a cap apart for 200,000 jobs, and compare the costs."""
+    test = "tests.process.worst.test_long_absence"
+    run_tests(session, "env", "KVS_WORST_TESTS=1", PYTHON, *TRIAL, test)
+
+
+@with_tools
 def overload(session: nox.Session) -> None:
     """Overload nodes and fill their disks; needs root and a quiet machine."""
     paths = ("tests.process.worst.test_overload", "tests.process.worst.test_full_disk")

@@ -66,6 +66,7 @@ class AbsenceTests(CappedCase):
 
     def test_clocks_ahead(self) -> None:
         """A value stays that has not expired for the member."""
+        self.ask("SET", "unconfirmed", 1)
         for skew_s in 3600, 0:
             for name in self.names[:2]:
                 self.cluster.set_skew(name, skew_s * 10**6)

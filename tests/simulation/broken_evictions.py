@@ -168,12 +168,6 @@ EVICTIONS = (
         "absence is not None",
         "WholeKeyTests.test_long_partition",
     ),
-    _whole(
-        "an evicted list forgets its pops",
-        "state.history.lanes = old.history.lanes | {",
-        "_ = {",
-        "WholeKeyTests.test_popped_elements",
-    ),
     _counted(
         "expired values count for the cap",
         "self._replica.count_expired(now.expires)",

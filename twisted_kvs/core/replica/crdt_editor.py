@@ -22,7 +22,7 @@ from twisted_kvs.core.crdt.cells import TAG_BYTES, is_process, make_tag
 from twisted_kvs.core.crdt.contents import content_of
 from twisted_kvs.core.crdt.decoded import DecodedValues
 from twisted_kvs.core.crdt.draft import Draft
-from twisted_kvs.core.crdt.lanes import lanes_of, row_numbers, writer_of_lane
+from twisted_kvs.core.crdt.lanes import writer_of_lane
 from twisted_kvs.core.crdt.state import History, Lifetime, State, Sweep
 from twisted_kvs.core.errors import TooLarge, ValueDamaged
 from twisted_kvs.core.settings import Settings
@@ -161,13 +161,6 @@ class CrdtEditor:
         state = State.of(None)
         with suppress(ValueDamaged):
             old = State.to_clear(shown.value, shown.ts, shown.expires)
-            if old.kind.is_sequence:
-                old = State.of(shown.value)
-                # The rows of popped elements are gone, so these stay removed.
-                state.history.lanes = old.history.lanes | {
-                    name: row_numbers(name, lane.runs[0]).start
-                    for name, lane in lanes_of(old.items).items()
-                }
             state.kind, state.history.generation = old.kind, old.history.generation
         state.history.generation = max(state.history.generation + 1, shown.ts)
         return state.pack()
