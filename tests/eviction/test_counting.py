@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+import math
+
+from twisted_kvs.core.rows import is_internal
+from twisted_kvs.storage.api import START, Outline
+
 from .capped import CAP, VALUE, CappedCase
 
 RESERVE = """
@@ -34,6 +39,23 @@ class UnreadTests(CappedCase):
         self.cut_off(1)
         self.cluster.advance(1)
         self.fill("k", 90)
+
+    def test_row_that_is_stored_early(self) -> None:
+        """It is subtracted once, although the store shows it before its commit ends."""
+        self.start_capped("allkeys-lru")
+        node, disk = self.node(0), self.cluster.disks[self.names[0]]
+        disk.delay_s = 0.5, 0.5
+        self.connect().send("RPUSH", "list", VALUE * 5)
+        self.cluster.advance(0.1)
+        assert disk.waiting is not None
+        [row] = [one for one in disk.waiting.insert if is_internal(one.key)]
+        early = Outline(row.key, len(row.value or b""), row.ts, 0, START)
+        patch = self.patch(disk, "by_key", lambda first: iter([early]))
+        node.evictor.evict({"list": math.inf})
+        node.compactor.rows.hurry()
+        patch.restore()
+        self.cluster.advance(20)
+        self.assertEqual(node.compactor.rows.orphaned_bytes, 0)
 
     def test_clock_is_set_back(self) -> None:
         """Values that are shown again count again."""

@@ -187,6 +187,12 @@ EVICTIONS = (
         "UnreadTests.test_expired_list",
     ),
     _counted(
+        "an orphaned row is subtracted before its commit, and again with it",
+        "self._durable_bytes(key, size)",
+        "size",
+        "UnreadTests.test_row_that_is_stored_early",
+    ),
+    _counted(
         "a script is refused after its first write",
         "self.has_written = True",
         "pass",

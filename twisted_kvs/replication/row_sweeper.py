@@ -38,7 +38,7 @@ from twisted_kvs.core.crdt.lanes import (
 )
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import DiskFull, ValueDamaged
-from twisted_kvs.core.gc.usage import value_bytes
+from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
 from twisted_kvs.core.replica.eviction import seal
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.rows import ROWS, head_of, rows_of
@@ -257,7 +257,7 @@ class RowSweeper:
                 orphan = self._orphan(own, name)
                 was_counted = key <= orphan.counted
                 if not was_counted:
-                    self._count(orphan, size)
+                    self._count(orphan, self._durable_bytes(key, size))
                     orphan.counted = key
                 may_go = not (hurries or is_named) and self._end_wait(
                     key, own, orphan.found_at, number, unused
@@ -281,6 +281,13 @@ class RowSweeper:
             self._expiring[prefix] = head.expires
             self._next_expiry = min(self._next_expiry, head.expires)
         return False
+
+    def _durable_bytes(self, row: str, stored_bytes: int) -> int:
+        # The store may already show a commit that ``committed`` has yet to count.
+        antichains = self._replica_set.replica.antichains
+        if not antichains.is_in_memory(row):
+            return stored_bytes
+        return readable_bytes(antichains.durable(row), 0)
 
     def _orphan(self, prefix: str, name: bytes) -> _Orphan:
         vv = self._replica_set.replica.applied.vv

@@ -262,7 +262,10 @@ class StrangerTests(SynchronousTestCase):
         world.run([("pull", 2, 0), ("pull", 1, 0), ("settle", 1)])
         world.sites[2] = Site(world._actor())
         # With a restart, since a removal keeps nothing of its own writer's share.
-        self.stranger: list[Op] = [("restart", 2, b"a", Decimal(16)), ("remove", 2, b"a")]
+        self.stranger: list[Op] = [
+            ("restart", 2, b"a", Decimal(16)),
+            ("remove", 2, b"a"),
+        ]
 
     def test_the_other_site_removes(self) -> None:
         """The folded share does not come back in a join of all three."""
