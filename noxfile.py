@@ -76,12 +76,17 @@ with_tools = nox.session(venv_backend="none", requires=["tools"])
 def run_tests(session: nox.Session, *command: str, may_skip: bool = False) -> None:
     """Run trial; fail if no test passed, or if one was skipped that can run here."""
     log = session.cache_dir / f"{session.name}.log"
+    # Several sessions may run at the same time.
+    place = Path(f"_trial_temp_{session.name}")
+    if TRIAL[-1] in command:
+        at = command.index(TRIAL[-1])
+        command = (*command[:at], f"--temp-directory={place}", *command[at:])
     with subprocess.Popen(["tee", log], stdin=subprocess.PIPE, text=True) as tee:
         try:
             session.run(*command, stdout=tee.stdin, external=True)
         finally:
             # Tests that run at the same time print here, also the logs of nodes.
-            for path in sorted(Path("_trial_temp").glob("*/out.log")):
+            for path in sorted(place.glob("*/out.log")):
                 session.log(path.read_text("utf-8", errors="replace"))
     printed = log.read_text("utf-8", errors="replace")
     summary = "".join(re.findall(r"^PASSED.*", printed, re.MULTILINE)[-1:])
