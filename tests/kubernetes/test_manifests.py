@@ -23,7 +23,8 @@ RELEASED_PROGRAM = {
 
 class _NoDocstrings(ast.NodeTransformer):
     def visit_Expr(self, node: ast.Expr) -> ast.AST:
-        return ast.Pass() if isinstance(node.value, ast.Constant) else node
+        # Only a string may stand before "from __future__".
+        return ast.Expr(ast.Constant("")) if type(node.value) is ast.Constant else node
 
 
 class ManifestTests(KubernetesCase):
