@@ -64,6 +64,26 @@ class AbsenceTests(CappedCase):
         self.heal()
         self.assertEqual(self.ask("HLEN", "session"), 2)
 
+    def test_second_member_returns(self) -> None:
+        """What has waited only for that member goes, unless it has renewed it."""
+        self.cluster.advance(5)
+        for key in "idle", "renewed":
+            self.ask("HSET", key, "a", VALUE, "b", VALUE)
+            self.ask("EXPIRE", key, 15)
+        self.cluster.advance(2)
+        self.cut_off(1)
+        self.connect(1).ask("EXPIRE", "renewed", 1000)
+        self.cluster.advance(30)
+        before = self.disk.usage.data
+        # Its heartbeats arrive long before its writes.
+        self.cluster.network.faults.cuts.remove((self.names[1], self.names[0]))
+        self.cluster.advance(12)
+        self.cluster.network.heal()
+        self.cut_off(2)
+        self.cluster.advance(20)
+        self.assertEqual(self.ask("HLEN", "renewed"), 2)
+        self.assertLess(self.disk.usage.data, before - len(VALUE))
+
     def test_clocks_ahead(self) -> None:
         """A value stays that has not expired for the member."""
         self.ask("SET", "unconfirmed", 1)

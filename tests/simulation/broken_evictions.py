@@ -47,6 +47,20 @@ ABSENCES = (
     ),
     _absent(
         "R46",
+        "an expired value waits for a member that is back",
+        "absence.since_us < self._freed_since_us",
+        "False",
+        "AbsenceTests.test_second_member_returns",
+    ),
+    _absent(
+        "R46",
+        "a value is freed before the report of a member that is back",
+        "max([self._since_us, *self._left_us.values()])",
+        "max([0, *self._left_us.values()])",
+        "AbsenceTests.test_second_member_returns",
+    ),
+    _absent(
+        "R46",
         "an expired value is freed by a seal",
         "won.ts - 1, _names(siblings)",
         "SEAL_TS, ()",

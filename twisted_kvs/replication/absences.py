@@ -39,6 +39,7 @@ EVICTIONS_SHARE, FILTER_SHARE = 4, 64
 size of the filter."""
 FILTER_BYTES_MIN, FILTER_BYTES_MAX = 4096, 16 * 2**20
 """A byte holds about one key with 2 % of false positives."""
+_FIRST = Expiry(EMPTIED, END)
 
 
 class Absence(NamedTuple):
@@ -68,13 +69,15 @@ class AbsenceCompaction:
         self._cap = (settings.data_bytes_max or 0) if settings.evicts else 0
         self._left_us: dict[Name, int] = {}
         """For each member that is believed dead: the latest wall clock when it was."""
+        self._since_us = 0
+        """The latest of these times, also of members that are back without a report."""
         self._passed_us, self._passing = 0, (runtime.now(), 0)
         self._bypassed_at = runtime.now()
         self._begin()
 
     def _begin(self) -> None:
         self._actor = self._replica_set.replica.actor
-        self._freed = Expiry(EMPTIED, END)
+        self._freed, self._freed_since_us = _FIRST, 0
         self._walked: VersionVector = EMPTY
         self._forgotten: VersionVector = EMPTY
         self._filter: bytearray | None = None
@@ -97,6 +100,8 @@ class AbsenceCompaction:
         # A renewal that a member made before that time has arrived with its report.
         if all(peer.reported_at > self._passing[0] for peer in live):
             self._passed_us, self._passing = self._passing[1], (now, passed_us)
+            self._since_us = 0
+        self._since_us = max([self._since_us, *self._left_us.values()])
 
     @property
     def dead(self) -> frozenset[Name]:
@@ -114,8 +119,8 @@ class AbsenceCompaction:
             self._begin()
         if not is_absent:
             return None
-        since_us, clocks = max(self._left_us.values()), map(self._clock_us, self.dead)
-        return Absence(self.dead, since_us, stable, self._passed_us, min(clocks))
+        clock_us = min(map(self._clock_us, self.dead))
+        return Absence(self.dead, self._since_us, stable, self._passed_us, clock_us)
 
     def _clock_us(self, name: Name) -> int:
         told_us = self._replica_set.of(name).wall_us
@@ -165,6 +170,10 @@ class AbsenceCompaction:
 
     def _free_expired(self, absence: Absence) -> Iterator[int]:
         replica_set = self._replica_set
+        if absence.since_us < self._freed_since_us:
+            # A member is back, and the values that waited for it can go.
+            self._freed = _FIRST
+        self._freed_since_us = absence.since_us
         while replica_set.replica.may_seal and (
             due := [
                 one
