@@ -23,7 +23,9 @@ same in_threads(25) { |n| cache(n.odd? ? OTHER_URL : URL).increment("hits", 1, e
 Rack::Attack.cache.store = here
 Rack::Attack.throttle("searches", limit: 20, period: 1000.days) { "ada" }
 guarded = Rack::MockRequest.new(Rack::Attack.new(->(_) { [200, {}, []] }))
-same in_threads(20) { guarded.get("/").status }.tally, { 200 => 20, 429 => 60 }
+# It makes a counter by GET and SET, so threads that begin together reset each other's counts.
+same guarded.get("/").status, 200
+same in_threads(20) { guarded.get("/").status }.tally, { 200 => 19, 429 => 61 }
 
 rows = (1..MANY).to_h { |n| ["views/#{n}", [n]] }.merge("views/#{"ü" * 400}" => "a long key")
 here.write_multi(rows)
