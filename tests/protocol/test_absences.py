@@ -64,6 +64,24 @@ class AbsenceTests(CappedCase):
         self.heal()
         self.assertEqual(self.ask("HLEN", "session"), 2)
 
+    def test_delete_after_expiry(self) -> None:
+        """It wins against a renewal, also after the member's slow clock has passed."""
+        self.heal()
+        for key in "redis", "http":
+            self.ask("SET", key, "t", "EX", 20)
+        self.cluster.set_skew(self.names[2], -10 * 10**6)
+        self.cluster.advance(2)
+        self.cut_off(2)
+        self.ask("SET", "unconfirmed", 1)
+        for key in "redis", "http":
+            self.assertEqual(self.ask_other("EXPIRE", key, 1000), 1)
+        self.cluster.advance(40)
+        self.assertEqual(self.held("redis"), [])
+        self.ask("DEL", "redis")
+        self.client().delete(self.names[0], "http")
+        self.heal()
+        self.assertEqual(self.ask("MGET", "redis", "http"), [None, None])
+
     def test_second_member_returns(self) -> None:
         """What has waited only for that member goes, unless it has renewed it."""
         self.cluster.advance(5)

@@ -61,6 +61,20 @@ ABSENCES = (
     ),
     _absent(
         "R46",
+        "a delete of a value that was freed writes nothing",
+        "one.evicted or is_evicting(one)",
+        "is_evicting(one)",
+        "AbsenceTests.test_delete_after_expiry",
+    ),
+    _absent(
+        "R46",
+        "a value is passed before it has expired for the absent member",
+        "enumerate(ends_us)",
+        "enumerate(ends_us[:1])",
+        "AbsenceTests.test_delete_after_expiry",
+    ),
+    _absent(
+        "R46",
         "an expired value is freed by a seal",
         "won.ts - 1, _names(siblings)",
         "SEAL_TS, ()",
@@ -280,7 +294,7 @@ EVICTIONS = (
     ),
     _broken(
         "DEL of a deleted key writes another tombstone",
-        "any(map(is_evicting, siblings))",
+        "any(marks)",
         "True",
         "PartitionTests.test_second_delete",
     ),

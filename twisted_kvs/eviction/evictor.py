@@ -132,7 +132,9 @@ class Evictor:
 
     def may_have_evicted(self, siblings: Antichain) -> bool:
         """Whether a key without a value may have one at a node that has renewed it."""
-        return any(map(is_evicting, siblings)) if siblings else self._has_forgotten
+        # The tombstone of an expired value names versions, too (R46).
+        marks = [one.evicted or is_evicting(one) for one in siblings]
+        return any(marks) if siblings else self._has_forgotten
 
     def charge(
         self, size: int, writes: Iterable[tuple[str, bytes | None, int]]

@@ -77,7 +77,7 @@ class AbsenceCompaction:
 
     def _begin(self) -> None:
         self._actor = self._replica_set.replica.actor
-        self._freed, self._freed_since_us = _FIRST, 0
+        self._freed, self._freed_since_us = [_FIRST, _FIRST], 0
         self._walked: VersionVector = EMPTY
         self._forgotten: VersionVector = EMPTY
         self._filter: bytearray | None = None
@@ -172,18 +172,21 @@ class AbsenceCompaction:
         replica_set = self._replica_set
         if absence.since_us < self._freed_since_us:
             # A member is back, and the values that waited for it can go.
-            self._freed = _FIRST
-        self._freed_since_us = absence.since_us
-        while replica_set.replica.may_seal and (
-            due := [
-                one
-                for one in replica_set.storage.by_expiry(self._freed)
-                if one.expires <= absence.passed_us
-            ]
-        ):
-            self._freed = Expiry(due[-1].expires, due[-1].cursor)
-            self.free(list({one.key: None for one in due if one.length}), absence)
-            yield len(due)
+            self._freed = [_FIRST, _FIRST]
+        self._freed_since_us, freed = absence.since_us, self._freed
+        # A second scan follows for the values that wait for the absent members' clocks.
+        ends_us = absence.passed_us, min(absence.passed_us, absence.absent_clock_us)
+        for scan, end_us in enumerate(ends_us):
+            while replica_set.replica.may_seal and (
+                due := [
+                    one
+                    for one in replica_set.storage.by_expiry(freed[scan])
+                    if one.expires <= end_us
+                ]
+            ):
+                freed[scan] = Expiry(due[-1].expires, due[-1].cursor)
+                self.free(list({one.key: None for one in due if one.length}), absence)
+                yield len(due)
 
     def free(self, keys: list[str], absence: Absence) -> list[Version]:
         """Free the space of the expired values among ``keys``; return the writes."""

@@ -493,9 +493,12 @@ class WriteExecutor:
         Whether a delete needs a tombstone: the key has a value here, this node lacks
         writes that the client has seen, or the request restores losing siblings (R9).
         """
-        # Also if the value has expired here: other nodes may still show it (R27).
+        # Also if the value has expired here, or was evicted: other nodes may still show
+        # it (R27, R45).
+        replica = self._replica_set.replica
         return not write.checks_only and (
-            self._replica_set.replica.has_value(write.key)
+            replica.has_value(write.key)
+            or self._evictor.may_have_evicted(replica.antichains.applied(write.key))
             or self.lacks(request)
             or write.key in (request.options.hidden or ())
         )
