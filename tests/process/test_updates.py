@@ -188,6 +188,11 @@ class UpdateTests(ReleasedCase):
             wait_until("all are updated", lambda: self.uses(PROTOCOL_VERSION))
         self.assert_all_well()
         second.stop()
+        second.settings["PYTHONPATH"] = str(self.released)
+        second.start()
+        self.assertNotEqual(second.ended(), 0)
+        self.assertIn("has format 7, this version reads", second.tail())
+        kept = second.data.rename(second.data.with_name("kept"))
         self.start_released(second)
         refusal = f"{second.name} speaks protocol version {PROTOCOL_MIN}, but"
         wait_until("the old program is refused", lambda: refusal in first.log_text)
@@ -196,6 +201,8 @@ class UpdateTests(ReleasedCase):
             lambda: not status(first.name)["peers"][second.name]["alive"],
         )
         second.stop()
+        shutil.rmtree(second.data)
+        kept.rename(second.data)
         self.start_current(second)
         wait_until(
             "it is back", lambda: self.uses(PROTOCOL_VERSION) and self.are_ready()
