@@ -92,7 +92,7 @@ ABSENCES = (
         "a value is freed before it expires",
         (
             ("not (won and won.is_over(passed_us))", "not won"),
-            ("if one.expires <= absence.passed_us", "if True"),
+            ("if one.expires <= end_us", "if True"),
         ),
     ),
     _absent(

@@ -110,6 +110,12 @@ GROUPS = (
     ),
     Mutation(
         "R15",
+        "a write is marked stale because its replica has become a proxy since",
+        (("is_replica else was_fresh", "is_replica else False"),),
+        test="tests.requests.routing.test_policy.RaceTests.test_stand_in_steps_down",
+    ),
+    Mutation(
+        "R15",
         "a former replica serves before it has noticed its promotion",
         (("and self.was_replica is not False", ""),),
         test=f"{_MOVES}.test_a_former_replica_that_is_cut_off_with_a_proxy",

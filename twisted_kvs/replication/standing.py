@@ -116,6 +116,13 @@ class OwnStanding:
         """Whether this node's answers need no stale mark."""
         return self.serves and not self._has_resumed
 
+    def is_write_fresh(self, *, was_fresh: bool) -> bool:
+        """
+        Whether a write's answer needs no stale mark; a replica that has become a proxy
+        since it took the write has missed nothing by that.
+        """
+        return self.is_fresh if self._members.is_replica else was_fresh
+
     @property
     def reaches_missing_data(self) -> bool:
         """

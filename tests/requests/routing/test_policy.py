@@ -74,6 +74,19 @@ class RaceTests(ChangeCase):
         statuses = [self.cluster.wait(each).status for each in (first, second)]
         self.assertEqual(statuses, [201, 412])
 
+    def test_stand_in_steps_down(self) -> None:
+        """A write that it took as a serving replica gets no stale mark."""
+        self.simulation.injector.partition(0b0010)
+        self.cluster.advance(6)
+        self.assertTrue(self.node(3).standing.serves)
+        self.cluster.disks[self.names[3]].delay_s = 0.8, 0.8
+        sent = self.send(3, PUT, Write("k", b"1"))
+        self.cluster.advance(0.01)
+        self.simulation.injector.heal()
+        answer = self.cluster.wait(sent)
+        self.assertFalse(self.node(3).standing.serves)
+        self.assertEqual((answer.status, header(answer, "KVS-Stale")), (201, None))
+
     def test_during_a_rolling_restart(self) -> None:
         """Exactly one write succeeds while one replica after the other restarts."""
         number = 0

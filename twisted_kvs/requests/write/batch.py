@@ -69,6 +69,8 @@ class OpenBatch:
     edited: Collection[str] = ()
     """The keys whose new CRDT values were derived from this node's state, and so must
     not replace writes that it lacks (R33)."""
+    was_fresh = False
+    """Whether this node's answers needed no stale mark when the batch began."""
 
     def __init__(
         self, payload: Payload, unread: VersionVector = EMPTY, *, wall_us: int
@@ -172,7 +174,8 @@ class BatchWriter:
         self, copies: int, batch: OpenBatch, done: list[Executed], last: Minted
     ) -> None:
         payload = with_rest(last.payload, batch.unread)
-        fresh = self.standing.is_fresh and not batch.unread
+        fresh = self.standing.is_write_fresh(was_fresh=batch.was_fresh)
+        fresh = fresh and not batch.unread
         is_large = batch.size > LARGE_BYTES
         for accepted, executed in zip(batch.accepted, done, strict=True):
             changed = Changed(
@@ -192,7 +195,7 @@ class BatchWriter:
         self, accepted: Accepted, changed: Changed, last: Minted
     ) -> None:
         copies = await self.pending_acks.copies(accepted.request, last.version.dot)
-        fresh = changed.fresh and self.standing.is_fresh
+        fresh = changed.fresh and self.standing.is_write_fresh(was_fresh=True)
         accepted.result.callback(replace(changed, copies=copies, fresh=fresh))
 
 

@@ -296,7 +296,11 @@ class WriteExecutor:
     def _begin(self, request: KeyRequest) -> OpenBatch:
         if prevented := self._replica_set.committer.prevented:
             raise StorageFull(f"{prevented.means} and no other replica can be reached")
-        return OpenBatch(*self._split(request.payload), wall_us=self._runtime.wall_us())
+        batch = OpenBatch(
+            *self._split(request.payload), wall_us=self._runtime.wall_us()
+        )
+        batch.was_fresh = self._standing.is_fresh
+        return batch
 
     def _accept(self, batch: OpenBatch, accepted: Accepted) -> bool:
         """Add a write request to a batch; return False if it has nothing to write."""
