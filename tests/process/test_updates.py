@@ -194,7 +194,8 @@ class UpdateTests(ReleasedCase):
         self.assertIn("has format 7, this version reads", second.tail())
         kept = second.data.rename(second.data.with_name("kept"))
         self.start_released(second)
-        refusal = f"{second.name} speaks protocol version {PROTOCOL_MIN}, but"
+        # Without data it begins with its oldest version.
+        refusal = f"{second.name} uses protocol version {PROTOCOL_MIN - 1}"
         wait_until("the old program is refused", lambda: refusal in first.log_text)
         wait_until(
             "it does not count as alive",
