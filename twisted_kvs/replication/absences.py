@@ -88,7 +88,7 @@ class AbsenceCompaction:
 
     def beat(self, passed_us: int) -> None:
         """
-        Note who has left, and when; call it in every round of gossip.
+        Record since when each dead member is absent; call it in every round of gossip.
 
         :param passed_us: a time that the clocks of all live members have passed.
         """
