@@ -108,6 +108,8 @@ class Keyspace:
         self._drafts: dict[str, Draft] = {}
         """A read uses the draft of a key rather than its buffered write."""
         self._rows: RowBuffer | None = None
+        self._missed: dict[str, Edit] = {}
+        """The deletes that have found no value; they do not count as writes."""
 
     def finish(self, value_bytes_max: int) -> dict[str, Edit]:
         """
@@ -134,7 +136,7 @@ class Keyspace:
         if self._rows is not None:
             self._edits.update(self._rows.finish())
         self.access.check_room(self._edits, self._earlier)
-        return self._edits
+        return self._missed | self._edits if self._missed else self._edits
 
     # Any kind of value.
 
@@ -211,15 +213,18 @@ class Keyspace:
 
     def delete(self, key: str) -> bool:
         """Delete a key; return whether it had a value."""
-        self._write(key)
+        self.access.check_key(key, "write")
         self._load(key)
         self.pops.check_removal(key)
         if (draft := self._drafts.get(key)) and draft.state.items:
             draft.replace(None, 0)
             return True
         had = draft is None and self._held(key) is not None
-        if had or self._edit(key) is None:
-            self._edits[key] = Edit(None, changes=had)
+        if had:
+            self._write(key)
+            self._edits[key] = Edit(None)
+        elif self._edit(key) is None:
+            self._missed[key] = Edit(None, changes=False)
         return had
 
     def mark(self, key: str) -> str:
@@ -412,7 +417,7 @@ class Keyspace:
         return bool(draft.state.items if draft else self._held(key))
 
     def _edit(self, key: str) -> Edit | None:
-        return self._edits.get(key) or self._earlier.get(key)
+        return self._edits.get(key) or self._missed.get(key) or self._earlier.get(key)
 
     def _kept_ts(self, key: str) -> int | None:
         """Return the timestamp that a TTL change keeps; None if the value is new."""

@@ -25,8 +25,11 @@ BYTE_US = 10_000 / (4 * 2**20)
 CALL_US, KEY_US = 20, 100
 """The overhead of one command, and that of loading and writing one key."""
 
-COMMAND_US_MAX, STEP_US_MAX = 40_000, 500_000
-"""Limits for the work on items and elements, of one command and of a step."""
+COMMAND_US_MAX = 40_000
+"""A divisible command with more work on items and elements runs in parts."""
+STEP_US_MAX = 1_500_000
+"""Limit for the work of a step on items and elements.  Warned peers wait twice as
+long."""
 REQUEST_US = 10_000
 """When the steps of a request have done this much work beyond their overhead, the
 others are left to the next request."""
@@ -41,9 +44,8 @@ REPLACED_BYTES_MAX = 8 * 2**20
 this many bytes of a sorted set takes about 0.1 s."""
 
 _TOO_MANY_ITEMS = (
-    "the limit for the fields and members that one command goes through is "
-    f"{COMMAND_US_MAX / ITEM_US:.0f}, and {STEP_US_MAX / ITEM_US:.0f} for a "
-    "transaction or script; ask for less at once"
+    "this goes through too many fields or members at once; 100,000 are safe for a "
+    "command, transaction or script"
 )
 _TOO_MANY_BYTES = (
     f"the limit for what one command or transaction reads is {BYTES_MAX} bytes; ask "
@@ -81,11 +83,15 @@ class Meter(Struct, gc=False):
     copied_bytes: int = 0
 
     def charge(self, us: float, refusal: str = _TOO_MANY_ITEMS) -> None:
-        """Charge work on items or elements, which ``COMMAND_US_MAX`` limits."""
+        """Charge work on items or elements, which ``STEP_US_MAX`` limits."""
         self.us += us
         self.command_us = spent = self.command_us + us
-        if spent > COMMAND_US_MAX or spent + self.earlier_us > STEP_US_MAX:
-            raise RunInParts if self.divisible else TooLarge(refusal)
+        if self.divisible and spent > COMMAND_US_MAX:
+            raise RunInParts
+        if spent + self.earlier_us > STEP_US_MAX:
+            raise TooLarge(refusal)
+        if self.us > LONG_US:
+            self._announce()
 
     def charge_done(self, us: float) -> None:
         """Charge work that is done already, and is no reason to refuse the step."""
