@@ -5,16 +5,19 @@ from __future__ import annotations
 import enum
 import math
 import operator
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from typing import TypeAlias, cast
 
 from twisted_kvs.core.crdt.contents import Content, Items
-from twisted_kvs.core.crdt.ranking import Ranking
+from twisted_kvs.core.crdt.numbers import doubles
+from twisted_kvs.core.crdt.ranking import by_score
 
 from .args import NO_INTEGER, SYNTAX, Args, integer
-from .floats import doubles, score
+from .floats import score
 from .items import listed
 from .keyspace import Keyspace
 from .meter import ITEM_US
+from .pages import PagedItems
 from .replies import RedisError, Reply, Shape, Shaped
 from .sets import SET, members
 from .zsets import ZSET, spelled
@@ -26,6 +29,9 @@ _AGGREGATES: dict[bytes, Callable[[float, float], float]] = {
     b"MAX": lambda old, new: new if new > old else old,
 }
 _NEGATIVE_LIMIT = "ERR LIMIT can't be negative"
+_LOOKUP_SHARE = 10
+"""To look up one name in pages costs as much as to read this many."""
+_Source: TypeAlias = Mapping[bytes, bytes]
 
 
 class Combination(enum.Enum):
@@ -36,20 +42,36 @@ class Combination(enum.Enum):
     DIFF = enum.auto()
 
 
-def _combine(
-    args: Args, how: Combination, sources: Sequence[Mapping[bytes, object]]
-) -> list[bytes]:
-    args.meter.charge(sum(map(len, sources)) // 8)
+def _whole(source: _Source) -> Items:
+    return source.read_all() if isinstance(source, PagedItems) else cast(Items, source)
+
+
+def _among(args: Args, source: _Source, names: Collection[bytes]) -> Items:
+    """Return at least those items of a source that have one of some names."""
+    if not isinstance(source, PagedItems) or _LOOKUP_SHARE * len(names) > len(source):
+        return _whole(source)
+    args.meter.charge(ITEM_US * len(names))
+    return {name: source[name] for name in names if name in source}
+
+
+def _combine(args: Args, how: Combination, sources: Sequence[_Source]) -> list[bytes]:
     if how is Combination.UNION:
-        return list({name: None for source in sources for name in source})
-    names, wanted = list(sources[0]), how is Combination.INTER
-    for source in sources[1:]:
-        args.meter.charge(len(names) // 32)
-        names = [name for name in names if (name in source) is wanted]
+        united: Items = {}
+        for items in map(_whole, sources):
+            args.meter.charge(len(items) // 8)
+            united.update(items)
+        return list(united)
+    wanted = how is Combination.INTER
+    first, *others = sorted(sources, key=len) if wanted else sources
+    names = list(_whole(first))
+    for source in others:
+        items = _among(args, source, names)
+        args.meter.charge(len(names) // 8)
+        names = [name for name in names if (name in items) is wanted]
     return names
 
 
-def _sets(keyspace: Keyspace, keys: list[str]) -> list[Items]:
+def _sets(keyspace: Keyspace, keys: list[str]) -> list[_Source]:
     return [keyspace.items(key, SET) for key in keys]
 
 
@@ -87,7 +109,7 @@ def sintercard(keyspace: Keyspace, args: Args) -> Reply:
     return int(min(len(_combine(args, Combination.INTER, sources)), limit))
 
 
-def _sources(keyspace: Keyspace, args: Args) -> list[Items]:
+def _sources(keyspace: Keyspace, args: Args) -> list[_Source]:
     """Return the inputs of ZUNION, ZINTER or ZDIFF; a set's scores are empty."""
     few = f"ERR at least 1 input key is needed for '{args.name}' command"
     return [
@@ -124,16 +146,19 @@ def _scored(
             raise RedisError(SYNTAX)
     if not weighs:
         names = _combine(args, how, sources)
-        args.meter.charge(len(sources[0]) // 4)
+        args.meter.charge(len(names) // 4)
         left = {name: sources[0][name] for name in names}
         return dict(_weighed(left, 1.0, nan=0.0)), scored
     # The smallest first, as Redis does: the order changes the last digits of a sum.
     weighted = sorted(zip(sources, weights, strict=True), key=lambda one: len(one[0]))
-    args.meter.charge(sum(map(len, sources)) * 2 // 3)
     first, weight = weighted[0]
-    scores = dict(_weighed(first, weight, nan=0.0))
-    for source, weight in weighted[1:]:
-        if how is Combination.UNION:
+    args.meter.charge(len(first) * 2 // 3)
+    scores = dict(_weighed(_whole(first), weight, nan=0.0))
+    for other, weight in weighted[1:]:
+        unites = how is Combination.UNION
+        source = _whole(other) if unites else _among(args, other, scores)
+        args.meter.charge(len(source) * 2 // 3)
+        if unites:
             for name, new in _weighed(source, weight, nan=0.0):
                 old = scores.get(name)
                 scores[name] = new if old is None else aggregate(old, new)
@@ -174,7 +199,7 @@ def combine_zsets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
     """ZUNION, ZINTER, ZDIFF: return the result of a set operation on sorted sets."""
     scores, scored = _scored(keyspace, args, how, stores=False)
     args.meter.charge(ITEM_US * len(scores) * (1 + scored))
-    names = Ranking(list(scores), list(scores.values())).names
+    names = by_score(scores, scores.values())
     flat = listed(args, names)
     if not scored:
         return flat

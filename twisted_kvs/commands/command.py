@@ -63,11 +63,16 @@ class Trait(Flag):
     """It runs in parts if it has very many keys, or their values are large."""
     MANY_ELEMENTS = auto()
     """It runs in parts if it goes through very many elements of a list."""
+    MANY_ITEMS = auto()
+    """It runs in parts if it names very many items of a large collection."""
+    RESUMES = auto()
+    """It runs in parts, each with a cursor, if it goes through very many items."""
     MANY_MATCHES = auto()
     """It is a script, and runs in parts if it flushes very many keys."""
 
 
 _IN_PARTS = Trait.MANY_KEYS | Trait.MANY_ELEMENTS | Trait.MANY_MATCHES
+_IN_PARTS |= Trait.MANY_ITEMS | Trait.RESUMES
 SORT_OPTIONS = {b"BY": 1, b"GET": 1, b"STORE": 1, b"LIMIT": 2}
 """The options of SORT that have arguments, and how many."""
 

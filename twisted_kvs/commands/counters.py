@@ -3,21 +3,20 @@
 from __future__ import annotations
 
 from twisted_kvs.core.crdt.contents import ONLY, ValueKind
-from twisted_kvs.core.crdt.draft import Draft
 from twisted_kvs.core.values import from_stored
 
 from .args import INTEGERS, NO_INTEGER, Args, integer
 from .floats import NO_FLOAT, fraction, rounded_sum
-from .keyspace import Keyspace
+from .keyspace import ItemsDraft, Keyspace
 from .replies import RedisError, Reply
 
 
-def _text(draft: Draft, name: bytes) -> bytes:
-    content = draft.state.items.get(name, b"0")
-    return from_stored(content) if draft.state.kind.is_string else content
+def _text(draft: ItemsDraft, name: bytes) -> bytes:
+    content = draft.shown.get(name, b"0")
+    return from_stored(content) if draft.kind.is_string else content
 
 
-def _add(draft: Draft, name: bytes, amount: int, error: str) -> int:
+def _add(draft: ItemsDraft, name: bytes, amount: int, error: str) -> int:
     total = integer(_text(draft, name), error) + amount
     if total not in INTEGERS:
         raise RedisError("ERR increment or decrement would overflow")
@@ -36,7 +35,7 @@ def incr(keyspace: Keyspace, args: Args, *, sign: int) -> Reply:
 def hincrby(keyspace: Keyspace, args: Args) -> Reply:
     """HINCRBY: add an integer to a hash field, and return the sum."""
     key, name, amount = args.key(), args.take(), args.integer()
-    draft = keyspace.draft(key, ValueKind.HASH)
+    draft = keyspace.editing(key, ValueKind.HASH)
     return _add(draft, name, amount, "ERR hash value is not an integer")
 
 
@@ -53,14 +52,14 @@ def hincrbyfloat(keyspace: Keyspace, args: Args) -> Reply:
     key, name, amount = args.key(), args.take(), fraction(args.take())
     if amount is None:
         raise RedisError("ERR value is NaN or Infinity")
-    draft = keyspace.draft(key, ValueKind.HASH)
+    draft = keyspace.editing(key, ValueKind.HASH)
     before = fraction(_text(draft, name), "ERR hash value is not a float")
     draft.count(name, rounded_sum(before, amount))
     return _sum_shown(args, draft, name)
 
 
-def _sum_shown(args: Args, draft: Draft, name: bytes) -> bytes:
-    text = draft.state.items[name]
+def _sum_shown(args: Args, draft: ItemsDraft, name: bytes) -> bytes:
+    text = draft.shown[name]
     # A sum may have thousands of digits.
     args.meter.charge(len(text) // 20)
     return text

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import islice, takewhile
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from msgspec.msgpack import decode
 
@@ -24,12 +24,16 @@ from twisted_kvs.core.crdt.lanes import lanes_of
 from twisted_kvs.core.crdt.positions import INLINE, LAST_ID, at_distance
 from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.pages.paths import from_cursor, to_cursor
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 
-from .args import Args, integer
+from .args import Args, cursor_of, integer
+from .items import PART_LEAVES, listed
 from .keyspace import Keyspace
 from .lists import span
 from .meter import COMMAND_US_MAX, Meter
+from .pages import PagedItems
+from .portions import PORTION_BYTES, PORTION_ITEMS, Portion, is_portion
 from .replies import RedisError, Reply
 from .sequences.copies import copy_in
 from .sequences.tracks import Element
@@ -40,6 +44,7 @@ ELEMENTS_MAX, EXCERPT_BYTES = 1000, 256 * 1024
 """An excerpt ends after this many elements, or with the one that reaches this many
 bytes.  That is within the limit for the work of a command."""
 _HEADS = ValueKind.LIST.head, STREAM.head
+_KINDS = {kind.name.encode(): kind for kind in ValueKind if not kind.is_string}
 _BEFORE, _AFTER = b"<", b">"
 """The names of the items that count the elements before and after an excerpt."""
 
@@ -108,6 +113,11 @@ def is_sequence(value: bytes | None) -> bool:
     return value is not None and value.startswith(_HEADS)
 
 
+def needs_rows(value: bytes | None) -> bool:
+    """Return whether a client's value must be written by ``write_excerpts``."""
+    return is_sequence(value) or is_portion(value)
+
+
 def _limited(elements: Iterable[Element], meter: Meter) -> list[Element]:
     taken, size = [], 0
     for one in islice(elements, ELEMENTS_MAX):
@@ -130,7 +140,7 @@ def write_excerpts(
     store_view: StoreView, values: Iterable[tuple[str, bytes | None, int]]
 ) -> dict[str, Edit]:
     """
-    Return the values and rows that store the excerpts among the values of a batch.
+    Return the values and rows that store the excerpts and portions of a batch.
 
     :param values: each with its key and expiry time.
     :raises BadRequest: if another client's write keeps one from being appended.
@@ -138,7 +148,7 @@ def write_excerpts(
     """
     edits: dict[str, Edit] = {}
     for key, value, expires in values:
-        if value and is_sequence(value):
+        if value and needs_rows(value):
             # Each has its own meter; the batch has a limit for all elements.
             keyspace = Keyspace(store_view, {}, None)
             keyspace.access.check_first_run()
@@ -150,6 +160,9 @@ def write_excerpts(
 
 
 def _write(keyspace: Keyspace, key: str, value: bytes, expires: int) -> None:
+    if is_portion(value):
+        _add_portion(keyspace, key, Portion.of(value), expires)
+        return
     content = content_of(value)
     if _BEFORE not in content.items:
         keyspace.replace(key, content, expires)
@@ -167,20 +180,41 @@ def _write(keyspace: Keyspace, key: str, value: bytes, expires: int) -> None:
     )
 
 
+def _add_portion(keyspace: Keyspace, key: str, portion: Portion, expires: int) -> None:
+    if keyspace.kind(key) not in (None, portion.kind):
+        raise BadRequest(f"{in_words(key)} has got another type since its first part")
+    keyspace.fill(key, portion.kind, portion.items, VALUE_BYTES_MAX)
+    keyspace.draft(key, portion.kind).expire(expires)
+
+
+def _next_portion(keyspace: Keyspace, args: Args, key: str, cursor: bytes) -> Reply:
+    kind, rest = cast(ValueKind, keyspace.kind(key)), ""
+    if isinstance(items := keyspace.items(key, kind), PagedItems):
+        first = from_cursor(cursor_of(cursor))
+        items, rest = items.scan(first, PORTION_ITEMS, PORTION_BYTES, PART_LEAVES)
+    names, following = list(items), b"%d" % to_cursor(rest)
+    if kind is ValueKind.SET:
+        return [following, listed(args, names)]
+    contents = listed(args, items.values())
+    return [following, [[*pair] for pair in zip(names, contents, strict=True)]]
+
+
 def elements(keyspace: Keyspace, args: Args) -> Reply:
     """
-    KVS.ELEMENTS: return a cursor and the next excerpt of a list or stream.
+    KVS.ELEMENTS: return a cursor and the next excerpt of a list or stream, or the next
+    portion of a collection: members, or pairs of a name and its content as stored.
 
-    The cursor has two positions: where to go on, and the end at the first call.  So
-    pops do not shift the walk, and pushes do not prolong it.  The first cursor is 0, or
-    two indexes as ``first:last``.
+    For a list or stream, the cursor has two positions: where to go on, and the end at
+    the first call.  So pops do not shift the walk, and pushes do not prolong it.  The
+    first cursor is 0, or two indexes as ``first:last``.
     """
-    key, kinds = args.key(), {b"LIST": ValueKind.LIST, b"STREAM": STREAM}
-    kind, cursor = kinds.get(args.take().upper()), args.take()
+    key, kind, cursor = args.key(), _KINDS.get(args.take().upper()), args.take()
     if kind is None:
-        raise RedisError("ERR the type must be list or stream")
+        raise RedisError("ERR the type must be hash, set, zset, list or stream")
     if keyspace.kind(key) is not kind:
         return [b"0", []]
+    if kind.is_collection:
+        return _next_portion(keyspace, args, key, cursor)
     sequence = keyspace.sequence(key, kind)
     if cursor == b"0" or b":" in cursor:
         low, _, high = cursor.partition(b":")

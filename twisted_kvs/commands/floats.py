@@ -4,13 +4,19 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Collection
 from contextlib import suppress
 from decimal import Decimal
 
 import msgspec
 
-from twisted_kvs.core.crdt.numbers import EXACT, Number, parse, plus, spell_score
+from twisted_kvs.core.crdt.numbers import (
+    EXACT,
+    Number,
+    floats_from_json,
+    parse,
+    plus,
+    spell_score,
+)
 
 from .replies import RedisError
 
@@ -21,16 +27,6 @@ _PLACES = Decimal("1e-17")
 _USUAL = re.compile(rb"[-0-9.,]*").fullmatch
 _USUAL_BYTES_MAX = 100
 """The longest score for the fast parser.  Without an exponent, it fits a double."""
-# Ten times as fast as ``float`` for a score with all of its digits.
-_from_json = msgspec.json.Decoder(list[float]).decode
-
-
-def doubles(texts: Collection[bytes]) -> list[float]:
-    """Convert sorted-set scores from their stored text to floats."""
-    try:
-        return _from_json(b"[%b]" % b",".join(texts))
-    except msgspec.DecodeError:  # JSON has no infinity.
-        return list(map(float, texts))
 
 
 def texts_of(numbers: list[float]) -> list[bytes]:
@@ -49,7 +45,7 @@ def scores(words: list[bytes]) -> list[float]:
     joined = b",".join(words)
     if _USUAL(joined) and max(map(len, words)) <= _USUAL_BYTES_MAX:
         with suppress(msgspec.DecodeError):
-            if len(found := _from_json(b"[%b]" % joined)) == len(words):
+            if len(found := floats_from_json(b"[%b]" % joined)) == len(words):
                 return found
     return list(map(score, words))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted_kvs.core.crdt.contents import ValueKind
 
 from .args import Args, wrong_count
-from .items import listed
+from .items import listed, read_on
 from .keyspace import Keyspace
 from .meter import ITEM_US
 from .replies import OK, Reply
@@ -18,10 +18,8 @@ def hset(keyspace: Keyspace, args: Args) -> Reply:
     key, words = args.key(), args.rest()
     if len(words) % 2:
         raise wrong_count(args.name)
-    draft = keyspace.draft(key, HASH)
-    before = len(draft.state.items)
-    keyspace.fill(draft, dict(zip(words[::2], words[1::2], strict=True)))
-    return len(draft.state.items) - before
+    fields = dict(zip(words[::2], words[1::2], strict=True))
+    return keyspace.fill(key, HASH, fields, args.value_bytes_max)
 
 
 def hmset(keyspace: Keyspace, args: Args) -> Reply:
@@ -32,11 +30,10 @@ def hmset(keyspace: Keyspace, args: Args) -> Reply:
 
 def hsetnx(keyspace: Keyspace, args: Args) -> Reply:
     """HSETNX: write a hash field unless it exists."""
-    draft, name = keyspace.draft(args.key(), HASH), args.take()
-    if name in draft.state.items:
+    key, name = args.key(), args.take()
+    if name in keyspace.items(key, HASH):
         return 0
-    draft.put({name: args.take()})
-    return 1
+    return keyspace.fill(key, HASH, {name: args.take()}, args.value_bytes_max)
 
 
 def hget(keyspace: Keyspace, args: Args) -> Reply:
@@ -62,16 +59,16 @@ def hstrlen(keyspace: Keyspace, args: Args) -> Reply:
 
 def hgetall(keyspace: Keyspace, args: Args) -> Reply:
     """HGETALL: return all fields of a hash with their values."""
-    items = keyspace.items(args.key(), HASH)
+    items = read_on(keyspace, args.key(), HASH)
     listed(args, items)
     return dict(zip(items, listed(args, items.values()), strict=True))
 
 
 def hkeys(keyspace: Keyspace, args: Args) -> Reply:
     """HKEYS: return the names of all fields of a hash."""
-    return listed(args, keyspace.items(args.key(), HASH))
+    return listed(args, read_on(keyspace, args.key(), HASH))
 
 
 def hvals(keyspace: Keyspace, args: Args) -> Reply:
     """HVALS: return the values of all fields of a hash."""
-    return listed(args, keyspace.items(args.key(), HASH).values())
+    return listed(args, read_on(keyspace, args.key(), HASH).values())

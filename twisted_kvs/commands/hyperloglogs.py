@@ -34,7 +34,7 @@ def _union(keyspace: Keyspace, keys: list[str]) -> bytes:
 
 def _store(keyspace: Keyspace, key: str, registers: bytes) -> None:
     draft = keyspace.draft(key, ValueKind.STRING)
-    keyspace.fill(draft, {ONLY: hyperloglog.to_value(registers)})
+    draft.put({ONLY: hyperloglog.to_value(registers)})
 
 
 def pfadd(keyspace: Keyspace, args: Args) -> Reply:

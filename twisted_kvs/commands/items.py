@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from itertools import filterfalse
 from typing import cast
 
 from twisted_kvs.core.crdt.contents import Items, ValueKind
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
+from twisted_kvs.core.crdt.numbers import doubles
+from twisted_kvs.core.pages.paths import from_cursor, to_cursor
 
 from .args import INTEGERS, SYNTAX, Args, cursor_of, scan_count
-from .floats import doubles
 from .globs import PATTERN_BYTES_MAX, matcher
 from .keyspace import Keyspace
 from .meter import ITEM_US
+from .pages import PagedItems
 from .replies import RedisError, Reply, Shape, Shaped, score_text
 
 _OUT_OF_RANGE = "ERR value is out of range"
@@ -22,6 +24,10 @@ _COMPARED_PER_US = 400
 with each byte of a name."""
 _COMPILED_US = 10
 """The cost of compiling one byte of a pattern."""
+_DRAWN_SHARE = 30
+"""To draw one name from pages costs as much as to read this many."""
+PART_ITEMS, PART_BYTES, PART_LEAVES = 5000, 2**20, 500
+"""A scan, or a part of a command, ends with the page that reaches one of these."""
 
 
 def listed(args: Args, texts: Collection[bytes]) -> list[Reply]:
@@ -32,7 +38,7 @@ def listed(args: Args, texts: Collection[bytes]) -> list[Reply]:
 
 
 def with_contents(
-    args: Args, items: Items, names: list[bytes], kind: ValueKind
+    args: Args, items: Mapping[bytes, bytes], names: list[bytes], kind: ValueKind
 ) -> Shaped:
     """Return a reply that pairs hash fields with values, or members with scores."""
     flat = listed(args, names) * 2
@@ -44,6 +50,18 @@ def with_contents(
     else:
         flat[1::2] = listed(args, contents)
     return Shaped(Shape.PAIRS, flat)
+
+
+def read_on(keyspace: Keyspace, key: str, kind: ValueKind) -> Items:
+    """Return all items of a collection; for a command in parts, the next ones."""
+    items, first = keyspace.items(key, kind), keyspace.cursor
+    if first is None or not isinstance(items, PagedItems):
+        # A value that is whole again has replaced that of the earlier parts.
+        keyspace.cursor = None
+        return {} if first else keyspace.all_items(key, kind)
+    found, rest = items.scan(first.decode(), PART_ITEMS, PART_BYTES, PART_LEAVES)
+    keyspace.cursor = rest.encode()
+    return found
 
 
 def size(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
@@ -59,25 +77,30 @@ def contains(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
 
 def remove(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
     """HDEL, SREM, ZREM: remove fields or members, and return how many existed."""
-    draft = keyspace.draft(args.key(), kind)
+    items = keyspace.editing(key := args.key(), kind).shown
     args.meter.charge(ITEM_US * len(args))
-    names = [name for name in dict.fromkeys(args.rest()) if name in draft.state.items]
-    draft.remove(names)
+    names = [name for name in dict.fromkeys(args.rest()) if name in items]
+    keyspace.remove(key, kind, names)
     return len(names)
 
 
 def scan(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
     """
-    HSCAN, SSCAN, ZSCAN: return all matches in one page, with the cursor 0.
+    HSCAN, SSCAN, ZSCAN: return a cursor, and the matches in the next pages.
 
-    Redis does the same for a small value.
+    The cursor is a place among the hashes of the names, so no change makes a scan miss
+    or repeat a name that stays.  A whole value comes at once, as in Redis.
     """
-    key, _ = args.key(), cursor_of(args.take())
+    key, cursor = args.key(), cursor_of(args.take())
     items = keyspace.items(key, kind)
     if not items:
         return [b"0", []]
     options = args.options({b"MATCH": 1}, {b"COUNT": 1}, checks={b"COUNT": scan_count})
-    names = list(items)
+    rest = ""
+    if isinstance(items, PagedItems):
+        count = min(scan_count(*options.get(b"COUNT", [b"10"])), PART_ITEMS)
+        items, rest = items.scan(from_cursor(cursor), count, PART_BYTES, PART_LEAVES)
+    names, following = list(items), b"%d" % to_cursor(rest)
     if b"MATCH" in options:
         (pattern,) = options[b"MATCH"]
         args.meter.charge(_COMPILED_US * min(len(pattern), PATTERN_BYTES_MAX))
@@ -86,17 +109,32 @@ def scan(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
         args.meter.charge(len(names) // 4)
         names = list(filter(matches, names))
     if kind is ValueKind.SET:
-        return [b"0", listed(args, names)]
+        return [following, listed(args, names)]
     flat = with_contents(args, items, names, kind).items
     if kind is ValueKind.ZSET:
         flat[1::2] = map(score_text, cast("list[float]", flat[1::2]))
-    return [b"0", flat]
+    return [following, flat]
 
 
 def sample(
-    keyspace: Keyspace, args: Args, names: list[bytes], count: int
+    keyspace: Keyspace, args: Args, items: Mapping[bytes, bytes], count: int
 ) -> list[bytes]:
-    """Return ``count`` different random names, or all if there are fewer."""
+    """
+    Return ``count`` different random names, or all if there are fewer.  A negative
+    count allows repetitions.
+    """
+    if isinstance(items, PagedItems) and _DRAWN_SHARE * abs(count) < len(items):
+        if count < 0:
+            return [items.draw() for _ in range(-count)]
+        different: dict[bytes, None] = {}
+        while len(different) < count:
+            different[items.draw()] = None
+        return list(different)
+    names = list(items.read_all() if isinstance(items, PagedItems) else items)
+    args.meter.charge(len(names) // 32)
+    if count < 0:
+        args.meter.charge(-count // 4)
+        return keyspace.rng.choices(names, k=-count) if names else []
     drawn = max(min(count, len(names) - count), 0)
     args.meter.charge(2 * ITEM_US * drawn)
     chosen = keyspace.rng.sample(names, drawn)
@@ -113,9 +151,8 @@ def pick(keyspace: Keyspace, args: Args, *, kind: ValueKind, option: bytes) -> R
     """
     key = args.key()
     if not args:
-        names = list(keyspace.items(key, kind))
-        args.meter.charge(len(names) // 32)
-        return listed(args, [keyspace.rng.choice(names)])[0] if names else None
+        names = sample(keyspace, args, keyspace.items(key, kind), -1)
+        return listed(args, names)[0] if names else None
     if not option and len(args) > 1:
         raise RedisError(SYNTAX)
     count, rest = args.integer(), [word.upper() for word in args.rest()]
@@ -129,11 +166,5 @@ def pick(keyspace: Keyspace, args: Args, *, kind: ValueKind, option: bytes) -> R
     if count < -ITEMS_MAX:
         raise RedisError(f"{_OUT_OF_RANGE}; the least count is {-ITEMS_MAX}")
     items = keyspace.items(key, kind)
-    names = list(items)
-    args.meter.charge(len(names) // 32)
-    if names and count < 0:
-        args.meter.charge(-count // 4)
-        names = keyspace.rng.choices(names, k=-count)
-    elif names:
-        names = sample(keyspace, args, names, count)
+    names = sample(keyspace, args, items, count)
     return with_contents(args, items, names, kind) if rest else listed(args, names)

@@ -8,6 +8,7 @@ working copy of a CRDT that the step changes.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import TypeAlias, cast
 
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.crdt.contents import (
@@ -16,20 +17,23 @@ from twisted_kvs.core.crdt.contents import (
     Items,
     ValueKind,
     content_of,
+    is_paged,
     kind_of,
     pack_content,
 )
-from twisted_kvs.core.crdt.decoded import Decoded
-from twisted_kvs.core.crdt.draft import Draft
+from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX, Draft
+from twisted_kvs.core.crdt.heads import to_head
 from twisted_kvs.core.crdt.ranking import Ranking
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.databases import is_marked
 from twisted_kvs.core.errors import (
     BadRequest,
     NotServing,
+    TooLarge,
     ValueDamaged,
 )
 from twisted_kvs.core.messages.requests import STEP_WRITES_MAX, Wait
+from twisted_kvs.core.pages.paths import is_full
 from twisted_kvs.core.replica.pending import KeyFilter
 from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import (
@@ -38,15 +42,14 @@ from twisted_kvs.core.versions import (
     etag,
     siblings_etag,
     visible,
-    winner,
 )
 
 from .access import Access
 from .args import Args
 from .command import Command
-from .floats import doubles
 from .key_uses import KeyUses
 from .meter import ITEM_US, Meter
+from .pages import PagedDraft, PagedItems
 from .receipts import Pops
 from .replies import RedisError, Reply
 from .script_limits import Scripts
@@ -60,11 +63,10 @@ _ABSENT = "-"
 """The prefix of the WATCH fingerprint of a key that has no value."""
 _DECODED_PER_US, _ENCODED_PER_US = 8, 32
 """The items of a CRDT that are decoded, or encoded, in a microsecond."""
-_COUNTED_US = 6
-"""The further cost of overwriting an item with a history of increments or removals."""
 _LIST_US, _SCRIPTED_LIST_US = 100, 500
 """The overhead of a change of a list.  That in a script includes the script's other
 calls for the same queued job."""
+ItemsDraft: TypeAlias = Draft | PagedDraft
 
 
 class Keyspace:
@@ -107,7 +109,13 @@ class Keyspace:
         self._edits: dict[str, Edit] = {}
         self._drafts: dict[str, Draft] = {}
         """A read uses the draft of a key rather than its buffered write."""
+        self._decoded: dict[str, Items] = {}
+        self._paged: dict[str, PagedItems] = {}
+        """A ``PagedDraft`` for a key with a draft."""
         self._rows: RowBuffer | None = None
+        self.cursor: bytes | None = None
+        """For a command that runs in parts: where this part begins, empty for the
+        first.  The command leaves there where the next one does, or None."""
         self._missed: dict[str, Edit] = {}
         """The deletes that have found no value; they do not count as writes."""
 
@@ -119,19 +127,16 @@ class Keyspace:
         :raises CapReached: if the step adds data at the cap.
         """
         for key, draft in self._drafts.items():
-            if draft.changed:
-                draft.check(value_bytes_max)
-                value = draft.close()
-                held = Held(value, draft.state.expires)
-                ts = self._kept_ts(key) if draft.only_renewed else None
-                self._edits[key] = Edit(held, renewed_ts=ts, merged=True)
-            elif draft.state.items:
-                # Opening may have dropped history, so the stored bytes may differ.
-                value = draft.state.pack()
-            else:
+            if not draft.changed:
                 continue
-            decoded = Decoded(value, draft.state, draft.ranking)
-            self._store_view.decoded.keep(key, decoded)
+            if pages := self._pages(key):
+                assert isinstance(pages, PagedDraft)
+                self._edits.update(pages.finish())
+            elif not (draft.state.kind.is_collection and self._store_view.may_page):
+                draft.check(value_bytes_max)
+            held = Held(draft.close(), draft.state.expires)
+            ts = self._kept_ts(key) if draft.only_renewed else None
+            self._edits[key] = Edit(held, renewed_ts=ts, merged=True)
             self.meter.charge_done(len(draft.state.items) // _ENCODED_PER_US)
         if self._rows is not None:
             self._edits.update(self._rows.finish())
@@ -148,7 +153,7 @@ class Keyspace:
         """Return when a key expires, in microseconds; 0: never; None: no value."""
         self._read(key)
         if draft := self._drafts.get(key):
-            return draft.state.expires if draft.state.items else None
+            return draft.state.expires if self._exists(key) else None
         held = self._held(key)
         return None if held is None else held.expires
 
@@ -156,7 +161,7 @@ class Keyspace:
         """Return the type of a key's value; None if it has none."""
         self._read(key)
         if draft := self._drafts.get(key):
-            return draft.state.kind if draft.state.items else None
+            return draft.state.kind if self._exists(key) else None
         held = self._intact(key)
         return None if held is None else kind_of(held.value)
 
@@ -167,11 +172,13 @@ class Keyspace:
             self.pops.peeked.add(key)
             content = Content(kind, copy_out(self.sequence(key, kind)))
             return Held(pack_content(content), self.expiry(key) or 0)
-        if draft is None:
-            return self._intact(key)
+        if kind is not None and (pages := self._pages(key)):
+            value = pack_content(Content(kind, pages.read_all()))
+            return Held(value, self.expiry(key) or 0)
+        if draft is None or kind is None:
+            return kind and self._intact(key)
         self.meter.charge(len(draft.state.items) // _DECODED_PER_US)
-        held = Held(pack_content(draft.state), draft.state.expires)
-        return held if draft.state.items else None
+        return Held(pack_content(draft.state), draft.state.expires)
 
     def put(self, key: str, value: bytes, expires: int = 0) -> None:
         """Replace the value of a key."""
@@ -179,7 +186,7 @@ class Keyspace:
         if self._store_view.editor is not None:
             # This node will create the new version, and must load the ones it replaces.
             self._load(key)
-        if key in self._drafts or merges(value):
+        if key in self._drafts or merges(value) or self._has_pages(key):
             self.replace(key, content_of(value), expires)
         else:
             self._edits[key] = Edit(Held(value, expires))
@@ -187,13 +194,14 @@ class Keyspace:
     def replace(self, key: str, content: Content, expires: int = 0) -> None:
         """Replace the value of a key by a CRDT; empty content deletes the key."""
         if content.items and content.kind.is_sequence:
-            self._open(key).replace(None, 0)
+            self._clear(key)
             copy_in(self.changing(key, content.kind), content)
             self._open(key).expire(expires)
         elif content.items:
-            draft = self._open(key)
-            self._count_writes(draft, content.items)
-            draft.replace(content, expires)
+            self.meter.charge(ITEM_US * len(content.items))
+            if self._has_pages(key):
+                self._clear(key)
+            self._open(key).replace(content, expires)
         else:
             self.delete(key)
 
@@ -216,9 +224,11 @@ class Keyspace:
         self.access.check_key(key, "write")
         self._load(key)
         self.pops.check_removal(key)
-        if (draft := self._drafts.get(key)) and draft.state.items:
-            draft.replace(None, 0)
-            return True
+        draft = self._drafts.get(key)
+        if (draft and draft.state.items) or self._has_pages(key):
+            had = self._exists(key)
+            self._clear(key)
+            return had
         had = draft is None and self._held(key) is not None
         if had:
             self._write(key)
@@ -277,7 +287,7 @@ class Keyspace:
 
     def sequence(self, key: str, kind: ValueKind) -> SequenceView:
         """Open a list or stream to read it; a change of it voids the handle."""
-        return SequenceView(key, self.items(key, kind), self.rows)
+        return SequenceView(key, self.all_items(key, kind), self.rows)
 
     def changing(self, key: str, kind: ValueKind) -> SequenceDraft:
         """Open a list or stream to change it; this voids earlier handles on it."""
@@ -302,36 +312,42 @@ class Keyspace:
         value = self.items(key, ValueKind.STRING).get(ONLY)
         return None if value is None else Held(value, self.expiry(key) or 0)
 
-    def items(self, key: str, kind: ValueKind) -> Items:
-        """Return the items of a key's CRDT, such as hash fields; do not modify them."""
+    def items(self, key: str, kind: ValueKind) -> Mapping[bytes, bytes]:
+        """
+        Return the items of a key's CRDT, such as hash fields, until it is changed.
+
+        To go through all of them, use ``all_items``.
+        """
         found = self.kind(key)
         if found is None:
             return {}
         if found.type != kind.type:
             raise RedisError(WRONG_TYPE)
+        if kind.is_collection and (pages := self._pages_in_use(key)):
+            return pages
         if draft := self._drafts.get(key):
             return draft.state.items
-        return self._decoded(key).content.items
+        held = self._held(key)
+        assert held is not None
+        if key in self._edits:
+            return content_of(held.value).items
+        if key not in self._decoded:
+            self._decoded[key] = content_of(held.value).items
+            self.meter.charge(len(self._decoded[key]) // _DECODED_PER_US)
+        return self._decoded[key]
+
+    def all_items(self, key: str, kind: ValueKind) -> Items:
+        """Return all items of a key's CRDT; do not modify them."""
+        items = self.items(key, kind)
+        return items.read_all() if isinstance(items, PagedItems) else cast(Items, items)
 
     def ranking(self, key: str) -> Ranking:
-        """Return the members of a sorted set in order; do not modify the result."""
+        """Return the members of a sorted set in order, until it is changed."""
         items = self.items(key, ValueKind.ZSET)
-        if not items:
-            return Ranking([], [])
-        owner = self._drafts.get(key) or self._decoded(key)
-        if owner.ranking is None:
-            self.meter.charge(ITEM_US * len(items))
-            owner.ranking = Ranking(list(items), doubles(items.values()))
-        return owner.ranking
-
-    def _decoded(self, key: str) -> Decoded:
-        held, cache = self._held(key), self._store_view.decoded
-        assert held is not None
-        found = cache.find(key, held.value)
-        if found is None:
-            cache.keep(key, found := Decoded(held.value, content_of(held.value)))
-            self.meter.charge(len(found.content.items) // _DECODED_PER_US)
-        return found
+        if isinstance(items, PagedItems):
+            return items.ranking()
+        self.meter.charge(ITEM_US * len(items))
+        return Ranking.of(items, items.values())
 
     def draft(self, key: str, kind: ValueKind) -> Draft:
         """
@@ -343,23 +359,92 @@ class Keyspace:
         was_open = key in self._drafts
         draft = self._open(key)
         state = draft.state
+        if state.history.paging and not self._exists(key):
+            self._settle(key, is_replaced=state.kind is not kind)
         if not state.items:
             state.kind = kind
         elif state.kind.type != kind.type:
             if not was_open:
                 del self._drafts[key]
+                self._paged.pop(key, None)
             raise RedisError(WRONG_TYPE)
         return draft
 
-    def fill(self, draft: Draft, items: Items) -> None:
-        """Write items into a draft, and charge the meter."""
-        draft.put(items, self._count_writes(draft, items))
+    # Hashes, sets and sorted sets.
 
-    def _count_writes(self, draft: Draft, items: Items) -> list[bytes]:
-        """Charge the writing of items; return those with a history to overwrite."""
-        counted = draft.state.with_cells(items)
-        self.meter.charge(ITEM_US * len(items) + _COUNTED_US * len(counted))
-        return counted
+    def editing(self, key: str, kind: ValueKind) -> ItemsDraft:
+        """Open a collection for one change, as ``draft`` does."""
+        draft = self.draft(key, kind)
+        return cast("PagedDraft | None", self._pages_in_use(key)) or draft
+
+    def fill(self, key: str, kind: ValueKind, items: Items, bytes_max: int) -> int:
+        """
+        Write items into a collection, and return how many are new.
+
+        :param bytes_max: limit for each name with its content.
+        """
+        draft, limit = self.editing(key, kind), min(bytes_max, BYTES_MAX)
+        for name, content in items.items():
+            if (size := len(name) + len(content)) > limit:
+                raise TooLarge(
+                    f"a field or member has {size} bytes; the limit is {limit}"
+                )
+        self.meter.charge(ITEM_US * len(items))
+        return draft.put(items)
+
+    def remove(self, key: str, kind: ValueKind, names: list[bytes]) -> None:
+        """Remove items of a collection; ``names`` must be distinct and present."""
+        self.meter.charge(ITEM_US * len(names))
+        self.editing(key, kind).remove(names)
+        if self._drafts[key].state.history.paging and not self._exists(key):
+            self._settle(key)
+
+    def _has_pages(self, key: str) -> bool:
+        if draft := self._drafts.get(key):
+            return draft.state.history.paging is not None
+        held = self._stored(key)
+        return held is not None and is_paged(held.value)
+
+    def _pages(self, key: str) -> PagedItems | None:
+        """Return the pages of a key; a changed value moves there if it is large."""
+        if pages := self._paged.get(key):
+            return pages
+        view, draft = self._store_view, self._drafts.get(key)
+        source, root = (view, self._earlier, self.meter), None
+        if draft is None:
+            if (held := self._stored(key)) and is_paged(held.value):
+                self._paged[key] = PagedItems(key, State.of(held.value), *source)
+            return self._paged.get(key)
+        if not (state := draft.state).history.paging:
+            if draft.only_renewed or not (state.kind.is_collection and state.items):
+                return None
+            if not (view.may_page and is_full(state, view.page_size, 2)):
+                return None
+            if len(state.items) <= 2 * ITEMS_MAX:
+                self.meter.keep_whole()
+            root = to_head(state, draft.new_tag())
+        self._paged[key] = PagedDraft(key, draft, *source, root=root)
+        return self._paged[key]
+
+    def _pages_in_use(self, key: str) -> PagedItems | None:
+        pages = self._pages(key)
+        if pages and pages.paging.count <= ITEMS_MAX:
+            self.meter.keep_whole()
+        return pages
+
+    def _settle(self, key: str, *, is_replaced: bool = False) -> None:
+        """Empty a head without items, unless pages of it may be on their way."""
+        if is_replaced or cast(PagedDraft, self._pages(key)).is_complete():
+            self._clear(key)
+
+    def _clear(self, key: str) -> None:
+        """Empty a CRDT; one in pages keeps the totals of its increments."""
+        draft, removed = self._open(key), None
+        if draft.state.history.paging:
+            removed = cast(PagedDraft, self._pages(key)).gather(self.wall_us)
+            del self._paged[key]
+        draft.replace(None, 0)
+        draft.state.history.removed.update(removed or {})
 
     def _open(self, key: str) -> Draft:
         if draft := self._drafts.get(key):
@@ -368,18 +453,12 @@ class Keyspace:
         editor, edit = self._store_view.editor, self._edit(key)
         if editor is None:
             raise NotServing("a query cannot change a value")
-        cache = self._store_view.decoded
         if edit is not None and edit.merged and edit.held is not None:
-            state, ranking = cache.take(key, edit.held.value)
-            draft = editor.resume(state or State.of(edit.held.value), self.wall_us)
+            draft = editor.resume(State.of(edit.held.value), self.wall_us)
         else:
-            won = winner(siblings := self._siblings(key))
-            state, ranking = cache.take(key, won.value) if won else (None, None)
-            draft = editor.begin(siblings, self.wall_us, state=state)
-        if state is None:
-            self.meter.charge(len(draft.state.items) // _DECODED_PER_US)
-        elif draft.state.items:  # Else the value may have expired just now.
-            draft.ranking = ranking
+            draft = editor.begin(self._siblings(key), self.wall_us)
+        self.meter.charge(len(draft.state.items) // _DECODED_PER_US)
+        self._paged.pop(key, None)
         if edit is not None and not edit.merged:
             draft.redo(edit.held, renewed=edit.renewed_ts is not None)
         self._drafts[key] = draft
@@ -414,7 +493,18 @@ class Keyspace:
 
     def _exists(self, key: str) -> bool:
         draft = self._drafts.get(key)
-        return bool(draft.state.items if draft else self._held(key))
+        if draft is None:
+            return self._held(key) is not None
+        if draft.state.history.paging:
+            return self._has_items(key)
+        return bool(draft.state.items)
+
+    def _has_items(self, key: str) -> bool:
+        pages = self._pages(key)
+        assert pages is not None
+        if pages.paging.may_be_empty and pages.has_items():
+            pages.paging.may_be_empty = False
+        return not pages.paging.may_be_empty
 
     def _edit(self, key: str) -> Edit | None:
         return self._edits.get(key) or self._missed.get(key) or self._earlier.get(key)
@@ -430,6 +520,12 @@ class Keyspace:
         return visible(self._siblings(key), wall_us=self.wall_us)
 
     def _held(self, key: str) -> Held | None:
+        held = self._stored(key)
+        if held and is_paged(held.value) and key not in self._drafts:
+            return held if self._has_items(key) else None
+        return held
+
+    def _stored(self, key: str) -> Held | None:
         if edit := self._edit(key):
             held = edit.held
             return None if held is None or 0 < held.expires <= self.wall_us else held

@@ -7,8 +7,10 @@ from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.values import from_stored
 
 from .args import SYNTAX, Args, integer
+from .items import PART_BYTES, PART_LEAVES
 from .keyspace import Keyspace
 from .meter import ITEM_US
+from .pages import PagedItems
 from .replies import RedisError, Reply, Status
 
 _EMBEDDED_BYTES_MAX, _PACKED_BYTES_MAX, _INTSET_MAX = 44, 64, 512
@@ -71,6 +73,10 @@ def _encoding(keyspace: Keyspace, key: str) -> bytes | None:
             return b"int"
         return b"embstr" if len(text) <= _EMBEDDED_BYTES_MAX else b"raw"
     items = keyspace.items(key, kind)
+    if isinstance(items, PagedItems):
+        items, rest = items.scan("", _INTSET_MAX + 1, PART_BYTES, PART_LEAVES)
+        if rest:
+            return b"skiplist" if kind is ValueKind.ZSET else b"hashtable"
     keyspace.meter.charge(ITEM_US * min(len(items), _INTSET_MAX))
     if kind is ValueKind.SET:
         is_packed = len(items) <= _INTSET_MAX and all(map(_is_integer, items))
@@ -103,6 +109,8 @@ def memory(keyspace: Keyspace, args: Args) -> Reply:
             key = stored_key(args.database, raw)
             if (kind := keyspace.kind(key)) and kind.is_sequence:
                 return len(raw) + keyspace.sequence(key, kind).estimated_bytes()
+            if kind and isinstance(pages := keyspace.items(key, kind), PagedItems):
+                return len(raw) + pages.paging.stored_bytes
             held = keyspace.whole(key)
             return None if held is None else len(raw) + len(held.value)
         case b"HELP", []:

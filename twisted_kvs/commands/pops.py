@@ -204,9 +204,9 @@ def restore(keyspace: Keyspace, args: Args) -> Reply:
             # Pushes cost more than pops, and no limit may keep elements from returning.
             keyspace.meter.renew_limits()
     else:
-        draft = keyspace.draft(key, ZSET)
+        draft = keyspace.editing(key, ZSET)
         members = zip(receipt.contents, receipt.scores, strict=True)
-        draft.put({n: score for n, score in members if n not in draft.state.items})
+        draft.put({n: score for n, score in members if n not in draft.shown})
     if is_new and receipt.expires:
         keyspace.renew(key, receipt.expires)
     return len(receipt.contents)

@@ -3,30 +3,35 @@
 from __future__ import annotations
 
 import enum
-from bisect import bisect_left
 from collections.abc import Callable, Sequence
-from functools import partial
-from itertools import compress
-from operator import and_, ge, gt, le, lt
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
-from twisted_kvs.core.crdt.contents import Content, Items
-from twisted_kvs.core.crdt.ranking import Ranking
+from msgspec.msgpack import decode, encode
+
+from twisted_kvs.core.crdt.contents import Content
+from twisted_kvs.core.crdt.ranking import (
+    SCORE_BYTES,
+    Ranking,
+    above,
+    entry_of,
+    names_in,
+    scores_in,
+)
 from twisted_kvs.core.databases import database_and_name
+from twisted_kvs.core.pages.paths import following
 
 from .args import SYNTAX, Args, integer
-from .floats import double
-from .items import listed, with_contents
+from .floats import double, texts_of
+from .items import PART_ITEMS, PART_LEAVES, listed
 from .keyspace import Keyspace
 from .meter import ITEM_US
+from .pages import PagedItems
 from .replies import RedisError, Reply, Shape, Shaped
 from .zsets import ZSET
 
 _NO_BOUND = "ERR min or max is not a float"
 Chooser: TypeAlias = Callable[[Args, Ranking], Sequence[int]]
 """A function that returns the ranks of the members in a range of a sorted set."""
-Test: TypeAlias = Callable[[Any], bool]
-"""A predicate for one bound of a range: whether a score or a name is inside it."""
 
 
 class By(enum.Enum):
@@ -48,58 +53,95 @@ def _chooser(by: By, low: bytes, high: bytes, *, reverse: bool = False) -> Choos
         ends = integer(low), integer(high)
 
         def by_place(args: Args, ranking: Ranking) -> Sequence[int]:
-            size = len(ranking.names)
+            size = len(ranking)
             first, last = [at + size if at < 0 else at for at in ends]
             return range(size)[::order][max(first, 0) : max(last + 1, 0)]
 
         return by_place
     low, high = (high, low) if reverse else (low, high)
-    bound = _score_bound if by is By.SCORE else _name_bound
-    above, below = bound(low, upper=False), bound(high, upper=True)
+    if by is By.SCORE:
+        start, stop = _score_bound(low, upper=False), _score_bound(high, upper=True)
+        return lambda _, ranks: range(ranks.rank(start), ranks.rank(stop))[::order]
+    least, beyond = _name_bound(low, upper=False), _name_bound(high, upper=True)
 
-    def between(args: Args, ranking: Ranking) -> Sequence[int]:
-        keys: list[Any] = ranking.scores if by is By.SCORE else ranking.names
-        if by is By.NAME and ranking.scores[:1] != ranking.scores[-1:]:
-            # The names are sorted only if all scores are equal.
-            args.meter.charge(len(keys) // 8)
-            inside = map(and_, map(above, keys), map(below, keys))
-            return list(compress(range(len(keys)), inside))[::order]
-        end = bisect_left(keys, True, key=lambda key: not below(key))
-        return range(bisect_left(keys, True, key=above), end)[::order]
+    def by_name(args: Args, ranking: Ranking) -> Sequence[int]:
+        if least is None or not (entries := ranking.entries):
+            return range(0)
+        if (score := entries[0][:SCORE_BYTES]) == entries[-1][:SCORE_BYTES]:
+            end = len(ranking) if beyond is None else ranking.rank(score + beyond)
+            return range(ranking.rank(score + least), end)[::order]
+        # The names are sorted only if all scores are equal.
+        args.meter.charge(len(ranking) // 4)
+        return [
+            rank
+            for rank, name in enumerate(names_in(entries))
+            if least <= name and (beyond is None or name < beyond)
+        ][::order]
 
-    return between
-
-
-def _test(end: bytes, bound: float | bytes, *, upper: bool) -> Test:
-    if end.startswith(b"("):
-        return partial(gt if upper else lt, bound)
-    return partial(ge if upper else le, bound)
-
-
-def _score_bound(end: bytes, *, upper: bool) -> Test:
-    bound = double((end.removeprefix(b"(") or b"0").lstrip(), _NO_BOUND)
-    return _test(end, bound, upper=upper)
+    return by_name
 
 
-def _name_bound(end: bytes, *, upper: bool) -> Test:
+def _score_bound(end: bytes, *, upper: bool) -> bytes:
+    """Return the lowest entry in a range, or with ``upper`` the lowest after it."""
+    score = double((end.removeprefix(b"(") or b"0").lstrip(), _NO_BOUND)
+    return entry_of(b"", score) if end.startswith(b"(") == upper else above(score)
+
+
+def _name_bound(end: bytes, *, upper: bool) -> bytes | None:
+    """Return the same for names; None sorts after all."""
     if end in {b"-", b"+"}:
-        is_open = (end == b"+") == upper
-        return lambda name: is_open
+        return b"" if end == b"-" else None
     if not end.startswith((b"(", b"[")):
         raise RedisError("ERR min or max not valid string range item")
-    return _test(end, end[1:], upper=upper)
+    return end[1:] if end.startswith(b"(") == upper else end[1:] + b"\0"
+
+
+def _entries(args: Args, ranking: Ranking, ranks: Sequence[int]) -> list[bytes]:
+    args.meter.charge(ITEM_US * len(ranks))
+    if isinstance(ranks, range):
+        return ranking.at(ranks)
+    return [ranking.entries[rank] for rank in ranks]
+
+
+def _next_part(
+    keyspace: Keyspace, args: Args, ranking: Ranking, ranks: Sequence[int]
+) -> list[bytes]:
+    """
+    Return the entries of a range; for a command in parts, the next ones.
+
+    The cursor has the last entry so far and that of the range at the first part, so
+    changes meanwhile do not shift the range.
+    """
+    cursor, keyspace.cursor = keyspace.cursor, None
+    if cursor:
+        last, end = decode(cursor)
+        if last < end:
+            ranks = range(ranking.rank(last + b"\0"), ranking.rank(end + b"\0"))
+        else:
+            ranks = range(ranking.rank(end), ranking.rank(last))[::-1]
+    if cursor is None or not isinstance(ranks, range) or len(ranks) <= PART_ITEMS:
+        return _entries(args, ranking, ranks)
+    part = _entries(args, ranking, ranks[:PART_ITEMS])
+    keyspace.cursor = encode((part[-1], ranking.entries[ranks[-1]]))
+    return part
+
+
+def _with_scores(args: Args, entries: list[bytes]) -> Shaped:
+    flat = listed(args, names_in(entries)) * 2
+    flat[::2], flat[1::2] = flat[: len(entries)], scores_in(entries)
+    args.meter.charge(ITEM_US * len(entries))
+    return Shaped(Shape.PAIRS, flat)
 
 
 def _select(
     keyspace: Keyspace, args: Args, by: By | None, reverse: bool | None, *, stores: bool
-) -> tuple[Items, list[bytes], bool]:
+) -> tuple[list[bytes], bool]:
     """
     Parse and run a ZRANGE query.
 
     :param by: the kind of the bounds; None if an option may choose it.
     :param reverse: whether the order is descending; None if REV may choose it.
-    :returns: the sorted set, its members in the range, and whether WITHSCORES was
-        given.
+    :returns: the entries in the range, and whether WITHSCORES was given.
     """
     key, low, high = args.key(), args.take(), args.take()
     scored, skip, count = False, 0, -1
@@ -130,24 +172,24 @@ def _select(
     ranks = choose(args, ranking)
     if by is not By.PLACE:
         ranks = [] if skip < 0 else ranks[skip:][: None if count < 0 else count]
-    return keyspace.items(key, ZSET), [ranking.names[at] for at in ranks], scored
+    return _next_part(keyspace, args, ranking, ranks), scored
 
 
 def zrange(
     keyspace: Keyspace, args: Args, *, by: By | None = None, reverse: bool | None = None
 ) -> Reply:
     """ZRANGE and its older variants: return the members of a sorted set in a range."""
-    items, names, scored = _select(keyspace, args, by, reverse, stores=False)
-    return with_contents(args, items, names, ZSET) if scored else listed(args, names)
+    entries, scored = _select(keyspace, args, by, reverse, stores=False)
+    return _with_scores(args, entries) if scored else listed(args, names_in(entries))
 
 
 def zrangestore(keyspace: Keyspace, args: Args) -> Reply:
     """ZRANGESTORE: store a range of a sorted set under another key."""
     target = args.key()
-    items, names, _ = _select(keyspace, args, None, None, stores=True)
-    kept = {name: items[name] for name in names}
+    entries, _ = _select(keyspace, args, None, None, stores=True)
+    kept = dict(zip(names_in(entries), texts_of(scores_in(entries)), strict=True))
     keyspace.replace(target, Content(ZSET, kept))
-    return len(names)
+    return len(entries)
 
 
 def zcount(keyspace: Keyspace, args: Args, *, by: By) -> Reply:
@@ -159,12 +201,41 @@ def zcount(keyspace: Keyspace, args: Args, *, by: By) -> Reply:
 def zremrange(keyspace: Keyspace, args: Args, *, by: By) -> Reply:
     """ZREMRANGEBYRANK, -BYSCORE, -BYLEX: remove a range of a sorted set."""
     key, choose = args.key(), _chooser(by, args.take(), args.take())
-    draft = keyspace.draft(key, ZSET)
-    ranking = keyspace.ranking(key)
-    names = [ranking.names[at] for at in choose(args, ranking)]
-    args.meter.charge(ITEM_US * len(names))
-    draft.remove(names)
-    return len(names)
+    items, ranking = keyspace.editing(key, ZSET).shown, keyspace.ranking(key)
+    ranks, cursor, keyspace.cursor = choose(args, ranking), keyspace.cursor, None
+    if not cursor and 0 < len(ranks) == len(ranking) > PART_ITEMS:
+        keyspace.delete(key)
+        return len(ranks)
+    if cursor is None or not isinstance(ranks, range):
+        entries = _entries(args, ranking, ranks)
+    elif isinstance(items, PagedItems) and (cursor or ranks):
+        ends = [ranking.entries[ranks[at]] for at in (0, -1)] if not cursor else []
+        place = decode(cursor) if cursor else ("", *ends)
+        entries, keyspace.cursor = _in_next_pages(args, items, *place)
+    else:
+        entries = [] if cursor else _entries(args, ranking, ranks)
+    keyspace.remove(key, ZSET, names_in(entries))
+    return len(entries)
+
+
+def _in_next_pages(
+    args: Args, items: PagedItems, first: str, low: bytes, high: bytes
+) -> tuple[list[bytes], bytes | None]:
+    """
+    Return the entries between two in the leaves from a path on, and the next cursor.
+
+    A removal goes by pages, since going by ranks would rewrite each many times.
+    """
+    found, changed = list[bytes](), 0
+    for seen, (path, entries) in enumerate(items.summary(ranked=True).entries(first)):
+        args.meter.charge(len(entries) // 16)
+        inside = [entry for entry in entries if low <= entry <= high]
+        found += inside
+        changed += bool(inside)
+        is_enough = changed >= PART_LEAVES // 5 or seen >= 5 * PART_LEAVES
+        if is_enough and (rest := following(path)):
+            return found, encode((rest, low, high))
+    return found, None
 
 
 def pop_members(
@@ -173,12 +244,11 @@ def pop_members(
     """
     Remove the lowest (``order`` 1) or highest (-1) members; return them with scores.
     """
-    draft = keyspace.draft(key, ZSET)
-    ranked = keyspace.ranking(key).names
-    names = [ranked[at] for at in range(len(ranked))[::order][:count]]
-    reply = with_contents(args, draft.state.items, names, ZSET)
-    args.meter.charge(len(names) // 4)
-    draft.remove(names)
+    keyspace.editing(key, ZSET)
+    ranking = keyspace.ranking(key)
+    entries = _entries(args, ranking, range(len(ranking))[::order][:count])
+    reply = _with_scores(args, entries)
+    keyspace.remove(key, ZSET, names_in(entries))
     return reply
 
 
@@ -198,10 +268,8 @@ def zmpop(keyspace: Keyspace, args: Args) -> Reply:
     keys, lowest, count = args.multi_pop((b"MIN", b"MAX"))
     for key in keys:
         if keyspace.has(key):
-            size = len(keyspace.draft(key, ZSET).state.items)
-            # Each member gets a list.
-            args.meter.charge(4 * ITEM_US * min(count, size))
             flat = pop_members(keyspace, args, key, count, 1 if lowest else -1).items
+            args.meter.charge(2 * ITEM_US * len(flat))  # Each member gets a list.
             return [
                 database_and_name(key)[1],
                 [flat[at : at + 2] for at in range(0, len(flat), 2)],

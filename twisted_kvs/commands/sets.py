@@ -7,7 +7,7 @@ from collections.abc import Collection
 from twisted_kvs.core.crdt.contents import ValueKind
 
 from .args import SYNTAX, Args
-from .items import listed, sample
+from .items import listed, read_on, sample
 from .keyspace import Keyspace
 from .meter import ITEM_US
 from .replies import RedisError, Reply, Shape, Shaped
@@ -22,15 +22,13 @@ def members(args: Args, names: Collection[bytes]) -> Shaped:
 
 def sadd(keyspace: Keyspace, args: Args) -> Reply:
     """SADD: add members to a set, and return how many are new."""
-    draft = keyspace.draft(args.key(), SET)
-    before = len(draft.state.items)
-    keyspace.fill(draft, dict.fromkeys(args.rest(), b""))
-    return len(draft.state.items) - before
+    key, names = args.key(), dict.fromkeys(args.rest(), b"")
+    return keyspace.fill(key, SET, names, args.value_bytes_max)
 
 
 def smembers(keyspace: Keyspace, args: Args) -> Reply:
     """SMEMBERS: return all members of a set."""
-    return members(args, keyspace.items(args.key(), SET))
+    return members(args, read_on(keyspace, args.key(), SET))
 
 
 def smismember(keyspace: Keyspace, args: Args) -> Reply:
@@ -46,11 +44,9 @@ def spop(keyspace: Keyspace, args: Args) -> Reply:
     if len(args) > 1:
         raise RedisError(SYNTAX)
     count = args.count() if args else None
-    draft = keyspace.draft(key, SET)
-    names = list(draft.state.items)
-    args.meter.charge(len(names) // 32)
-    names = sample(keyspace, args, names, 1 if count is None else count)
-    draft.remove(names)
+    items = keyspace.editing(key, SET).shown
+    names = sample(keyspace, args, items, 1 if count is None else count)
+    keyspace.remove(key, SET, names)
     reply = members(args, names)
     return reply if count is not None else names[0] if names else None
 
@@ -61,10 +57,10 @@ def smove(keyspace: Keyspace, args: Args) -> Reply:
     items = keyspace.items(old, SET)
     if not items:
         return 0
-    target = keyspace.draft(new, SET)
+    keyspace.editing(new, SET)
     if name not in items:
         return 0
     if old != new:
-        keyspace.draft(old, SET).remove([name])
-        target.put({name: b""})
+        keyspace.remove(old, SET, [name])
+        keyspace.editing(new, SET).put({name: b""})
     return 1

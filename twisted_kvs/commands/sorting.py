@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from twisted_kvs.core.crdt.contents import ValueKind
-from twisted_kvs.core.crdt.ranking import Ranking
+from twisted_kvs.core.crdt.ranking import by_score, names_in
 from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.messages.requests import Needs
 from twisted_kvs.core.values import from_stored
@@ -98,10 +98,10 @@ def _elements(keyspace: Keyspace, args: Args, key: str) -> list[bytes]:
         sequence.charge(_SORT_US * len(sequence))
         return [one.content for one in sequence.walk()]
     if kind is ValueKind.ZSET:
-        names = keyspace.ranking(key).names
-        args.meter.charge(ITEM_US * len(names))
-        return list(names)
-    members = keyspace.items(key, ValueKind.SET)
+        ranking = keyspace.ranking(key)
+        args.meter.charge(ITEM_US * len(ranking))
+        return names_in(ranking.entries)
+    members = keyspace.all_items(key, ValueKind.SET)
     args.meter.charge(ITEM_US * len(members))
     return sorted(members)
 
@@ -121,7 +121,7 @@ def _sorted(
     except RedisError:
         error = "ERR One or more scores can't be converted into double"
         raise RedisError(error) from None
-    return Ranking(elements, numbers).names
+    return by_score(elements, numbers)
 
 
 def _look_up(

@@ -14,7 +14,7 @@ from contextlib import suppress
 from msgspec import Struct
 
 from twisted_kvs.core.auth.access_tokens import AccessToken
-from twisted_kvs.core.errors import BadRequest, KVSError, ValueDamaged
+from twisted_kvs.core.errors import BadRequest, KVSError, NotReady, ValueDamaged
 from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.messages.requests import WRITES_MAX, Needs, Step
 from twisted_kvs.core.settings import LARGE_BYTES
@@ -34,6 +34,9 @@ IN_PARTS = 0
 """The outcome of a step that must run in parts.  Peers know it by this number."""
 LEAVE_SITE = 1
 """The outcome of a step that would pop, and must run at the cluster's primary (R43)."""
+NOT_READY = 2
+"""The outcome of a step that must be sent again soon, as for a summary (R47)."""
+_SENT_BACK = {RunInParts: IN_PARTS, MustLeaveSite: LEAVE_SITE, NotReady: NOT_READY}
 _WITH_MERGES = {Needs.MERGES, Needs.WRITES}, {Needs.MERGES, Needs.READS}
 
 
@@ -111,7 +114,7 @@ def run_steps(
     :returns: the packed outcome of each step that has run, and what they write.  An
         outcome is a list with the reply to each command, and then what scripts have
         published; None if a watched key has changed; or an error, and then the step
-        writes nothing.  ``IN_PARTS`` or ``LEAVE_SITE`` is always the only outcome.
+        writes nothing.  A number, such as ``IN_PARTS``, is always the only outcome.
     :raises ValueDamaged: if the first step should run at another replica.
     :raises RunLater: if the first step cannot run now.
     """
@@ -128,9 +131,8 @@ def run_steps(
             if outcomes:
                 break  # The step runs again with the next request.
             raise
-        except (RunInParts, MustLeaveSite) as error:
-            outcome = IN_PARTS if isinstance(error, RunInParts) else LEAVE_SITE
-            return outcomes or [pack_reply(outcome)], request.edits
+        except (RunInParts, MustLeaveSite, NotReady) as error:
+            return outcomes or [pack_reply(_SENT_BACK[type(error)])], request.edits
         request.may_refuse = True
         if room is not None and room.ready:
             request.serve(room)
@@ -169,7 +171,7 @@ class _Request(Struct):
             edits.update(more)
             if room:
                 room.written(more)
-        except ValueDamaged:
+        except (ValueDamaged, NotReady):
             raise
         except KVSError as error:
             outcome = error
@@ -200,13 +202,13 @@ class _Request(Struct):
             key = next(iter(room.ready))
             del room.ready[key]
             for waiter in room.waiting_for(key):
-                if not Keyspace(self.store_view, self.edits, None).has(key):
-                    break
                 try:
+                    if not Keyspace(self.store_view, self.edits, None).has(key):
+                        break
                     if room.served and not self.has_room():
                         raise RunLater
                     room.serve(waiter, self.run(waiter.step))
-                except (WouldBlock, ValueDamaged):
+                except (WouldBlock, ValueDamaged, NotReady):
                     continue
                 except RunLater:
                     room.ready[key] = None
@@ -233,7 +235,7 @@ def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
         if keyspace.has_changed(key, mark):
             return None
     replies: list[Reply] = []
-    meter = keyspace.meter
+    meter, keyspace.cursor = keyspace.meter, step.cursor
     meter.charge_overhead(CALL_US * len(step.commands))
     for name, words, database in step.commands:
         command = KEY_COMMANDS.get(name.upper()) or NODE_COMMANDS.get(name.upper())
@@ -244,4 +246,6 @@ def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
         if step.whole and isinstance(reply, RedisError):
             break
         meter.end_command()
+    if step.cursor is not None:
+        return [*replies, keyspace.cursor or None]
     return replies + keyspace.scripts.messages

@@ -9,13 +9,15 @@ from typing import NamedTuple, Protocol
 
 from msgspec import Struct
 
-from twisted_kvs.core.crdt.decoded import DecodedValues
 from twisted_kvs.core.errors import (
     CapReached,
 )
+from twisted_kvs.core.pages.summaries import Summaries
+from twisted_kvs.core.pages.tree import RowIndex
 from twisted_kvs.core.replica.crdt_editor import CrdtEditor
 from twisted_kvs.core.replica.pending import KeyFilter
 from twisted_kvs.core.replica.recent_reads import RecentReads
+from twisted_kvs.core.settings import DEFAULT_PAGE_SIZE, PageSize
 from twisted_kvs.core.values import Converted
 from twisted_kvs.core.versions import (
     SEAL_TS,
@@ -98,8 +100,15 @@ class StoreView:
     search: Callable[[str, KeyFilter], Iterable[tuple[str, Antichain]]] = lambda *_: ()
     """Yields the keys with a prefix that a filter chooses; for KEYS and SCAN in
     scripts."""
-    decoded: DecodedValues = field(default_factory=DecodedValues)
-    """The node's cache of decoded collections."""
+    rows: RowIndex = field(default_factory=RowIndex)
+    summaries: Summaries = field(default_factory=Summaries)
+    identity: object = field(default_factory=object)
+    """Tells this request from others, for a summary that outlives it."""
+    page_size: PageSize = DEFAULT_PAGE_SIZE
+    may_page: bool = False
+    """False while values must stay whole, because a member does not know pages."""
+    has_all: Callable[[], bool] = lambda: False
+    """Whether this node has every write that it has heard of."""
     may_block: Callable[[], bool] = lambda: True
     """Whether a long step may run now; if not, it warns the peers.  See
     ``KeepAlive.may_block``."""

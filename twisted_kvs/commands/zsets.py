@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from decimal import Decimal
 
 from twisted_kvs.core.crdt.contents import Items, ValueKind
-from twisted_kvs.core.crdt.draft import Draft
 from twisted_kvs.core.crdt.numbers import spell_score
+from twisted_kvs.core.crdt.ranking import entry_of
 
 from .args import SYNTAX, Args
 from .floats import score, scores, texts_of
-from .keyspace import Keyspace
+from .keyspace import ItemsDraft, Keyspace
 from .meter import ITEM_US
 from .replies import RedisError, Reply
 
@@ -23,29 +23,35 @@ _FLAGS = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
 def zadd(keyspace: Keyspace, args: Args) -> Reply:
     """ZADD: add members to a sorted set or change their scores, with all options."""
     key, words = args.key(), args.rest()
-    at = next((at for at, w in enumerate(words) if w.upper() not in _FLAGS), len(words))
+    at = count_flags(words)
     flags, words = {word.upper() for word in words[:at]}, words[at:]
     _check(flags, words)
     if b"INCR" in flags:
         amount = score(words[0])
         keyspace.access.check_first_run()
-        return _increment(keyspace.draft(key, ZSET), words[1], amount, flags)
+        return _increment(keyspace.editing(key, ZSET), words[1], amount, flags)
     given = zip(words[1::2], scores(words[::2]), strict=True)
-    draft = keyspace.draft(key, ZSET)
+    items = keyspace.editing(key, ZSET).shown
     args.meter.charge(ITEM_US * (len(words) // 2) * (2 if flags else 1))
-    before = len(draft.state.items)
-    written, changed = _allowed(draft, given, flags) if flags else (dict(given), 0)
-    if written:
-        keyspace.fill(draft, spelled(written))
-    return changed if b"CH" in flags else len(draft.state.items) - before
+    written, changed = _allowed(items, given, flags) if flags else (dict(given), 0)
+    limit = args.value_bytes_max
+    added = keyspace.fill(key, ZSET, spelled(written), limit) if written else 0
+    return changed if b"CH" in flags else added
+
+
+def count_flags(words: list[bytes]) -> int:
+    """Return how many of the arguments of ZADD after its key are options."""
+    return next((n for n, w in enumerate(words) if w.upper() not in _FLAGS), len(words))
 
 
 def _allowed(
-    draft: Draft, given: Iterable[tuple[bytes, float]], flags: set[bytes]
+    items: Mapping[bytes, bytes],
+    given: Iterable[tuple[bytes, float]],
+    flags: set[bytes],
 ) -> tuple[dict[bytes, float], int]:
     """Apply NX, XX, GT and LT of ZADD; return the scores to write, and the CH count."""
     written: dict[bytes, float] = {}
-    changed, items = 0, draft.state.items
+    changed = 0
     for name, new in given:
         old = written.get(name)
         if old is None and name in items:
@@ -84,8 +90,10 @@ def _allows(flags: set[bytes], old: float | None, new: float) -> bool:
     )
 
 
-def _increment(draft: Draft, name: bytes, amount: float, flags: set[bytes]) -> Reply:
-    found = draft.state.items.get(name)
+def _increment(
+    draft: ItemsDraft, name: bytes, amount: float, flags: set[bytes]
+) -> Reply:
+    found = draft.shown.get(name)
     old = None if found is None else float(found)
     new = amount if old is None else old + amount
     if not _allows(flags, old, new):
@@ -103,14 +111,14 @@ def _increment(draft: Draft, name: bytes, amount: float, flags: set[bytes]) -> R
 def zincrby(keyspace: Keyspace, args: Args) -> Reply:
     """ZINCRBY: add to the score of a sorted-set member, and return the new score."""
     key, amount, name = args.key(), score(args.take()), args.take()
-    return _increment(keyspace.draft(key, ZSET), name, amount, set())
+    return _increment(keyspace.editing(key, ZSET), name, amount, set())
 
 
 def zmscore(keyspace: Keyspace, args: Args) -> list[Reply]:
     """ZMSCORE: return the scores of several members of a sorted set."""
     items = keyspace.items(args.key(), ZSET)
     args.meter.charge(ITEM_US * len(args))
-    return [float(items[name]) if name in items else None for name in args.rest()]
+    return [text and float(text) for text in map(items.get, args.rest())]
 
 
 def zscore(keyspace: Keyspace, args: Args) -> Reply:
@@ -124,5 +132,6 @@ def zrank(keyspace: Keyspace, args: Args, *, reverse: bool) -> Reply:
     items = keyspace.items(key, ZSET)
     if name not in items:
         return None
-    place = keyspace.ranking(key).rank(name, float(items[name]))
-    return len(items) - 1 - place if reverse else place
+    ranking = keyspace.ranking(key)
+    place = ranking.rank(entry_of(name, float(items[name])))
+    return len(ranking) - 1 - place if reverse else place

@@ -9,6 +9,7 @@ change all.
 from __future__ import annotations
 
 from dataclasses import dataclass, fields
+from typing import NamedTuple
 
 from .errors import BadConfiguration
 
@@ -29,6 +30,24 @@ def transfer_s(size: int) -> float:
     Return the seconds that a large request or message adds to its time limits (R13).
     """
     return size / LARGE_BYTES_PER_S if size > LARGE_BYTES else 0.0
+
+
+class PageSize(NamedTuple):
+    """When a page of a collection is split; a whole value may be twice as large."""
+
+    items: int = 64
+    size: int = 4096
+    """In bytes.  A change rewrites its page, so this is near one page of the disk."""
+    summarized: int = 256
+    """A step reads about this many pages for a summary, and leaves more to its node."""
+
+    @property
+    def large_count(self) -> int:
+        """About the items of so many pages."""
+        return self.summarized * self.items // 2
+
+
+DEFAULT_PAGE_SIZE = PageSize()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -190,6 +209,8 @@ class Settings:
     writers_kept: int = 8
     """How many of its latest writers a CRDT always tracks one by one.  Older ones may
     be folded into one entry (R34)."""
+    page_size: PageSize = DEFAULT_PAGE_SIZE
+    """Tests make pages small, so that few items need many (R47)."""
     retire_interval_s: float = 10.0
     """Minimum time between two rounds of retiring actors (R20)."""
     compact_held_s: float = 10.0

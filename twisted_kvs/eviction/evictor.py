@@ -20,7 +20,7 @@ from twisted.logger import Logger
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, leq
-from twisted_kvs.core.crdt.contents import content_of, kind_of
+from twisted_kvs.core.crdt.contents import content_of, is_paged, kind_of
 from twisted_kvs.core.crdt.lanes import lanes_of
 from twisted_kvs.core.errors import CapReached, Overloaded
 from twisted_kvs.core.messages.peer import Cap
@@ -366,8 +366,10 @@ class Evictor:
 
 
 def _has_rows(version: Version) -> bool:
-    """Whether a version is a list or stream with rows (R42)."""
+    """Whether a version is a list or stream with rows, or has pages (R42, R47)."""
     value = version.value
+    if is_paged(value):
+        return True
     if value is None or not (merges(value) and kind_of(value).is_sequence):
         return False
     return bool(lanes_of(content_of(value).items))

@@ -1,5 +1,5 @@
 """
-Garbage collection of the rows that no list or stream refers to any more (R42).
+Garbage collection of the rows that no value refers to any more (R42, R47).
 
 A pop removes its own rows.  DEL, an expiry or a large trim change only the key's value,
 and leave the rows to this sweeper, at the replica that writes seals (R9).  A node at
@@ -8,7 +8,7 @@ its cap cannot wait for that, and sweeps for itself (R45).
 A lane is *orphaned* if reads do not reach it although no client has removed its
 elements: its list was evicted, or has expired.  A concurrent write or renewal brings
 the list back, so these rows stay until no such write can be on its way.  They do not
-count for the cap.
+count for the cap.  A tree of pages is orphaned in the same way, and also by a delete.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from __future__ import annotations
 import math
 from bisect import bisect_right
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import groupby
 from operator import attrgetter
@@ -26,7 +27,9 @@ from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, VersionVector, leq
-from twisted_kvs.core.crdt.contents import kind_of
+from twisted_kvs.core.crdt.cells import STAMP_BYTES
+from twisted_kvs.core.crdt.contents import content_of, is_paged, kind_of
+from twisted_kvs.core.crdt.heads import trees_of
 from twisted_kvs.core.crdt.join import spare_stale_pushes
 from twisted_kvs.core.crdt.lanes import (
     Lane,
@@ -37,9 +40,11 @@ from twisted_kvs.core.crdt.lanes import (
     row_numbers,
 )
 from twisted_kvs.core.crdt.state import State
-from twisted_kvs.core.errors import DiskFull, ValueDamaged
+from twisted_kvs.core.errors import DiskFull, NotReady, ValueDamaged
 from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
-from twisted_kvs.core.replica.eviction import seal
+from twisted_kvs.core.pages.paths import PAGE, is_empty_page, pages_of, parse_page_name
+from twisted_kvs.core.pages.tree import PageTree
+from twisted_kvs.core.replica.eviction import empty_head, seal
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.rows import ROWS, head_of, rows_of
 from twisted_kvs.core.values import DAMAGED, merges
@@ -73,6 +78,11 @@ class _Head(NamedTuple):
     lanes: dict[bytes, Lane]
     states: list[State]
     expires: int
+    pages: PageTree | None
+    """Those of the value that the key shows, even if it has expired."""
+
+    def names(self, tree: bytes) -> bool:
+        return any(one.history.paging and tree in one.items for one in self.states)
 
 
 class RowSweeper:
@@ -124,14 +134,28 @@ class RowSweeper:
                     self._note(rows_of(version.key), vv)
                     self.changed(version.key)
                 elif version.value and version.key[0] == ROWS:
-                    self._row_changed(version, sign, vv)
+                    self._row_changed(version, sign, commit)
+                elif is_paged(version.value) or not (commit.lone or sign < 0):
+                    self._head_changed(version, vv)
 
-    def _row_changed(self, row: Version, sign: int, vv: VersionVector) -> None:
+    def _head_changed(self, version: Version, vv: VersionVector) -> None:
+        """Note a collection unless all siblings of its key have the same trees."""
+        siblings = self._replica_set.replica.antichains.durable(version.key)
+        values = [one.value for one in (version, *siblings)]
+        if any(map(is_paged, values)):
+            self.changed(version.key)
+            if not siblings or len(set(map(_trees, values))) > 1:
+                self._note(rows_of(version.key), vv)
+
+    def _row_changed(self, row: Version, sign: int, commit: Commit) -> None:
         prefix = rows_of(head_of(row.key))
-        if sign > 0:
-            self._note(prefix, vv)
+        is_page = row.key[len(prefix)] == PAGE
+        if sign > 0 and not is_page:
+            self._note(prefix, commit.state.vv)
+        elif sign > 0 and (not commit.lone or is_empty_page(row.value or b"")):
+            self._note(row.key, commit.state.vv)
         if orphans := self._orphans.get(prefix):
-            name, _ = parse_row_name(row.key[len(prefix) :])
+            name, _ = _parse(row.key[len(prefix) :])
             if (orphan := orphans.get(name)) and row.key <= orphan.counted:
                 self._count(orphan, sign * value_bytes(row.key, len(row.value or b"")))
                 if orphan.size <= 0:
@@ -238,10 +262,17 @@ class RowSweeper:
             count += 1 + size // ROW_BYTES
             if head is None:
                 continue
-            name, number = parse_row_name(key[len(own) :])
+            name, number = _parse(key[len(own) :])
             runs = head.lanes[name].runs if name in head.lanes else []
-            is_named = overlaps(runs, numbers := row_numbers(name, number))
-            if is_named and not has_expired:
+            is_page = key[len(own)] == PAGE
+            numbers = range(0) if is_page else row_numbers(name, number)
+            is_named = head.names(name) if is_page else overlaps(runs, numbers)
+            if head.pages and name in head.pages.trees and not has_expired:
+                if hurries:
+                    rest = pages_of(head_of(key), name) + "~"
+                    break
+                self._sweep_page(key, head.pages, number, unused)
+            elif is_named and not (is_page or has_expired):
                 stop = runs[bisect_right(runs, number) | 1]
                 if stop - number > SLICE_ROWS // 10 * len(numbers):
                     rest, count = own + row_name(name, stop), count + len(runs) // 20
@@ -254,22 +285,67 @@ class RowSweeper:
                 # A row that returns (R28) may arrive before the value that names it.
                 self._end_wait(key, own, EMPTY, number, unused)
             else:
-                orphan = self._orphan(own, name)
-                was_counted = key <= orphan.counted
-                if not was_counted:
-                    self._count(orphan, self._durable_bytes(key, size))
-                    orphan.counted = key
-                may_go = not (hurries or is_named) and self._end_wait(
-                    key, own, orphan.found_at, number, unused
-                )
-                if was_counted and not may_go:
+                orphan, may_go = self._orphan(own, name), not (hurries or is_named)
+                if self._sweep_orphan(key, size, orphan, unused, may_go=may_go):
                     rest = orphan.counted + "\0"
                     break
         del rows
         applied = replica.antichains.applied
         unused = [key for key in unused if has_any_value(applied(key))]
         self.sealed += len(seal(replica, unused))
+        if unused and head and head.pages and head.pages.paging.may_be_empty:
+            self._end_head(head.pages.key)
         return rest, count
+
+    def _sweep_orphan(
+        self, key: str, size: int, orphan: _Orphan, gone: list[str], *, may_go: bool
+    ) -> bool:
+        """
+        Count an orphaned row, and add it to ``gone`` if its time has come.
+
+        :returns: whether the rows that were counted before need no look now.
+        """
+        own = rows_of(head_of(key))
+        if not (was_counted := key <= orphan.counted):
+            self._count(orphan, self._durable_bytes(key, size))
+            orphan.counted = key
+        _, number = _parse(key[len(own) :])
+        goes = may_go and self._end_wait(key, own, orphan.found_at, number, gone)
+        return was_counted and not goes
+
+    def _sweep_page(
+        self, key: str, pages: PageTree, number: int, gone: list[str]
+    ) -> None:
+        """Add a page to ``gone`` if it shows no item, and hides none of another."""
+        replica, (_, path) = (
+            self._replica_set.replica,
+            parse_page_name(key[len(rows_of(pages.key)) :]),
+        )
+        with suppress(ValueDamaged, NotReady):
+            own = pages.at(path)
+            if not own or len(pages.trees) > 1:
+                return
+            over = pages.over(path)
+            if pages.join(own + over).items or pages.join(over).items:
+                return
+            if not pages.is_leaf(path):
+                return
+            written_us = max([one.ts for one in replica.antichains.applied(key)])
+            if written_us >= replica.editor.kept_from_us or not replica.may_seal:
+                self._note(key, replica.durable.vv)
+            elif self._end_wait(key, key, EMPTY, number, gone) and over:
+                # The pages over it may be leaves now.
+                self._note(rows_of(pages.key), replica.durable.vv)
+
+    def _end_head(self, key: str) -> None:
+        """Empty a head whose items were all removed, but not all at one node."""
+        replica, head = self._replica_set.replica, self._read_head(rows_of(key))
+        with suppress(ValueDamaged, NotReady):
+            if not (head and (pages := head.pages)) or any(True for _ in pages.paths()):
+                return
+            is_named = not pages.paging.is_partial or replica.is_stable(key)
+            if is_named and replica.has_all() and not pages.join(pages.over("")).items:
+                empty_head(replica, key)
 
     def _note_expiry(self, prefix: str, head: _Head | None, *, hurries: bool) -> bool:
         """Return whether a list has expired; else let ``hurry`` return when it does."""
@@ -322,7 +398,8 @@ class RowSweeper:
 
     def _read_head(self, prefix: str) -> _Head | None:
         """Read a list's key, and adopt the lanes that it shows; None if unreadable."""
-        siblings = self._replica_set.replica.antichains.applied(head_of(prefix))
+        antichains = self._replica_set.replica.antichains
+        siblings = antichains.applied(head_of(prefix))
         values = [one.value for one in siblings]
         try:
             states = [State.of(value) for value in values if merges(value)]
@@ -331,7 +408,24 @@ class RowSweeper:
         spare_stale_pushes(states)
         lanes, shown = join_lanes(states), visible(siblings)
         expires = shown.expires if shown else 0
+        pages = None
+        if shown and is_paged(shown.value):
+            state, rows = State.of(shown.value), antichains.applied_rows
+            pages = PageTree(shown.key, state, antichains.applied, rows)
         if not 0 < expires <= self._runtime.wall_us():
-            for name in lanes.keys() & self._orphans.get(prefix, {}).keys():
+            names = {*lanes, *(pages.trees if pages else ())}
+            for name in names & self._orphans.get(prefix, {}).keys():
                 self._adopt(prefix, name)
-        return None if DAMAGED in values else _Head(lanes, states, expires)
+        return None if DAMAGED in values else _Head(lanes, states, expires, pages)
+
+
+def _parse(text: str) -> tuple[bytes, int]:
+    """Return the lane or tree of a row, and its first number or the tree's stamp."""
+    if not text.startswith(PAGE):
+        return parse_row_name(text)
+    tree, _ = parse_page_name(text)
+    return tree, int.from_bytes(tree[:STAMP_BYTES])
+
+
+def _trees(value: bytes | None) -> tuple[bytes, ...]:
+    return tuple(trees_of(content_of(value).items)) if value and is_paged(value) else ()

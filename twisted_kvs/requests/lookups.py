@@ -6,8 +6,9 @@ key, and read-only Redis commands.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from itertools import chain
 
 from msgspec.structs import replace
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
@@ -18,10 +19,11 @@ from twisted_kvs.cluster.turn_budget import TURN_BUDGET_S
 from twisted_kvs.commands.excerpts import Excerpt, is_sequence, read_first
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.meter import BYTE_US, REQUEST_US, RunLater
+from twisted_kvs.commands.portions import read_portion
 from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.commands.store_view import Lua, StoreView
-from twisted_kvs.core.causality import Dot, Name, covers, join
-from twisted_kvs.core.crdt.contents import kind_of
+from twisted_kvs.core.causality import Dot, Name, covers, join, leq
+from twisted_kvs.core.crdt.contents import has_rows, is_paged, kind_of
 from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import Overloaded, TooLarge, ValueDamaged
 from twisted_kvs.core.messages.requests import Hidden
@@ -143,7 +145,9 @@ class Lookups:
             listed=lambda first: noted(replica.antichains.lister(values=False)(first)),
             search=search,
             may_block=partial(self._may_block, self._runtime.now()),
-            decoded=replica.editor.decoded,
+            rows=replica.antichains.durable_rows,
+            summaries=replica.antichains.summaries,
+            page_size=self._runtime.settings.page_size,
             holds=self._holds,
             reads=replica.recent_reads,
             is_stable=replica.is_stable,
@@ -161,26 +165,57 @@ class Lookups:
             # The replica that then runs the commands shows at least this node's state.
             replies, upto = [], replica.durable.closed
         seen = replica.seen((), Payload(join(vector, upto), lamport))
-        fresh = not (replica.lacks(request.key, vector) or store_view.lacks_rows)
+        lacks_rows = store_view.lacks_rows or self._lacks_pages(looked.values())
+        fresh = not (replica.lacks(request.key, vector) or lacks_rows)
         return Replied(replies=replies, payload=seen, fresh=fresh)
 
-    def with_elements(self, read: Read) -> Read:
-        """Put the first elements of a list or stream in place of its head (R42)."""
-        replica, head = self._replica_set.replica, read.version
-        if head is None or not is_sequence(head.value):
-            return read
-        store_view = StoreView(
+    def _lacks_pages(self, keys: Iterable[Antichain]) -> bool:
+        """Return whether a head among some siblings comes after missing writes."""
+        durable = self._replica_set.replica.durable
+        return durable.closed is not durable.vv and any(
+            is_paged(one.value) and not leq(one.upto, durable.vv)
+            for one in chain(*keys)
+        )
+
+    def _durable_view(self) -> StoreView:
+        replica = self._replica_set.replica
+        return StoreView(
             replica.antichains.durable,
             0,  # The read has found that the value has not expired.
             self._rng,
             self._lua,
             listed=replica.antichains.lister(values=False),
+            rows=replica.antichains.durable_rows,
+            summaries=replica.antichains.summaries,
+            page_size=self._runtime.settings.page_size,
             is_stable=replica.is_stable,
         )
-        kind = kind_of(head.value or b"")
-        value = read_first(Keyspace(store_view, {}, None), head.key, kind).pack()
-        fresh = read.fresh and not store_view.lacks_rows
-        return replace(read, version=replace(head, value=value), fresh=fresh)
+
+    def _with_items(self, shown: Version, *, begins: bool = False) -> bytes | None:
+        """Return a value with its items in place of a head; None if it has none."""
+        if not is_paged(shown.value):
+            return _intact(shown)
+        keyspace = Keyspace(self._durable_view(), {}, None)
+        portion = read_portion(keyspace, shown.key, begins=begins)
+        return portion and portion.pack()
+
+    def with_elements(self, read: Read) -> Read:
+        """Put the first elements or the items in place of a head (R42, R47)."""
+        head = read.version
+        if head is None or not has_rows(head.value):
+            return read
+        if is_paged(head.value):
+            value = self._with_items(head, begins=True)
+            siblings = self._replica_set.replica.antichains.durable(head.key)
+            lacks_rows = self._lacks_pages([siblings])
+        else:
+            store_view, kind = self._durable_view(), kind_of(head.value or b"")
+            value = read_first(Keyspace(store_view, {}, None), head.key, kind).pack()
+            lacks_rows = store_view.lacks_rows
+        read = replace(read, fresh=read.fresh and not lacks_rows)
+        if value is None:
+            return replace(read, version=None, etag="")
+        return replace(read, version=replace(head, value=value))
 
     def list_keys(self, request: KeyRequest) -> Listed:
         """
@@ -206,7 +241,7 @@ class Lookups:
             for key, siblings in page.keys
         ]
         return Listed(
-            entries=entries,
+            entries=entries if selection.keys else [e for e in entries if e.etag],
             folders=page.folders,
             next=page.next,
             payload=seen,
@@ -224,11 +259,12 @@ class Lookups:
         :raises ValueDamaged: if another replica should be asked for the value.
         """
         version = visible(siblings, wall_us=wall_us)
-        if version is None:
+        value = self._with_items(version) if version and values else b""
+        if version is None or value is None:
             return Entry(key)
         return Entry(
             key,
-            _intact(version) if values else b"",
+            value,
             version.expires,
             siblings_etag(siblings),
             version.ts,
@@ -248,8 +284,9 @@ class Lookups:
         hidden = [
             Hidden() if one.value is None else Hidden(_intact(one), one.expires)
             for one in versions
-            # Commands do not reach the rows of a list that has lost.
-            if not (is_sequence(one.value) and Excerpt.of(one.value or b"").after)
+            # Commands do not reach the rows of a value that has lost.
+            if not is_paged(one.value)
+            and not (is_sequence(one.value) and Excerpt.of(one.value or b"").after)
         ]
         omitted += len(versions) - len(hidden)
         return replace(entry, hidden=tuple(hidden), omitted=omitted)
@@ -269,19 +306,20 @@ class Lookups:
         siblings.sort(key=lambda one: (one in counted, rank(one)), reverse=True)
         merged = None
         if won and has_crdt(tuple(siblings)) and counted != [max(siblings, key=rank)]:
-            merged = (
-                Hidden() if won.is_over(wall_us) else Hidden(_intact(won), won.expires)
-            )
+            value = None if won.is_over(wall_us) else self._with_items(won)
+            merged = Hidden(value, won.expires) if value else Hidden()
         size = sum(shown_bytes(version.value) for version in siblings)
         if len(siblings) > 1 and size > VALUE_BYTES_MAX:
             raise TooLarge(
                 f"the {len(siblings)} versions of this key have {size} bytes together; "
                 f"the limit is {VALUE_BYTES_MAX}"
             )
+        # The heads of several siblings share their pages.
+        value_of = self._with_items if len(siblings) == 1 else _intact
         listed = [
             Sibling(
                 version.dot,
-                None if version.is_over(wall_us) else _intact(version),
+                None if version.is_over(wall_us) else value_of(version),
                 0 if version.is_over(0) else version.expires,
                 max(effective_ts(version, tuple(siblings)), 0),
                 self._number(version.origin),

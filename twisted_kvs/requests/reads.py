@@ -14,9 +14,9 @@ import msgspec
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.commands.excerpts import is_sequence
 from twisted_kvs.commands.meter import RunLater
 from twisted_kvs.core.causality import Name, VersionVector, leq
+from twisted_kvs.core.crdt.contents import has_rows
 from twisted_kvs.core.errors import (
     Overloaded,
     TooLarge,
@@ -136,7 +136,7 @@ class ReadRequests:
             payload = replica.durable.expand(payload)
         read = replica.read(key, payload, wall_us=self._runtime.wall_us())
         value = read.version.value if read.version else None
-        is_whole = value != DAMAGED and not is_sequence(value)
+        is_whole = value != DAMAGED and not has_rows(value)
         return self._flagged(read) if read.fresh and is_whole else None
 
     def look(

@@ -7,7 +7,7 @@ from itertools import chain
 
 import msgspec
 
-from twisted_kvs.commands.excerpts import is_sequence
+from twisted_kvs.commands.excerpts import needs_rows
 from twisted_kvs.core.causality import EMPTY, VersionVector
 from twisted_kvs.core.errors import MAYBE_EXECUTED, KVSError, Overloaded, Unanswered
 from twisted_kvs.core.messages.requests import (
@@ -181,11 +181,11 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def has_lists(self) -> bool:
-        """Whether this is a batch that writes a list or stream (R42)."""
+        """Whether this is a batch that writes a list, stream or portion (R42, R47)."""
         if self.operation is not _BATCH:
             return False
         hidden = [one.value for one in chain(*(self.options.hidden or {}).values())]
-        return any(map(is_sequence, [one.value for one in self.writes] + hidden))
+        return any(map(needs_rows, [one.value for one in self.writes] + hidden))
 
     @property
     def judges(self) -> bool:

@@ -22,11 +22,17 @@ from twisted.internet.task import deferLater
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.commands.command import Command, RedisCall, Trait
-from twisted_kvs.commands.replies import Popped, Reply, unpack_reply
-from twisted_kvs.commands.steps import LEAVE_SITE, StepPlan
+from twisted_kvs.commands.replies import Popped, Reply, pack_reply, unpack_reply
+from twisted_kvs.commands.steps import LEAVE_SITE, NOT_READY, StepPlan
 from twisted_kvs.commands.steps import plan as plan_step
 from twisted_kvs.commands.table import CONFIRM, traits_of
-from twisted_kvs.core.errors import KVSError, NotServing, Removed, Unanswered
+from twisted_kvs.core.errors import (
+    KVSError,
+    NotServing,
+    Overloaded,
+    Removed,
+    Unanswered,
+)
 from twisted_kvs.core.messages.requests import (
     WRITES_MAX,
     Needs,
@@ -47,6 +53,10 @@ from .write.writes import WriteRequests
 
 SHARED_BYTES_MAX = 256 * 1024
 """Limit for the arguments of steps that share a request."""
+_NOT_READY = [pack_reply(NOT_READY)]
+_PAUSES_S, _HTTP_WAIT_S = (0.005, 0.1), 0.5
+"""The shortest and longest pause before a step that was not ready is sent again, and
+for how long that of an HTTP client is."""
 
 
 class Routing(Struct, frozen=True, gc=False):
@@ -133,6 +143,8 @@ class _HttpClient:
 
     def _keep(self, result: Result) -> list[Reply]:
         self.result, self.past = result, result.payload
+        if isinstance(result, Replied):
+            return [NOT_READY if result.replies == _NOT_READY else None]
         return [
             unpack_reply(result.replies[0]) if isinstance(result, Changed) else None
         ]
@@ -180,27 +192,45 @@ class StepRequests:
         return self._primary_order.of(self._sites.own).answers
 
     def run(
-        self, client: StepClient, batch: StepBatch, routing: Routing
+        self,
+        client: StepClient,
+        batch: StepBatch,
+        routing: Routing,
+        since: float | None = None,
     ) -> Deferred[list[Reply]]:
         """
         Run a client's steps in their order, at least the first one, and return the
         outcomes of those that have run.
 
         A step that meets an element to pop at another replica is sent again, to the
-        cluster's primary (R43).
+        cluster's primary (R43).  One that is not ready is sent again after a pause.
+
+        :param since: when the first try was not ready.
         """
-        if routing.needs is Needs.READS:
-            return client.send(batch, routing)
         # The last try of a blocked pop is routed as a write, but may fetch a pop.
         if Needs.DECISION in (routing.needs, batch.needs):
             running = ensureDeferred(self._decide(client, batch, routing))
         else:
             running = client.send(batch, routing)
-        return running.addCallback(self._leave_site, client, batch)
+        return running.addCallback(self._send_again, client, batch, routing, since)
 
-    def _leave_site(
-        self, outcomes: list[Reply], client: StepClient, batch: StepBatch
+    def _send_again(
+        self,
+        outcomes: list[Reply],
+        client: StepClient,
+        batch: StepBatch,
+        routing: Routing,
+        since: float | None,
     ) -> list[Reply] | Deferred[list[Reply]]:
+        if outcomes[0] == NOT_READY:
+            now, settings = self._runtime.now(), self._runtime.settings
+            waited_s = 0 if since is None else now - since
+            if waited_s > (settings.redis_wait_s if client.waits else _HTTP_WAIT_S):
+                raise Overloaded("the replica is still indexing a value; try again")
+            pause_s = min(max(waited_s / 4, _PAUSES_S[0]), _PAUSES_S[1])
+            return deferLater(self._runtime.clock, pause_s).addCallback(
+                lambda _: self.run(client, batch, routing, now - waited_s)
+            )
         if outcomes[0] != LEAVE_SITE:
             return outcomes
         # Equal pops of a pipeline share the trip; other steps stay at their site.

@@ -1,6 +1,7 @@
 """
 Runs commands with very many keys, such as MGET, MSET and DEL, in parts, so that other
-clients have their turn.  The same holds for LRANGE and pushes with very many elements.
+clients have their turn.  The same holds for commands that go through very many elements
+of a list, or items of a large collection.
 
 A command with up to ``WRITES_MAX`` keys runs atomically, unless the replica finds their
 values too large.  A command in parts is not atomic: it ends at the first error, and
@@ -21,7 +22,8 @@ from twisted_kvs.commands.lists import checked
 from twisted_kvs.commands.meter import BYTES_MAX, Meter
 from twisted_kvs.commands.replies import Encoded, Reply
 from twisted_kvs.commands.steps import IN_PARTS, StepPlan, plan
-from twisted_kvs.core.errors import KVSError
+from twisted_kvs.commands.zsets import count_flags
+from twisted_kvs.core.errors import KVSError, TooLarge
 from twisted_kvs.core.messages.requests import WRITES_MAX
 from twisted_kvs.requests.steps import StepBatch
 
@@ -31,6 +33,10 @@ from .wire import encode
 STEP_KEYS = 10
 """Keys in each atomic part of a large command.  Few, so that a replica can end a
 request early when it has met large values."""
+STEP_ITEMS = 200
+"""Items in each atomic part; each may be in a page of its own."""
+REPLY_BYTES_MAX = 128 * 2**20
+"""Limit for the reply of a command that reads one key in parts."""
 
 
 def is_long(call: RedisCall) -> bool:
@@ -59,6 +65,10 @@ async def run_in_parts(client: RedisClient, call: RedisCall) -> Reply:
     """
     if Trait.MANY_ELEMENTS in call.command.traits:
         return await (_push if call.command.writes else _read_list)(client, call)
+    if Trait.MANY_ITEMS in call.command.traits:
+        return await _run_on_items(client, call)
+    if Trait.RESUMES in call.command.traits:
+        return await _resume(client, call)
     assert call.command.keys is not None
     width = call.command.keys.step
     if len(call.words) % width:
@@ -93,6 +103,71 @@ async def run_in_parts(client: RedisClient, call: RedisCall) -> Reply:
     return count if isinstance(reply, int) else reply
 
 
+class _JoinedReply:
+    """The replies of the parts of a command as one: their sum, or all their items."""
+
+    def __init__(self, protocol: int) -> None:
+        self._protocol, self._mark, self._other = protocol, b"", cast(Reply, 0)
+        self._count = self._size = 0
+        self._texts: list[bytes] = []
+
+    def add(self, reply: Reply) -> None:
+        if isinstance(reply, int):
+            self._other = self._count = self._count + reply
+        elif isinstance(reply, str):
+            self._other = reply
+        else:
+            head, _, text = encode(reply, self._protocol).partition(b"\r\n")
+            self._mark, self._count = head[:1], self._count + int(head[1:])
+            self._texts.append(text)
+            self._size += len(text)
+            if self._size > REPLY_BYTES_MAX:
+                raise TooLarge(
+                    f"the limit for a reply is {REPLY_BYTES_MAX} bytes; ask for less "
+                    "at once"
+                )
+
+    def reply(self) -> Reply:
+        head = b"%b%d\r\n" % (self._mark, self._count)
+        return Encoded(b"".join([head, *self._texts])) if self._mark else self._other
+
+
+async def _pause(client: RedisClient) -> None:
+    """Let other clients have a turn of the reactor."""
+    await deferLater(client.shared.node.runtime.clock, 0)
+    await client.shared.turn.keep()
+
+
+async def _run_on_items(client: RedisClient, call: RedisCall) -> Reply:
+    """Run a command that names items of one collection, some items at a time."""
+    name, joined = call.command.name, _JoinedReply(client.protocol)
+    at = 1 + (count_flags(call.words[1:]) if name == "zadd" else 0)
+    size = STEP_ITEMS * (2 if name in {"hset", "hmset", "zadd"} else 1)
+    for start in range(at, len(call.words), size):
+        await _pause(client)
+        part = replace(call, words=call.words[:at] + call.words[start : start + size])
+        joined.add(*await run_some(client, [plan([part], {}, client.token())]))
+    return joined.reply()
+
+
+async def _resume(client: RedisClient, call: RedisCall) -> Reply:
+    """Run a command again and again, each time from the cursor that it has left."""
+    joined, cursor = _JoinedReply(client.protocol), cast(Reply, b"")
+    while isinstance(cursor, bytes):
+        await _pause(client)
+        whole = plan([call], {}, client.token())
+        part = replace(whole, step=replace(whole.step, cursor=cursor))
+        [outcome] = await client.run(StepBatch.of(part))
+        # A replica of the last release knows no cursor.
+        reply, cursor, *_ = (
+            [*outcome, None] if isinstance(outcome, list) else [outcome] * 2
+        )
+        if isinstance(reply, KVSError):
+            raise reply
+        joined.add(reply)
+    return joined.reply()
+
+
 async def _push(client: RedisClient, call: RedisCall) -> Reply:
     """Run LPUSH or RPUSH in smaller parts; return the length after the last one."""
     (key, *elements), args = call.words, call.args()
@@ -110,18 +185,14 @@ async def _push(client: RedisClient, call: RedisCall) -> Reply:
 async def _read_list(client: RedisClient, call: RedisCall) -> Reply:
     """Run LRANGE page by page; pushes and pops meanwhile do not shift its range."""
     key, *indexes = call.words
-    cursor, count, texts, meter = b":".join(indexes), 0, list[bytes](), Meter()
+    cursor, joined = b":".join(indexes), _JoinedReply(client.protocol)
     while cursor != b"0":
-        # One page in each turn of the reactor.
-        await deferLater(client.shared.node.runtime.clock, 0)
-        await client.shared.turn.keep()
+        await _pause(client)
         page = client.call(b"KVS.ELEMENTS", [key, b"list", cursor])
         [reply] = await run_some(client, [plan([page], {}, client.token())])
-        cursor, elements = cast("tuple[bytes, list[bytes]]", reply)
-        texts.append(b"".join([encode(one, client.protocol) for one in elements]))
-        meter.charge_bytes(len(texts[-1]))
-        count += len(elements)
-    return Encoded(b"*%d\r\n%b" % (count, b"".join(texts)))
+        cursor, elements = cast("tuple[bytes, Reply]", reply)
+        joined.add(elements)
+    return joined.reply()
 
 
 def _divide(call: RedisCall, words: int) -> Iterator[RedisCall]:

@@ -14,6 +14,7 @@ from typing import Literal, NamedTuple, TypeAlias, cast
 import msgspec
 
 from twisted_kvs.commands.excerpts import ELEMENTS_MAX, Excerpt, is_sequence
+from twisted_kvs.commands.portions import Portion
 from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.commands.sequences.sequence import ELEMENT_BYTES_MAX
 from twisted_kvs.commands.streams import id_text, parse_id
@@ -24,7 +25,6 @@ from twisted_kvs.core.crdt.contents import (
     Content,
     Items,
     ValueKind,
-    content_of,
     pack_content,
 )
 from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX
@@ -70,7 +70,7 @@ class Shown(NamedTuple):
     """The content, encoded like a plain value: JSON text, or binary."""
     kind: KindName | None = None
     length: int | None = None
-    """The length of a list or stream, of which ``value`` may be only the beginning."""
+    """The length of a list or stream, or of a collection that ``value`` has in part."""
     last_id: str | None = None
     """The greatest id that a stream has had; None for other kinds."""
 
@@ -85,8 +85,7 @@ def show(value: bytes) -> Shown:
         return Shown(value)
     if is_sequence(value):
         return _show_excerpt(Excerpt.of(value))
-    content = content_of(value)
-    kind, items = content.kind, content.items
+    kind, items, _, after = Portion.of(value)
     if kind.is_string:
         return Shown(items[ONLY], "counter" if kind is ValueKind.COUNTER else None)
     readable = is_readable(b" ".join([*items, *items.values()]))
@@ -104,7 +103,8 @@ def show(value: bytes) -> Shown:
             zip(map(text, names), map(_INFINITE.get, ranked, ranked), strict=True)
         )
     name = kind.type if readable else kind.type + _BASE64
-    return Shown(_encode(tree), cast(KindName, name))
+    length = len(items) + after if after else None
+    return Shown(_encode(tree), cast(KindName, name), length)
 
 
 def _show_excerpt(excerpt: Excerpt) -> Shown:

@@ -3,7 +3,8 @@ The visible content of a CRDT value, and its stored format.
 
 A CRDT is stored as the byte ``CRDT``, a byte for its kind, and a MessagePack array of
 its items (fields or members) and its history (the metadata for merging).  A read
-decodes only the items.  A value that a client has sent whole has no history yet.
+decodes only the items.  A value that a client has sent whole has no history yet.  The
+head of a value in pages has the byte of its kind in upper case.
 """
 
 from __future__ import annotations
@@ -46,6 +47,8 @@ class ValueKind(enum.Enum):
         self.is_string = self.type == "string"
         self.is_sequence = byte in b"lx"
         """Whether values of this kind are ordered, and may have rows (R42)."""
+        self.is_collection = byte in b"hez"
+        """Whether values of this kind may have pages (R47)."""
 
 
 class Content(msgspec.Struct, gc=False):
@@ -55,15 +58,25 @@ class Content(msgspec.Struct, gc=False):
     items: Items
 
 
-_BY_HEAD = {kind.head: kind for kind in ValueKind}
+_PAGED = {kind.head.upper(): kind for kind in ValueKind if kind.is_collection}
+_BY_HEAD = {kind.head: kind for kind in ValueKind} | _PAGED
 _encode = msgspec.msgpack.Encoder().encode
 _decode_items = msgspec.msgpack.Decoder(tuple[Items, msgspec.Raw]).decode
-_skip_items = msgspec.msgpack.Decoder(tuple[msgspec.Raw, msgspec.Raw]).decode
 
 
 def kind_of(value: bytes) -> ValueKind:
     """Return the kind of any stored value."""
     return _BY_HEAD.get(value[:2], ValueKind.STRING)
+
+
+def is_paged(value: bytes | None) -> bool:
+    """Return whether a stored value is the head of a value in pages (R47)."""
+    return value is not None and value[:2] in _PAGED
+
+
+def has_rows(value: bytes | None) -> bool:
+    """Return whether other keys may hold parts of a stored value (R42, R47)."""
+    return value is not None and (value[:2] in _PAGED or kind_of(value).is_sequence)
 
 
 def pack_content(content: Content, history: object = None) -> bytes:
@@ -81,18 +94,6 @@ def unpack_content(value: bytes) -> tuple[Content, msgspec.Raw]:
         items, history = _decode_items(memoryview(value)[2:])
         return Content(_BY_HEAD[value[:2]], items), history
     except (msgspec.DecodeError, KeyError):
-        raise ValueDamaged("a value cannot be decoded") from None
-
-
-def packed_history(value: bytes) -> msgspec.Raw:
-    """
-    Return the still packed history of a stored CRDT, without decoding its items.
-
-    :raises ValueDamaged: if the value cannot be decoded.
-    """
-    try:
-        return _skip_items(memoryview(value)[2:])[1]
-    except msgspec.DecodeError:
         raise ValueDamaged("a value cannot be decoded") from None
 
 

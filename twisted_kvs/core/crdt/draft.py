@@ -10,21 +10,12 @@ from twisted_kvs.core.values import VALUE_BYTES_MAX
 from .cells import PLAIN, Cell, make_tag
 from .contents import ONLY, Content, Items, ValueKind, content_of
 from .numbers import Number, minus, plus
-from .ranking import Ranking
 from .state import Lifetime, State
 
-ITEMS_MAX = 10_000
-"""Limit for the fields or members of one hash, set or sorted set.  A command that
-changes all of them takes about 50 ms at this size."""
-BYTES_MAX = 4 * 2**20
-"""Limit for the names and contents of one hash, set or sorted set, whatever the
-configured limit for values is.  The rest of the protocol's limit is left for merge
+ITEMS_MAX, BYTES_MAX = 10_000, 4 * 2**20
+"""Limits for the items that one version holds, and for their names and contents; so
+also for one item in a page.  The rest of the protocol's limit is left for merge
 history, and for growth by merges."""
-REMOVED_MAX = 50_000
-"""Limit for the removed items whose increments a CRDT must still remember, because not
-every member has confirmed their removal."""
-_MOVES_MAX = 500
-"""If more members of a sorted set change at once, sorting them all again is faster."""
 
 
 class Draft:
@@ -39,16 +30,26 @@ class Draft:
         :param tick: returns a new, higher stamp for each change.
         """
         self.state = state
-        self.ranking: Ranking | None = None
-        """The order of a sorted set, once a command has needed it."""
         self.changed = False
         self.only_renewed = True
         """Whether nothing but the time to live has changed."""
         self._tick, self._writer, self._wall_us = tick, writer, wall_us
         self._before = len(state.items), state.history.size
-        self._counted = False
         if 0 < state.history.lifetime.expires <= wall_us:
             state.clear(max(wall_us, 1))
+
+    @property
+    def shown(self) -> Mapping[bytes, bytes]:
+        """The items that clients see."""
+        return self.state.items
+
+    @property
+    def kind(self) -> ValueKind:
+        return self.state.kind
+
+    def beside(self, page: State) -> Draft:
+        """Return a draft of one of this value's pages, with the same writer."""
+        return Draft(page, self._tick, self._writer, 0)
 
     def _stamp(self) -> int:
         self.changed = True
@@ -70,32 +71,22 @@ class Draft:
         """Return the tag for a change that the caller makes to the state's items."""
         return make_tag(self._change(), self._writer)
 
-    def _rerank(self, scores: Mapping[bytes, bytes | None]) -> None:
-        """Update the order of a sorted set before its scores change; None removes."""
-        if len(scores) > _MOVES_MAX or self.state.kind is not ValueKind.ZSET:
-            self.ranking = None
-        if self.ranking is not None:
-            for name, score in scores.items():
-                self.ranking.move(name, self.state.items.get(name), score)
-
-    def put(self, items: Items, with_cells: list[bytes] | None = None) -> None:
+    def put(self, items: Items) -> int:
         """
-        Set fields or members.  Unchanged ones are written, too, so that they survive a
-        concurrent removal (add wins).
-
-        :param with_cells: what ``State.with_cells`` returns, if the caller has it.
+        Set fields or members, and return how many are new.  Unchanged ones are written,
+        too, so that they survive a concurrent removal (add wins).
         """
-        state, stamp = self.state, self._change()
+        state, stamp, before = self.state, self._change(), len(self.state.items)
         tag = make_tag(stamp, self._writer)
-        if with_cells is None:
-            with_cells = state.with_cells(items)
-        cells = list(map(state.cell, with_cells))
-        self._rerank(items)
-        state.show_all(items, tag)
-        for name, cell in zip(with_cells, cells, strict=True):
-            cell.remove(stamp)
-            cell.entries = [tag + items[name]]
-            state.store(name, cell)
+        for name, content in items.items():
+            if state.has_cell(name):
+                cell = state.cell(name)
+                cell.remove(stamp)
+                cell.entries = [tag + content]
+                state.store(name, cell)
+            else:
+                state.show(name, content, tag)
+        return len(state.items) - before
 
     def count(self, name: bytes, target: Number) -> None:
         """
@@ -112,15 +103,11 @@ class Draft:
         """Increment a numeric or absent item; ``cell`` is its cell, if at hand."""
         cell = cell or self.state.cell(name)
         cell.add(amount, self._change(), self._writer)
-        if self.ranking is not None:
-            self._rerank({name: cell.shown(self.state.kind)[0]})
         self.state.store(name, cell)
-        self._counted = True
 
     def remove(self, names: list[bytes]) -> None:
         """Remove fields or members; ``names`` must be distinct and present."""
         if names:
-            self._rerank(dict.fromkeys(names))
             self.state.remove(names, self._change())
 
     def expire(self, expires: int) -> None:
@@ -138,7 +125,6 @@ class Draft:
             # one microsecond later (R31).
             seen[PLAIN] += 1
         self.state.clear(self._change())
-        self.ranking = None
         if content is None:
             return
         is_counter = content.kind is ValueKind.COUNTER
@@ -169,9 +155,9 @@ class Draft:
 
     def check(self, bytes_max: int) -> None:
         """
-        Raise ``TooLarge`` if a collection has grown beyond a limit.
+        Raise ``TooLarge`` if a value that cannot have pages has grown beyond a limit.
 
-        A collection that a merge has made larger than the limit can still be changed.
+        A value that a merge has made larger than the limit can still be changed.
         """
         items, history = self.state.items, self.state.history
         if self.state.kind.is_string:
@@ -186,12 +172,6 @@ class Draft:
         if history.size > max(limit, self._before[1]):
             raise TooLarge(
                 f"the value would have {history.size} bytes; the limit is {limit}"
-            )
-        self.state.forget_removed(self._writer)
-        if self._counted and len(history.removed) + len(history.leaving) > REMOVED_MAX:
-            raise TooLarge(
-                f"the value remembers more than {REMOVED_MAX} removed counts, because "
-                "a member of the cluster has not confirmed their removal"
             )
 
     def close(self) -> bytes:

@@ -10,7 +10,7 @@ lists it on its own; the value's *horizon* is the last stamp of such writers (R3
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from functools import lru_cache, partial, reduce
+from functools import partial, reduce
 from itertools import filterfalse, permutations
 from typing import NamedTuple
 
@@ -21,9 +21,9 @@ from .cells import (
     Cell,
     WriterShare,
     is_process,
-    pack_cell,
 )
-from .contents import ONLY, ValueKind, kind_of
+from .contents import ONLY, Items, ValueKind, kind_of
+from .heads import join_heads
 from .hyperloglog import is_hyperloglog
 from .lanes import LANE_MARK, join_lanes, lanes_of, pack_lane, writer_of_lane
 from .state import History, Lifetime, State
@@ -66,12 +66,25 @@ def join_values(siblings: Sequence[Dated]) -> Joined:
             state.clear(max(ts, 1))
         if kind.is_sequence:
             spare_stale_pushes(states)
-        horizon = max([state.history.horizon for state in states])
-        joined = reduce(partial(_join, kind, horizon), states)
+        if any(state.history.paging for state in states):
+            joined, kept = join_heads(states, partial(join_states, kind))
+        else:
+            joined = join_states(kind, states)
+            kept = joined.items
         if joined.items:
             break
-    _join_lifetimes(joined, states)
+    _join_lifetimes(joined, kept, states)
     return Joined(joined, _doubted([state.history for state in states]))
+
+
+def join_states(kind: ValueKind, states: list[State]) -> State:
+    """Merge the items of states; the result of only one is that state itself."""
+    if not states:
+        return State(kind, {}, {}, History())
+    horizon = max([state.history.horizon for state in states])
+    joined = reduce(partial(_join, kind, horizon), states)
+    joined.kind = joined.kind if len(states) > 1 else kind
+    return joined
 
 
 def spare_stale_pushes(states: list[State]) -> None:
@@ -134,12 +147,12 @@ def _join(kind: ValueKind, horizon: int, one: State, other: State) -> State:
         generation=max([history.generation for history in histories]),
     )
     joined = State(kind, dict(one.items), dict(one.marks), history)
-    tagged, others = _differing(kind, one, other)
-    _join_tags(joined, tagged, one, other)
+    names = _differing(kind, one, other)
     lead = _lead(*histories, horizon) or _lead(*histories, history.horizon)
-    own, theirs = map(one.cell, others), map(other.cell, others)
+    own, theirs = map(one.cell, names), map(other.cell, names)
     cells = _join_cells(own, theirs, *histories, lead=lead)
-    _store(joined, zip(others, cells, strict=True), other)
+    for name, cell in zip(names, cells, strict=True):
+        joined.store(name, cell)
     for lane in sorted({*one.history.lanes, *other.history.lanes}):
         unseen = max([h.unseen(lane) for h in histories])
         # A forgotten lane stays so: the horizon is only a bound for its numbers.
@@ -154,55 +167,14 @@ def _join(kind: ValueKind, horizon: int, one: State, other: State) -> State:
     return joined
 
 
-def _differing(
-    kind: ValueKind, one: State, other: State
-) -> tuple[list[bytes], list[bytes]]:
-    """
-    Return the names of the items in which two siblings differ: those with one write at
-    most, and those that need a ``Cell``.
-    """
+def _differing(kind: ValueKind, one: State, other: State) -> list[bytes]:
+    """Return the names of the items, but for lanes, in which two siblings differ."""
     own, theirs = one.records(), other.records()
-    tagged: list[bytes] = []
-    others: list[bytes] = []
-    for name, mark in own.items():
-        if mark != (their := theirs.pop(name, b"")):
-            has_more = len(mark) > TAG_BYTES or len(their) > TAG_BYTES
-            (others if has_more else tagged).append(name)
-    for name, their in theirs.items():
-        (others if len(their) > TAG_BYTES else tagged).append(name)
+    names = [n for n in own | theirs if own.get(n) != theirs.get(n)]
+    if kind.is_sequence:
+        return [n for n in names if LANE_MARK not in (own.get(n), theirs.get(n))]
     # Plain values with one timestamp have the same tag.
-    if kind.is_string and ONLY not in others:
-        return [name for name in tagged if name != ONLY], [*others, ONLY]
-    return tagged, others
-
-
-def _join_tags(joined: State, names: list[bytes], one: State, other: State) -> None:
-    """
-    Merge, as an observed-remove set, the items that have no increments and at most one
-    write in each sibling.
-
-    This is the fast path for most items; decoding cells would take several times as
-    long.
-    """
-    items, marks = joined.items, joined.marks
-    # All items that one command has written have the same tag.
-    one_saw = lru_cache(maxsize=16)(one.history.has_seen)
-    other_saw = lru_cache(maxsize=16)(other.history.has_seen)
-    for name in names:
-        own, their = marks.get(name), other.marks.get(name)
-        if own and other_saw(own):
-            own = None
-            del items[name], marks[name]
-        if not their or one_saw(their):
-            continue
-        if own:
-            entries = [own + items[name], their + other.items[name]]
-            if their > own:
-                entries.reverse()
-                items[name] = other.items[name]
-            marks[name] = pack_cell(Cell(entries))
-        else:
-            items[name], marks[name] = other.items[name], their
+    return [*names, ONLY] if kind.is_string and ONLY not in names else names
 
 
 def _join_cells(
@@ -253,25 +225,6 @@ def _join_cells(
             elif not _has_counted(history, writer, share):
                 shares[writer] = share
         yield cell
-
-
-def _store(joined: State, cells: Iterable[tuple[bytes, Cell]], other: State) -> None:
-    """
-    Write merged cells into ``joined``, without keeping its size up to date.  A cell
-    that equals a sibling's reuses that sibling's visible value.
-    """
-    items, marks, removed = joined.items, joined.marks, joined.history.removed
-    kind, has_one_item = joined.kind, joined.kind.is_string
-    for name, cell in cells:
-        if has_one_item or not cell.shares or name in removed:
-            joined.store(name, cell)
-        elif (mark := pack_cell(cell)) == other.marks.get(name):
-            items[name], marks[name] = other.items[name], mark
-        elif mark != marks.get(name):
-            if (content := cell.shown(kind)[0]) is None:
-                joined.store(name, cell)
-            else:
-                items[name], marks[name] = content, mark
 
 
 def _lead(one: History, other: History, horizon: int) -> int:
@@ -332,8 +285,12 @@ def _has_counted(history: History, writer: bytes, share: WriterShare) -> bool:
     return (share.last if writer == FOLDED else share.began) <= history.horizon
 
 
-def _join_lifetimes(joined: State, states: list[State]) -> None:
-    """Set the longest TTL that no sibling has seen and changed (R31)."""
+def _join_lifetimes(joined: State, kept: Items, states: list[State]) -> None:
+    """
+    Set the longest TTL that no sibling has seen and changed (R31).
+
+    :param kept: a sibling with none of these items has no say.
+    """
     if joined.kind.is_string and is_hyperloglog(joined.items.get(ONLY, b"")):
         alive = [s for s in states if is_hyperloglog(s.items.get(ONLY, b""))]
     elif joined.kind.is_string:
@@ -341,7 +298,7 @@ def _join_lifetimes(joined: State, states: list[State]) -> None:
         cells = [(state, state.cell(ONLY)) for state in states if state.items]
         alive = [s for s, cell in cells if cell.shares or cell.entries[:1] == shown]
     else:
-        alive = [s for s in states if not s.items.keys().isdisjoint(joined.items)]
+        alive = [s for s in states if not s.items.keys().isdisjoint(kept)]
     # A value that was never given a time to live has no say: else a rate limit that
     # was reset on one side would hold forever.
     timed = [state for state in alive if state.history.lifetime.tag]

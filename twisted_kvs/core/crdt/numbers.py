@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 import re
+from collections.abc import Collection
 from decimal import MAX_PREC, Context, Decimal
 from typing import TypeAlias
 
@@ -24,6 +25,8 @@ _REAL = re.compile(
     rb"[-+]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][-+]?[0-9]{1,4})?"
 ).fullmatch
 EXACT = Context(prec=MAX_PREC)
+# Ten times as fast as ``float`` for a score with all of its digits.
+floats_from_json = msgspec.json.Decoder(list[float]).decode
 
 
 def parse(text: bytes) -> Number | None:
@@ -65,3 +68,11 @@ def spell_score(score: float) -> bytes:
     # it; ``repr`` writes exponents differently.
     text = msgspec.json.encode(score) if math.isfinite(score) else repr(score).encode()
     return text.removesuffix(b".0")
+
+
+def doubles(texts: Collection[bytes]) -> list[float]:
+    """Convert sorted-set scores from their stored text to floats."""
+    try:
+        return floats_from_json(b"[%b]" % b",".join(texts))
+    except msgspec.DecodeError:  # JSON has no infinity.
+        return list(map(float, texts))

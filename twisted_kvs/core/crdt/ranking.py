@@ -1,33 +1,85 @@
-"""The order of a sorted set, which is kept in memory and never stored."""
+"""
+The order of a sorted set, which is kept in memory and never stored.
+
+An *entry* is a member's score in eight bytes that sort as the number does, followed by
+its name.  So entries sort as members do, and each takes only one object.
+"""
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
+from array import array
+from bisect import bisect_left
+from collections.abc import Collection, Iterable
+
+from sortedcontainers import SortedList
+
+from .numbers import doubles
+
+SCORE_BYTES = 8
+_SIGN, _ALL = 2**63, 2**64 - 1
+
+
+def entries_of(names: Iterable[bytes], scores: Iterable[float]) -> list[bytes]:
+    """Return the entries of members, in their given order."""
+    numbers = array("Q", array("d", scores).tobytes())
+    # -0 sorts as 0.
+    return [
+        (bits ^ _ALL if bits > _SIGN else bits | _SIGN).to_bytes(SCORE_BYTES) + name
+        for bits, name in zip(numbers, names, strict=True)
+    ]
+
+
+def entry_of(name: bytes, score: float) -> bytes:
+    """Return the entry of one member."""
+    return entries_of([name], [score])[0]
+
+
+def above(score: float) -> bytes:
+    """Return the lowest entry that has a higher score."""
+    return (int.from_bytes(entry_of(b"", score)) + 1).to_bytes(SCORE_BYTES)
+
+
+def names_in(entries: Iterable[bytes]) -> list[bytes]:
+    """Return the names of entries."""
+    return [entry[SCORE_BYTES:] for entry in entries]
+
+
+def scores_in(entries: Iterable[bytes]) -> list[float]:
+    """Return the scores of entries."""
+    numbers = [int.from_bytes(entry[:SCORE_BYTES]) for entry in entries]
+    packed = array("Q", [n ^ (_SIGN if n >= _SIGN else _ALL) for n in numbers])
+    return array("d", packed.tobytes()).tolist()
+
+
+def by_score(names: Iterable[bytes], scores: Iterable[float]) -> list[bytes]:
+    """Sort names by their scores, and those with equal scores by their bytes."""
+    return names_in(sorted(entries_of(names, scores)))
 
 
 class Ranking:
-    """The members of a sorted set and their scores, by score and then by name."""
+    """The entries of a sorted set in order; those of a large one in a sorted list."""
 
-    def __init__(self, names: list[bytes], scores: list[float]) -> None:
-        # Two sorts with plain keys take half the time of one with pairs.
-        places = list(range(len(names)))
-        if len(set(scores)) < len(scores):
-            places.sort(key=names.__getitem__)
-        places.sort(key=scores.__getitem__)
-        self.names = list(map(names.__getitem__, places))
-        self.scores = list(map(scores.__getitem__, places))
+    def __init__(self, entries: list[bytes] | SortedList[bytes]) -> None:
+        self.entries = entries
 
-    def rank(self, name: bytes, score: float) -> int:
-        """Return the rank that a member with this score has, or would have."""
-        first = bisect_left(self.scores, score)
-        return bisect_left(self.names, name, first, bisect_right(self.scores, score))
+    @classmethod
+    def of(cls, names: Iterable[bytes], scores: Collection[bytes]) -> Ranking:
+        """Sort members, given with their stored scores."""
+        return cls(sorted(entries_of(names, doubles(scores))))
 
-    def move(self, name: bytes, old: bytes | None, new: bytes | None) -> None:
-        """Follow a change of a member's stored score; None: it is not a member."""
-        if old is not None:
-            at = self.rank(name, float(old))
-            del self.names[at], self.scores[at]
-        if new is not None:
-            at = self.rank(name, score := float(new))
-            self.names.insert(at, name)
-            self.scores.insert(at, score)
+    def __len__(self) -> int:
+        return len(self.entries)
+
+    def rank(self, entry: bytes) -> int:
+        """Return how many entries precede one."""
+        if isinstance(self.entries, list):
+            return bisect_left(self.entries, entry)
+        return self.entries.bisect_left(entry)
+
+    def at(self, ranks: range) -> list[bytes]:
+        """Return the entries of consecutive ranks, which may descend."""
+        if not ranks:
+            return []
+        low, high = sorted([ranks[0], ranks[-1]])
+        found: list[bytes] = self.entries[low : high + 1]
+        return found[:: ranks.step]

@@ -13,8 +13,6 @@ they are used: a command changes few, and most are the same in all siblings.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from contextlib import suppress
 from typing import NamedTuple
 
 import msgspec
@@ -36,17 +34,10 @@ from .cells import (
 from .contents import (
     ONLY,
     Content,
-    Items,
     ValueKind,
-    kind_of,
     pack_content,
-    packed_history,
     unpack_content,
 )
-
-SMALL_BYTES_MAX = 1024
-"""CRDTs up to this size are decoded whole even if only their history is needed:
-skipping their items would save nothing."""
 
 
 class Lifetime(NamedTuple):
@@ -68,6 +59,30 @@ class Sweep(NamedTuple):
     """The timestamp of the version ``dot``."""
     writers: list[bytes]
     """The ended writers to fold: they leave ``seen``, and their shares become one."""
+
+
+class Paging(msgspec.Struct, array_like=True, gc=False, omit_defaults=True):
+    """What the head of a value in pages knows of them (R47)."""
+
+    count: int
+    size: int
+    """The bytes of the names and contents; with ``count``, only for estimates."""
+    depth: int = 0
+    """No page has a longer path."""
+    counted: bool = False
+    """Whether any item may have increments."""
+    is_rough: bool = False
+    """Whether a merge may have made ``count`` and ``size`` wrong."""
+    may_be_empty: bool = False
+    is_partial: bool = False
+    """Whether a writer lacked writes, which its version then does not name (R33)."""
+    root: bytes = b""
+    """Only in the result of a join; ``heads.py`` explains it."""
+
+    @property
+    def stored_bytes(self) -> int:
+        """Estimate the size of all pages."""
+        return max(self.size + (TAG_BYTES + 6) * self.count, 0)
 
 
 class History(msgspec.Struct, array_like=True, gc=False, omit_defaults=True):
@@ -99,6 +114,7 @@ class History(msgspec.Struct, array_like=True, gc=False, omit_defaults=True):
     generation: int = 0
     """Grows with each eviction of the key.  A process has another writer id in each
     generation, since it has forgotten what it wrote before (R45)."""
+    paging: Paging | None = None
 
     def unseen(self, lane: bytes) -> int:
         """
@@ -152,28 +168,11 @@ class State(Content):
         state.measure()
         return state
 
-    @classmethod
-    def to_clear(cls, value: bytes | None, ts: int, expires: int) -> State:
-        """
-        Decode a stored value for a caller that will remove all its items; faster than
-        ``of``.
-
-        ``clear`` keeps nothing of items without increments or concurrent writes.  If a
-        large value has only such items, they are not decoded: one placeholder stands
-        for them all.
-        """
-        if value is not None and len(value) > SMALL_BYTES_MAX and merges(value):
-            with suppress(msgspec.DecodeError):
-                history = _unpack_history(packed_history(value))
-                if history and set(map(len, history.marks)) == {TAG_BYTES}:
-                    marks = {ONLY: history.marks[0]}
-                    return cls(kind_of(value), {ONLY: b""}, marks, history)
-        return cls.of(value, ts, expires)
-
     def pack(self) -> bytes:
         """Encode the CRDT, with its history, in the stored format."""
         self.history.marks = list(self.marks.values())
-        return pack_content(self, self.history)
+        value = pack_content(self, self.history)
+        return value[:2].upper() + value[2:] if self.history.paging else value
 
     @property
     def expires(self) -> int:
@@ -188,14 +187,11 @@ class State(Content):
         items = self.items
         self.history.size = sum(map(len, items)) + sum(map(len, items.values()))
 
-    def with_cells(self, names: Iterable[bytes]) -> list[bytes]:
-        """Return those of ``names``, present or removed, that need a ``Cell``."""
-        marks, removed, leaving = self.marks, self.history.removed, self.history.leaving
-        return [
-            n
-            for n in names
-            if len(marks.get(n, b"")) > TAG_BYTES or n in removed or n in leaving
-        ]
+    def has_cell(self, name: bytes) -> bool:
+        """Return whether an item, present or removed, needs a ``Cell``."""
+        history = self.history
+        is_removed = name in history.removed or name in history.leaving
+        return is_removed or len(self.marks.get(name, b"")) > TAG_BYTES
 
     def records(self) -> dict[bytes, bytes]:
         """Return the packed metadata of every item, present or removed, to compare."""
@@ -240,16 +236,6 @@ class State(Content):
         )
         self.items[name], self.marks[name] = content, mark
 
-    def show_all(self, items: Items, tag: bytes) -> None:
-        """
-        Set the visible content of several items, all written by the change ``tag``.
-        """
-        old, marks, grown = self.items, self.marks, 0
-        for name, content in items.items():
-            grown += len(content) + (-len(old[name]) if name in old else len(name))
-            old[name], marks[name] = content, tag
-        self.history.size += grown
-
     def drop(self, name: bytes) -> None:
         """Remove an item, if it is present, without leaving a tombstone."""
         if self.marks.pop(name, None) is not None:
@@ -291,3 +277,4 @@ class State(Content):
             {n: when + mark for n, mark in self.marks.items() if len(mark) > TAG_BYTES}
         )
         self.items, self.marks, self.history.size = {}, {}, 0
+        self.history.paging = None

@@ -269,6 +269,9 @@ class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
     turn."""
     wait: Wait | None = None
     """Set if the step is one blocking command whose client waits."""
+    cursor: bytes | None = None
+    """Set if the step is one part of a command; see ``Keyspace.cursor``.  The cursor of
+    the next part then follows its reply."""
 
 
 class RequestOptions(

@@ -14,6 +14,9 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from twisted_kvs.core.causality import Actor, VersionVector, join
+from twisted_kvs.core.crdt.contents import is_paged
+from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX
+from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.databases import FIRST_PLAIN
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.keys import KEY_CODE_POINTS_MAX
@@ -174,7 +177,15 @@ def _name_bytes(key: str) -> int:
 
 
 def _value_bytes(siblings: Antichain) -> int:
-    return sum([shown_bytes(version.value) for version in siblings])
+    return sum([_shown_bytes(version.value) for version in siblings])
+
+
+def _shown_bytes(value: bytes | None) -> int:
+    if is_paged(value) and (paging := State.of(value).history.paging):
+        # A head stands for its items, unless they are too many to show (R47).
+        is_shown = paging.count <= ITEMS_MAX and paging.size <= BYTES_MAX
+        return 2 * paging.stored_bytes if is_shown or paging.is_rough else 0
+    return shown_bytes(value)
 
 
 def join_upto(examined: Iterable[Antichain]) -> VersionVector:

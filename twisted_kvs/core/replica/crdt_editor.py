@@ -20,7 +20,6 @@ from twisted_kvs.core.causality import (
 )
 from twisted_kvs.core.crdt.cells import TAG_BYTES, is_process, make_tag
 from twisted_kvs.core.crdt.contents import content_of
-from twisted_kvs.core.crdt.decoded import DecodedValues
 from twisted_kvs.core.crdt.draft import Draft
 from twisted_kvs.core.crdt.lanes import writer_of_lane
 from twisted_kvs.core.crdt.state import History, Lifetime, State, Sweep
@@ -71,7 +70,6 @@ class CrdtEditor:
         :param evicts: whether any new value may follow an eviction that is gone (R46).
         """
         self._actor, self._evicts = actor, evicts
-        self.decoded = DecodedValues()
         self._stamp = 2**32
         """The last stamp; never goes back.  Starts at 2**32: with lower stamps a packed
         cell could be as short as a tag, and the two are told apart by length."""
@@ -82,6 +80,11 @@ class CrdtEditor:
     def stable(self) -> VersionVector:
         """The stable writes, whose history this process may drop."""
         return self._known.stable
+
+    @property
+    def kept_from_us(self) -> int:
+        """The time from which history is kept for a removed node (R34)."""
+        return self._known.kept_from_us
 
     def learn(self, known: Forgettable) -> None:
         """Update the knowledge that decides which CRDT history may be dropped."""
@@ -101,19 +104,10 @@ class CrdtEditor:
         found, self._doubted = list(self._doubted), {}
         return found
 
-    def begin(
-        self,
-        siblings: Antichain,
-        wall_us: int,
-        *,
-        replaces: bool = False,
-        state: State | None = None,
-    ) -> Draft:
+    def begin(self, siblings: Antichain, wall_us: int) -> Draft:
         """
         Return a draft of the value that a key's siblings show.
 
-        :param replaces: whether the caller will only replace the whole value.
-        :param state: the value, if the caller has it decoded; the draft changes it.
         :raises ValueDamaged: if this node cannot read the value.
         """
         won = winner(siblings)
@@ -121,8 +115,7 @@ class CrdtEditor:
             return self.resume(State.of(None), wall_us)
         if won.value == DAMAGED:
             raise ValueDamaged("a value is damaged on the disk of this node")
-        decode = State.to_clear if replaces else State.of
-        state = state or decode(won.value, won.ts, won.expires)
+        state = State.of(won.value, won.ts, won.expires)
         history, kept = state.history, self._known.writers_kept
         if not (won.expires or merges(won.value)):
             # A plain value without an expiry most likely never had a TTL, so a
@@ -135,6 +128,22 @@ class CrdtEditor:
             self._plan_sweep(state, won.dot, won.ts)
             self._sweep(state)
         return self.resume(state, wall_us)
+
+    def tidy(self, page: State, siblings: Antichain, head: History) -> None:
+        """
+        Drop the history of a page that is no longer needed.  It folds the writers that
+        its head has folded.
+        """
+        history = page.history
+        if len(siblings) != 1:
+            return
+        self._sweep(page)
+        if history.removed and not history.sweep:
+            history.leaving, history.removed = history.removed, {}
+            history.sweep = Sweep(siblings[0].dot, siblings[0].ts, [])
+            self._sweep(page)
+        unlisted = history.seen.keys() - head.seen.keys()
+        _fold(page, {w for w in unlisted if history.seen[w] <= head.horizon})
 
     def resume(self, state: State, wall_us: int) -> Draft:
         """
@@ -160,7 +169,7 @@ class CrdtEditor:
         """
         state = State.of(None)
         with suppress(ValueDamaged):
-            old = State.to_clear(shown.value, shown.ts, shown.expires)
+            old = State.of(shown.value, shown.ts, shown.expires)
             state.kind, state.history.generation = old.kind, old.history.generation
         state.history.generation = max(state.history.generation + 1, shown.ts)
         return state.pack()
@@ -183,7 +192,7 @@ class CrdtEditor:
         :returns: that value and its expiry; the given ones if the conversion fails.
         """
         try:
-            draft = self.begin(siblings, wall_us, replaces=True)
+            draft = self.begin(siblings, wall_us)
             draft.replace(None if value is None else content_of(value), expires)
             return draft.close(), draft.state.expires
         except (TooLarge, ValueDamaged):
@@ -215,16 +224,22 @@ class CrdtEditor:
         if not covers(known.stable, sweep.dot):
             return
         history.leaving, history.sweep = {}, None
-        if writers := history.seen.keys() & sweep.writers:
-            stamps = [history.seen.pop(writer) for writer in writers]
-            history.horizon = max(history.horizon, *stamps)
-            for lane in [n for n in history.lanes if writer_of_lane(n) in writers]:
-                del history.lanes[lane]
-            for name, mark in list(state.marks.items()):
-                if len(mark) > TAG_BYTES and any(map(mark.__contains__, writers)):
-                    cell = state.cell(name)
-                    cell.fold(writers)
-                    state.store(name, cell)
+        _fold(state, history.seen.keys() & sweep.writers)
+
+
+def _fold(state: State, writers: set[bytes]) -> None:
+    if not writers:
+        return
+    history = state.history
+    stamps = [history.seen.pop(writer) for writer in writers]
+    history.horizon = max(history.horizon, *stamps)
+    for lane in [n for n in history.lanes if writer_of_lane(n) in writers]:
+        del history.lanes[lane]
+    for name, mark in list(state.marks.items()):
+        if len(mark) > TAG_BYTES and any(map(mark.__contains__, writers)):
+            cell = state.cell(name)
+            cell.fold(writers)
+            state.store(name, cell)
 
 
 def _is_new(history: History) -> bool:

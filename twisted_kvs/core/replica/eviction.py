@@ -83,6 +83,14 @@ def free_expired(
     return _remove(replica, removals)
 
 
+def empty_head(replica: Replica, key: str) -> None:
+    """Delete a collection whose pages are all gone; a concurrent addition stays."""
+    siblings = replica.antichains.applied(key)
+    if won := visible(siblings):
+        emptied = replica.editor.replacing(siblings, None, 0, won.ts)
+        _remove(replica, [((key, *emptied), won.ts, ())])
+
+
 def seal(replica: Replica, keys: list[str]) -> list[Version]:
     """Seal keys at once (R9), also while the replica lacks writes."""
     return _remove(replica, [((key, None, 0), SEAL_TS, ()) for key in keys])

@@ -30,10 +30,12 @@ from typing import NamedTuple, TypeAlias
 
 from twisted_kvs.core.causality import Dot, VersionVector, covers
 from twisted_kvs.core.databases import FIRST_PLAIN
-from twisted_kvs.core.errors import Overloaded
+from twisted_kvs.core.errors import NotReady
 from twisted_kvs.core.gc.fence import Fence
 from twisted_kvs.core.gc.usage import readable_bytes
 from twisted_kvs.core.lru_cache import LruCache
+from twisted_kvs.core.pages.summaries import Summaries
+from twisted_kvs.core.pages.tree import RowIndex
 from twisted_kvs.core.rows import AFTER_INTERNAL, ROWS, is_internal
 from twisted_kvs.core.versions import Antichain, Version, maximal
 
@@ -90,6 +92,12 @@ class PendingSiblings:
             size=_size,
             large=LruCache(LARGE_CACHE_BYTES_MAX, size=_size),
         )
+        self._published = 0
+        self.summaries = Summaries()
+        self.durable_rows = RowIndex(
+            reader.keys, self.pending_keys, lambda: self._published
+        )
+        self.applied_rows = RowIndex(reader.keys, self._unstored_keys)
 
     def __len__(self) -> int:
         """Return the number of keys with changes that are not durable."""
@@ -174,7 +182,7 @@ class PendingSiblings:
         Of the other keys only the names are read, and deleted keys may be left out.
         Values may be ``UNREAD``.
 
-        :raises Overloaded: if ``applied`` cannot be listed until a commit is durable.
+        :raises NotReady: if ``applied`` cannot be listed until a commit is durable.
         """
         step = self._listed_step(applied=applied)
         first, steps = prefix or FIRST_PLAIN, self._steps
@@ -195,6 +203,10 @@ class PendingSiblings:
         """Return the keys with changes that are not durable yet."""
         return list(self._steps)
 
+    def _unstored_keys(self) -> Iterable[str]:
+        self._listed_step(applied=True)
+        return self._steps
+
     def growth_bytes(self, wall_us: int) -> int:
         """Return what the commits in flight add for the cap; may be negative."""
         return sum(
@@ -214,7 +226,7 @@ class PendingSiblings:
         Use it within one turn; see ``VersionReader.listed``.  Rows and receipts (R42)
         are listed only if the given key is one of them.
 
-        :raises Overloaded: if ``applied`` cannot be listed until a commit is durable.
+        :raises NotReady: if ``applied`` cannot be listed until a commit is durable.
         """
         step = self._listed_step(applied=applied)
         from_store = partial(self._listed, values=values, deleted=deleted)
@@ -237,7 +249,7 @@ class PendingSiblings:
     def _listed_step(self, *, applied: bool) -> int:
         """Return which of the steps of a pending key a listing shows."""
         if applied and (self._validations or self._forgotten is not None):
-            raise Overloaded("this node is storing many writes of others; try again")
+            raise NotReady("this node is storing many writes of others; try again")
         return -1 if applied else 0
 
     def _listed(
@@ -290,6 +302,8 @@ class PendingSiblings:
         if steps is None:
             steps = self._steps[key] = self._steps_from(key, before)
         assert steps[-1][0] <= commit, "commits are applied in order"
+        if key[0] == ROWS and _valued(siblings) != _valued(steps[-1][1]):
+            self.summaries.touch(key)
         if steps[-1][0] == commit:
             steps[-1] = (commit, siblings)
         else:
@@ -384,12 +398,15 @@ class PendingSiblings:
         """
         Record that all commits up to ``commit`` are durable, so that reads show them.
         """
+        self._published = commit
         if self._forgotten is not None and self._forgotten <= commit:
             self._forgotten = None
+            self.summaries.clear()
             self._recent.clear()
         if self._validations:
             # A multi-part delta may have changed any cached key.
             self._validations = [v for v in self._validations if v.commit > commit]
+            self.summaries.doubt()
             self._recent.clear()
         left = {}
         for key, steps in self._steps.items():
@@ -441,6 +458,10 @@ def _around_rows(
             yield found
 
     return jumping() if first < ROWS else listed(first)
+
+
+def _valued(siblings: Antichain) -> list[Dot]:
+    return [version.dot for version in siblings if version.value]
 
 
 def _size(key: str, siblings: Antichain) -> int:

@@ -40,7 +40,7 @@ from twisted_kvs.core.causality import (
     leq,
     meet,
 )
-from twisted_kvs.core.crdt.contents import kind_of
+from twisted_kvs.core.crdt.contents import has_rows
 from twisted_kvs.core.gc import compaction
 from twisted_kvs.core.messages.peer import Delta
 from twisted_kvs.core.messages.requests import Executed
@@ -550,7 +550,7 @@ class Replica(AppliedState):
 
 def _self_contained(siblings: Antichain) -> list[Version]:
     """
-    Return the siblings that show all earlier writes of their key.  A list does not: its
-    rows may be among the missing writes (R42).
+    Return the siblings that show all earlier writes of their key.  A list or a value in
+    pages does not: its rows may be among the missing writes (R42, R47).
     """
-    return [one for one in siblings if not kind_of(one.value or b"").is_sequence]
+    return [one for one in siblings if not has_rows(one.value)]

@@ -18,11 +18,12 @@ from twisted.internet.defer import Deferred, ensureDeferred, succeed
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.excerpts import write_excerpts
 from twisted_kvs.commands.meter import KEY_US, Meter, RunLater
 from twisted_kvs.commands.steps import run_steps
-from twisted_kvs.commands.store_view import Lua, StoreView
+from twisted_kvs.commands.store_view import Edit, Lua, StoreView
 from twisted_kvs.core.causality import (
     EMPTY,
     VersionVector,
@@ -58,6 +59,7 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.core.messages.results import Changed, Rejected, Result
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.protocol import PAGES_PROTOCOL
 from twisted_kvs.core.replica.executed import FORWARDED_S, is_forwarding_id
 from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.eviction.evictor import Evictor
@@ -105,7 +107,9 @@ class WriteExecutor:
         may_block: Callable[[float], bool],
         dispatcher: Dispatcher,
         evictor: Evictor,
+        protocol: CommonProtocol,
     ) -> None:
+        self._protocol = protocol
         self._lua, self._dispatcher, self._evictor = lua, dispatcher, evictor
         self._may_block = may_block
         self._primary_order = primary_order
@@ -396,7 +400,7 @@ class WriteExecutor:
             merged = {key: (value, expires) for key, value, expires in values}
             merged |= {key: edit.held or (None, 0) for key, edit in edits.items()}
             accepted.values = [(key, *held) for key, held in merged.items()]
-            batch.edited = {key for key, edit in edits.items() if edit.merged}
+            _describe(batch, edits)
         return self._accept(batch, accepted)
 
     def _run_steps(self, accepted: Accepted) -> bool:
@@ -431,7 +435,11 @@ class WriteExecutor:
             self._listed,
             self._runtime.holds,
             search=partial(replica.antichains.search, applied=True),
-            decoded=editor.decoded,
+            rows=replica.antichains.applied_rows,
+            summaries=replica.antichains.summaries,
+            page_size=self._runtime.settings.page_size,
+            may_page=self._protocol.version >= PAGES_PROTOCOL,
+            has_all=replica.has_all,
             may_block=partial(self._may_block, self._runtime.now()),
             is_repeat=request.unanswered_at is not None,
             is_stable=replica.is_stable,
@@ -465,10 +473,7 @@ class WriteExecutor:
             # The value may have been evicted here, and renewed elsewhere (R45).
             or evicted(store_view.siblings(key))
         ]
-        batch.renewed = {
-            k: e.renewed_ts for k, e in edits.items() if e.renewed_ts is not None
-        }
-        batch.edited = {key for key, edit in edits.items() if edit.merged}
+        _describe(batch, edits)
         return self._accept(batch, accepted)
 
     def _listed(self, first: str) -> Iterator[tuple[str, Antichain]]:
@@ -584,6 +589,16 @@ class WriteExecutor:
         # The cached outcomes may rest on writes that were rolled back.
         self._unwritten.clear()
         return Failure(StorageFull(str(failure.value)))
+
+
+def _describe(batch: OpenBatch, edits: dict[str, Edit]) -> None:
+    """Tell a batch which of its writes are renewals, seals, and changes of CRDTs."""
+    batch.renewed = {
+        key: edit.renewed_ts
+        for key, edit in edits.items()
+        if edit.renewed_ts is not None
+    }
+    batch.edited = {key for key, edit in edits.items() if edit.merged}
 
 
 def _size(_: str, verdict: _Verdict) -> int:

@@ -1,0 +1,359 @@
+"""Reads and changes a hash, set or sorted set whose items are in pages (R47)."""
+
+from __future__ import annotations
+
+import math
+from bisect import insort
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from itertools import chain, islice
+
+from twisted_kvs.core.crdt.contents import Items
+from twisted_kvs.core.crdt.draft import ITEMS_MAX, Draft
+from twisted_kvs.core.crdt.heads import ADDED
+from twisted_kvs.core.crdt.numbers import Number
+from twisted_kvs.core.crdt.ranking import Ranking
+from twisted_kvs.core.crdt.state import State
+from twisted_kvs.core.errors import NotReady, TooLarge
+from twisted_kvs.core.pages.paths import DEPTH_MAX, DIGITS, following, is_full, quarters
+from twisted_kvs.core.pages.summaries import Summary
+from twisted_kvs.core.pages.tree import PageTree
+from twisted_kvs.core.rows import INTERNAL_VALUE
+
+from .meter import BYTE_US, ITEM_US, KEY_US, STEP_US_MAX, Meter
+from .store_view import SEALED, Edit, Held, StoreView
+
+READ_US, WRITE_US, _NAME_US = 30, 40, 3
+"""The cost of reading a page, of encoding one, and of finding that of a name."""
+READ_BYTES_MAX = 128 * 2**20
+"""Limit for the pages of a collection that one step reads; it bounds memory."""
+WRITTEN_MAX = 12_000
+"""Limit for the pages of a collection that one step writes: above one second."""
+GATHERED_MAX = 4096
+"""A delete keeps the totals of the increments in up to this many pages."""
+_PROBED_MAX, _MOVED_MAX = 32, 4
+"""The leaves that are searched for an item before the summary is asked, and the pages
+that each change moves from a younger tree into the oldest."""
+
+
+class PagedItems(PageTree, Mapping[bytes, bytes]):
+    """
+    The items of a collection in pages, as one step sees them.
+
+    :raises NotReady: from each method that needs the summary, while that is built.
+    """
+
+    def __init__(
+        self,
+        key: str,
+        head: State,
+        store_view: StoreView,
+        earlier: Mapping[str, Edit],
+        meter: Meter,
+    ) -> None:
+        """:param earlier: the buffered writes of earlier steps of the request."""
+        super().__init__(key, head, store_view.siblings, store_view.rows)
+        self._store_view, self._earlier, self._meter = store_view, earlier, meter
+        self._read_bytes = 0
+        self._all: Items | None = None
+        self._followed: Summary | None = None
+
+    def _values(self, row: str) -> list[bytes]:
+        if edit := self._earlier.get(row):
+            values = [edit.held.value] if edit.held else []
+        else:
+            values = super()._values(row)
+        if values:
+            self._read_bytes += (size := sum(map(len, values)))
+            self._meter.charge(READ_US + BYTE_US * size)
+            if self._read_bytes > READ_BYTES_MAX:
+                raise TooLarge(
+                    "the limit for the fields and members that one command or "
+                    f"transaction goes through is {READ_BYTES_MAX} bytes"
+                )
+        return values
+
+    def _unstored_keys(self) -> Iterable[str]:
+        return chain(super()._unstored_keys(), self._earlier)
+
+    def __getitem__(self, name: bytes) -> bytes:
+        if self._all is not None:
+            return self._all[name]
+        self._meter.charge(_NAME_US)
+        return self.page_of(name).items[name]
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self.read_all())
+
+    def __bool__(self) -> bool:
+        return True
+
+    def __len__(self) -> int:
+        return self.summary().count if self._all is None else len(self._all)
+
+    def read_all(self) -> Items:
+        """Return all items; do not modify them."""
+        if self._all is None:
+            self._all, _ = self.scan("", math.inf)
+        return self._all
+
+    def scan(
+        self, first: str, count: float, size: float = math.inf, leaves: float = math.inf
+    ) -> tuple[Items, str]:
+        """
+        Return the items of the leaves from a path on, until they reach a number or a
+        size, or so many leaves are read.
+
+        :returns: also the path at which to go on; empty at the end.
+        """
+        found: Items = {}
+        for path, page in self.leaves(first):
+            self._meter.charge(ITEM_US / 2 * len(page.items))
+            found.update(page.items)
+            size, leaves = size - page.history.size, leaves - 1
+            if len(found) >= count or size <= 0 or leaves <= 0:
+                return found, following(path)
+        return found, ""
+
+    def has_items(self) -> bool:
+        if self._store_view.summaries.find(self.key) is None:
+            found, rest = self.scan("", 1, leaves=_PROBED_MAX)
+            if found or not rest:
+                return bool(found)
+        return len(self) > 0
+
+    def estimated_count(self) -> int:
+        """Return the number of items; the head's estimate if counting takes long."""
+        if self.paging.is_rough:
+            with suppress(NotReady):
+                return len(self)
+        return self.paging.count
+
+    def ranking(self) -> Ranking:
+        """Return the order of a sorted set; it is valid until the next change."""
+        ranking = self.summary(ranked=True).ranking
+        assert ranking is not None
+        return ranking
+
+    def draw(self) -> bytes:
+        """Return a random name."""
+        path, index = self.summary().draw(self._store_view.rng)
+        self._meter.charge(10 * _NAME_US)
+        pages = [page for _, page in self.leaves(path, path)]
+        return next(islice(chain(*[page.items for page in pages]), index, None))
+
+    def summary(self, *, ranked: bool = False) -> Summary:
+        view, summaries = self._store_view, self._store_view.summaries
+        summary, budget = summaries.of(self, ranked=ranked), math.inf
+        if summary is not self._followed:
+            viewer = view.rows.commit() if view.rows.commit else view.identity
+            budget = view.page_size.summarized + summary.follow(self, viewer)
+            summaries.use(self.key, view.wall_us)
+        if summary.dirty:
+            # A command would not get shorter if it ran in parts.
+            divisible, spent_us = self._meter.keep_whole(), self._meter.command_us
+            is_complete = summaries.refresh(self, summary, budget)
+            self._meter.divisible, self._meter.command_us = divisible, spent_us
+            if not is_complete:
+                summaries.want(self.key)
+                raise NotReady("this node is indexing a large value; try again")
+        self._followed = summary
+        return summary
+
+
+class PagedDraft(PagedItems):
+    """A collection in pages that one step changes; it offers what ``Draft`` does."""
+
+    def __init__(
+        self,
+        key: str,
+        draft: Draft,
+        store_view: StoreView,
+        earlier: Mapping[str, Edit],
+        meter: Meter,
+        *,
+        root: State | None = None,
+    ) -> None:
+        """:param root: the value, if it has just become a head."""
+        super().__init__(key, draft.state, store_view, earlier, meter)
+        self.draft, self.kind = draft, draft.kind
+        self._changed: set[str] = set()
+        self._owned: set[str] = set()
+        """The changed paths that have one page, which no other overlaps."""
+        if root is not None:
+            self._root = [root]
+            self._lower_root()
+            self._fit("")
+
+    @property
+    def shown(self) -> Mapping[bytes, bytes]:
+        return self
+
+    def put(self, items: Items) -> int:
+        """Set fields or members, as ``Draft.put`` does."""
+        before = self.paging.count
+        self._change(items, lambda page, names: page.put({n: items[n] for n in names}))
+        return self.paging.count - before
+
+    def count(self, name: bytes, target: Number) -> None:
+        self._change([name], lambda page, _: page.count(name, target))
+        self.paging.counted = True
+
+    def add(self, name: bytes, amount: Number) -> None:
+        self._change([name], lambda page, _: page.add(name, amount))
+        self.paging.counted = True
+
+    def remove(self, names: list[bytes]) -> None:
+        """Remove fields or members; ``names`` must be distinct and present."""
+        if names and not self._change(names, Draft.remove, adds=False):
+            self.paging.may_be_empty = True
+
+    def _change(
+        self,
+        names: Iterable[bytes],
+        change: Callable[[Draft, list[bytes]], object],
+        *,
+        adds: bool = True,
+    ) -> bool:
+        """Change the pages of some names; return whether any of them has items."""
+        self._lower_root()
+        paging, has_items, by_path = self.paging, False, dict[str, list[bytes]]()
+        for name in names:
+            self._meter.charge(_NAME_US)
+            by_path.setdefault(self._own(name), []).append(name)
+        summary = self._store_view.summaries.find(self.key)
+        for path, some in by_path.items():
+            [page] = self.at(path)
+            count, size = len(page.items), page.history.size
+            change(self.draft.beside(page), some)
+            paging.count += len(page.items) - count
+            paging.size += page.history.size - size
+            has_items = has_items or bool(page.items)
+            if summary:
+                summary.note(path)
+            self._fit(path)
+        self._all = None
+        self._tag(adds=adds)
+        paging.may_be_empty &= not has_items
+        return has_items
+
+    def _tag(self, *, adds: bool) -> None:
+        """Record a change in the head; the stamp tells it from a renewal (R36)."""
+        tree = {self.trees[0]: self.draft.new_tag()[:8]}
+        self.draft.put(tree | {ADDED: b""} if adds else tree)
+
+    def _set(self, path: str, pages: list[State]) -> None:
+        if path not in self._changed:
+            self._meter.charge(WRITE_US)
+            self._meter.charge_overhead(KEY_US)
+            if len(self._changed) >= WRITTEN_MAX:
+                raise TooLarge(
+                    "this changes too many fields or members of a large value at once; "
+                    "10,000 are safe for a transaction or script"
+                )
+            self._changed.add(path)
+            insort(self.unstored, path)
+        self._pages[path] = pages
+        self._owned.discard(path)
+        self._joined.clear()
+
+    def _lower_root(self) -> None:
+        if root := self._root:
+            self._root, self.paging.root = [], b""
+            self._set("", [self.join(self.at("") + root)])
+            self._tag(adds=bool(root[0].items))
+
+    def _split(self, path: str) -> None:
+        page = self.join(self.at(path))
+        self._meter.charge(ITEM_US * len(page.items))
+        for digit, part in quarters(page, len(path), self._path).items():
+            self._set(path + digit, [self.join([*self.at(path + digit), part])])
+        self._set(path, [])
+        self.paging.depth = max(self.paging.depth, len(path) + 1)
+
+    def _fit(self, path: str) -> None:
+        """Split a changed page until no part is too large."""
+        size, pages = self._store_view.page_size, self.at(path)
+        if pages and len(path) < DEPTH_MAX and is_full(pages[0], size):
+            self._split(path)
+            for digit in DIGITS:
+                self._fit(path + digit)
+
+    def _own(self, name: bytes) -> str:
+        """
+        Return the path of the page to change for a name.  Pages over it are pushed down
+        first: a change claims to have seen all earlier writes of this writer.
+        """
+        full = self._path(name)
+        on_path = (full[:depth] for depth in range(self.paging.depth + 1))
+        path = next(filter(self.at, on_path), "")
+        if path in self._owned:
+            return path
+        while not self.is_leaf(path):
+            if self.at(path):
+                self._split(path)
+            path = full[: len(path) + 1]
+        pages, editor = self.at(path), self._store_view.editor
+        page, row = self.join(pages), self._prefixes[0] + path
+        is_stored = len(self.trees) == 1 and path not in self._changed
+        if editor and is_stored and row not in self._earlier:
+            editor.tidy(page, self._siblings(row), self.head.history)
+        self._set(path, [page])
+        self._owned.add(path)
+        return path
+
+    def is_complete(self) -> bool:
+        """Return whether this node has all pages that the head has seen."""
+        view = self._store_view
+        is_named = not self.paging.is_partial or view.is_stable(self.key)
+        return is_named and view.has_all()
+
+    def gather(self, stamp: int) -> dict[bytes, bytes]:
+        """Return the tombstones that a delete would leave in a whole value."""
+        found: dict[bytes, bytes] = {}
+        has_time = self._meter.us < STEP_US_MAX / 2
+        if self.paging.counted and self.paging.count <= ITEMS_MAX and has_time:
+            for _, page in islice(self.leaves(), GATHERED_MAX):
+                page.clear(stamp)
+                found |= page.history.leaving | page.history.removed
+        return found
+
+    def finish(self) -> dict[str, Edit]:
+        """Complete the head, and return the writes of all changed pages."""
+        self._lower_root()
+        self._merge_trees()
+        paging, edits = self.paging, {}
+        paging.is_partial = not self.is_complete()
+        if paging.is_rough and not paging.is_partial:
+            with suppress(NotReady):
+                count = len(self)
+                paging.size = paging.size * count // max(paging.count, 1)
+                paging.count, paging.is_rough = count, False
+        paging.is_rough |= paging.is_partial
+        for path in sorted(self._changed):
+            self._fit(path)
+        for path in sorted(self._changed):
+            pages = self.at(path)
+            for prefix in self._prefixes:
+                if pages and prefix == self._prefixes[0]:
+                    value = INTERNAL_VALUE + self.draft.beside(pages[0]).close()
+                    edits[prefix + path] = Edit(Held(value))
+                elif self._values(prefix + path):
+                    edits[prefix + path] = SEALED
+        return edits
+
+    def _merge_trees(self) -> None:
+        """Move a few pages into the oldest tree, and forget a tree that has none."""
+        if len(self.trees) == 1 or self.draft.only_renewed:
+            return
+        prefix = self._prefixes[-1]
+        listed = chain(self.unstored, self.stored_paths(prefix, ""))
+        left = (
+            p for p in listed if p not in self._changed and self._values(prefix + p)
+        )
+        paths = list(islice(left, _MOVED_MAX))
+        for path in paths:
+            self._set(path, [self.join(self.at(path))])
+        if len(paths) < _MOVED_MAX and self.is_complete():
+            self.draft.remove(self.trees[-1:])
+        self._tag(adds=False)

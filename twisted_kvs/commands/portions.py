@@ -1,0 +1,89 @@
+"""
+Portions: some items of a hash, set or sorted set, as a value without pages (R47).
+
+HTTP reads return a collection whole up to ``ITEMS_MAX`` items and ``BYTES_MAX`` bytes,
+and else a portion with its length.  Exports read all items by ``KVS.ELEMENTS``, and
+imports write them portion by portion.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from msgspec.msgpack import Decoder, encode
+
+from twisted_kvs.core.crdt.contents import (
+    Content,
+    Items,
+    ValueKind,
+    content_of,
+    is_paged,
+    kind_of,
+    pack_content,
+)
+from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX
+from twisted_kvs.core.crdt.state import State
+from twisted_kvs.core.values import CRDT
+
+from .keyspace import Keyspace
+from .pages import PagedItems
+
+PORTION_ITEMS, PORTION_BYTES = 1000, 256 * 1024
+"""A portion that is read ends with the page that reaches this many items or bytes."""
+_LEAVES_MAX = 4 * ITEMS_MAX
+"""A collection with more leaves, most of them empty, is not read whole."""
+_PORTION = CRDT + b"p"
+_decode = Decoder(tuple[bytes, Items, int, int]).decode
+
+
+class Portion(NamedTuple):
+    """Some items of a collection; maybe all of them."""
+
+    kind: ValueKind
+    items: Items
+    before: int = 0
+    """How many items earlier portions had.  If any, writing it adds to the value."""
+    after: int = 0
+    """How many items a read has left out; after a merge, maybe an estimate."""
+
+    @classmethod
+    def of(cls, value: bytes) -> Portion:
+        """Decode a portion or a stored collection; a head gives only its length."""
+        if is_portion(value):
+            kind, items, before, after = _decode(memoryview(value)[2:])
+            return cls(ValueKind(kind), items, before, after)
+        if is_paged(value) and (paging := State.of(value).history.paging):
+            return cls(kind_of(value), {}, after=max(paging.count, 1))
+        content = content_of(value)
+        return cls(content.kind, content.items)
+
+    def pack(self) -> bytes:
+        """Encode the portion; one with all items is a valid stored value."""
+        if not (self.before or self.after):
+            return pack_content(Content(self.kind, self.items))
+        return _PORTION + encode((self.kind.value, *self[1:]))
+
+
+def is_portion(value: bytes | None) -> bool:
+    """Return whether a value is a portion that lacks items; these are never stored."""
+    return value is not None and value[:2] == _PORTION
+
+
+def read_portion(keyspace: Keyspace, key: str, *, begins: bool) -> Portion | None:
+    """
+    Return a collection for an HTTP client; None if it has no items.
+
+    :param begins: whether to show some items of one that is too large to show whole.
+    """
+    kind = keyspace.kind(key)
+    if kind is None:
+        return None
+    pages = keyspace.items(key, kind)
+    assert isinstance(pages, PagedItems), "other values are shown as they are stored"
+    count = pages.estimated_count()
+    if count <= ITEMS_MAX and (pages.paging.size <= BYTES_MAX or pages.paging.is_rough):
+        items, rest = pages.scan("", ITEMS_MAX + 1, BYTES_MAX + 1, _LEAVES_MAX)
+        if not rest and len(items) <= ITEMS_MAX:
+            return Portion(kind, items) if items else None
+    items, rest = pages.scan("", PORTION_ITEMS, PORTION_BYTES) if begins else ({}, "0")
+    return Portion(kind, items, after=max(count - len(items), 1) if rest else 0)

@@ -1,0 +1,90 @@
+"""
+The head of a hash, set or sorted set whose items are stored in pages (R47).
+
+A *tree* is the set of pages that began when a value outgrew its key; the tag of that
+change names it.  The head is an observed-remove set like any other.  Its items are its
+trees, and ``ADDED``.  Each change writes the item of its tree, and each addition also
+``ADDED``.  So a join tells without a page whether a delete has seen all additions.
+
+The *root* is a page for all names that the head holds itself: the value that has just
+become large, or the join of the whole siblings of a head.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from .contents import Items
+from .state import History, Paging, State
+
+ADDED = b"+"
+
+
+def trees_of(items: Items) -> list[bytes]:
+    """Return the trees among the items of a head, the oldest first."""
+    return sorted(items.keys() - {ADDED})
+
+
+def to_head(state: State, tag: bytes) -> State:
+    """Turn a whole value into the head of a new tree; return its root."""
+    root, history = _as_page(state), state.history
+    history.paging = Paging(
+        count=len(root.items), size=history.size, counted=has_increments(root)
+    )
+    history.removed, history.leaving, history.size = {}, {}, 0
+    state.items, state.marks = {}, {}
+    state.show(ADDED, b"", tag)
+    state.show(tag, b"", tag)
+    return root
+
+
+def has_increments(page: State) -> bool:
+    """Return whether a page may have increments, also of removed items."""
+    return bool(page.history.removed) or any(map(page.has_cell, page.items))
+
+
+def _as_page(state: State) -> State:
+    old = state.history
+    history = History(seen=dict(old.seen), horizon=old.horizon, size=old.size)
+    history.removed = old.leaving | old.removed
+    return State(state.kind, state.items, state.marks, history)
+
+
+def join_heads(
+    states: list[State], join: Callable[[list[State]], State]
+) -> tuple[State, Items]:
+    """
+    Join siblings of which at least one is a head; this reads no page.
+
+    :param join: joins states that are all heads, or all pages.
+    :returns: the join, and the items of the siblings that it has kept.
+    """
+    heads, roots, pagings = list[State](), list[State](), list[Paging]()
+    for state in states:
+        old = state.history
+        if old.paging:
+            heads.append(state)
+            pagings.append(old.paging)
+            roots += [State.of(old.paging.root)] if old.paging.root else []
+        else:
+            bare = History(seen=old.seen, horizon=old.horizon)
+            bare.generation = old.generation
+            heads.append(State(state.kind, {}, {}, bare))
+            # That of an eviction has seen nothing, and is left out.
+            roots += [_as_page(state)] if old.seen else []
+    head, root = join(heads), join(roots)
+    history = head.history
+    if ADDED not in head.items or not trees_of(head.items):
+        history.removed, history.size = root.history.removed, root.history.size
+        return State(head.kind, root.items, root.marks, history), root.items
+    history.paging = Paging(
+        count=max([one.count for one in pagings]),
+        size=max([one.size for one in pagings]),
+        depth=max([one.depth for one in pagings]),
+        counted=any(one.counted for one in pagings) or has_increments(root),
+        is_rough=True,
+        may_be_empty=True,
+        is_partial=any(one.is_partial for one in pagings),
+        root=root.pack() if roots else b"",
+    )
+    return head, root.items | dict.fromkeys(trees_of(head.items), b"")

@@ -1,0 +1,94 @@
+"""
+How a collection is divided into pages (R47).
+
+A *page* is a CRDT state for the names whose hash begins with the page's *path*, a
+number in base 4.  The empty path stands for all names.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+from itertools import product
+
+from twisted_kvs.core.crdt.state import History, State
+from twisted_kvs.core.rows import rows_of
+from twisted_kvs.core.settings import PageSize
+
+DIGITS, DEPTH_MAX = "0123", 16
+PAGE = "p"
+"""Begins the name of a row that is a page; its tree and its path follow."""
+_TREE_DIGITS = 32
+_NO_ITEMS = b"\x92\x80"
+"""In MessagePack, a pair that begins with an empty map."""
+_BYTE_PATHS = ["".join(digits) for digits in product(DIGITS, repeat=4)]
+
+
+def is_full(state: State, size: PageSize, times: int = 1) -> bool:
+    """Return whether a state is larger than so many pages."""
+    history = state.history
+    count = len(state.items) + len(history.removed) + len(history.leaving)
+    # A few long items stay together, or each would need a row of its own.
+    return (
+        count > times * size.items
+        or (count > times * 4 and history.size > times * size.size)
+        or (count > 1 and history.size > times * 64 * size.size)
+    )
+
+
+def path_of(name: bytes) -> str:
+    """Return the path of the deepest page that could hold a name."""
+    a, b, c, d = hashlib.blake2b(name, digest_size=4).digest()
+    return _BYTE_PATHS[a] + _BYTE_PATHS[b] + _BYTE_PATHS[c] + _BYTE_PATHS[d]
+
+
+def following(path: str) -> str:
+    """Return the shortest path that begins where a path ends; empty after the last."""
+    path = path.rstrip(DIGITS[-1])
+    return path and path[:-1] + DIGITS[int(path[-1]) + 1]
+
+
+def to_cursor(path: str) -> int:
+    """Return the place at which a path begins as a number, as Redis clients expect."""
+    return int(path.ljust(DEPTH_MAX, "0"), 4)
+
+
+def from_cursor(cursor: int) -> str:
+    """Return the shortest path that begins at a cursor; any number is one."""
+    return "".join([_BYTE_PATHS[b] for b in (cursor % 2**32).to_bytes(4)]).rstrip("0")
+
+
+def pages_of(key: str, tree: bytes) -> str:
+    """Return the prefix of the rows of a tree."""
+    return rows_of(key) + PAGE + tree.hex()
+
+
+def parse_page_name(text: str) -> tuple[bytes, str]:
+    """Return the tree and the path of a page, given the end of its key."""
+    return bytes.fromhex(text[1 : 1 + _TREE_DIGITS]), text[1 + _TREE_DIGITS :]
+
+
+def is_empty_page(value: bytes) -> bool:
+    """Return whether a stored page has no items, without decoding it."""
+    return value[3:5] == _NO_ITEMS
+
+
+def quarters(
+    page: State, depth: int, path: Callable[[bytes], str] = path_of
+) -> dict[str, State]:
+    """Divide a page by the next digit; each part has seen what the page has seen."""
+    old = page.history
+    parts = {
+        digit: State(
+            page.kind, {}, {}, History(seen=dict(old.seen), horizon=old.horizon)
+        )
+        for digit in DIGITS
+    }
+    for name, content in page.items.items():
+        part = parts[path(name)[depth]]
+        part.items[name], part.marks[name] = content, page.marks[name]
+    for name, record in (old.leaving | old.removed).items():
+        parts[path(name)[depth]].history.removed[name] = record
+    for part in parts.values():
+        part.measure()
+    return parts

@@ -1,0 +1,207 @@
+"""
+What a node derives from the pages of collections: their sizes, and the order of sorted
+sets (R47).  A *summary* is never stored or replicated.
+
+Reads see the durable state, and each request that writes sees a state of its own.  They
+share one summary, which follows whoever has used it last: its *viewer*.
+
+Invariant: for that viewer, a summary is right for all names outside its ``dirty``
+paths.  For any other, it is right outside those and the ``unsettled`` ones.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator, Sequence
+
+from sortedcontainers import SortedDict, SortedList, SortedSet
+
+from twisted_kvs.core.crdt.contents import Items
+from twisted_kvs.core.crdt.numbers import doubles
+from twisted_kvs.core.crdt.ranking import Ranking, entries_of
+from twisted_kvs.core.rows import head_of, rows_of
+
+from .paths import PAGE, following, parse_page_name
+from .tree import PageTree
+
+BYTES_MAX = 256 * 2**20
+"""Above this much memory, the summaries that were used least recently are dropped."""
+LARGE_COUNT, KEPT_US = 10_000, 60_000_000
+"""The summary of more items takes several turns to build, so it stays for this long
+after its last use, whatever the memory."""
+_SUMMARY_BYTES, _LEAF_BYTES, _ENTRY_BYTES = 4000, 250, 60
+"""About the memory of a summary, of a leaf, and of an entry beside its own bytes."""
+_BEYOND = "4"
+"""Sorts after the digits of all paths."""
+
+
+class Summary:
+    """The size of each leaf of a collection, and maybe the order of its members."""
+
+    def __init__(self, pages: PageTree, *, ranked: bool) -> None:
+        self.shape = pages.shape
+        self.count = 0
+        self.size_bytes = _SUMMARY_BYTES
+        self.used_us = 0
+        self.ranking = Ranking(SortedList()) if ranked else None
+        self.dirty = SortedSet([""])
+        self._leaves: SortedDict[str, tuple[int, tuple[bytes, ...]]] = SortedDict()
+        """For each leaf that has items: their number, and their entries if ranked."""
+        self._largest = 1
+        self._viewer: object = None
+        self._unsettled = set(pages.unstored)
+        """The paths at which viewers may differ."""
+        self._recent = set(self._unsettled)
+        """Those that have changed since the last step began; it may have failed."""
+
+    def note(self, path: str) -> None:
+        """Note that the items under a path have changed, for some viewer."""
+        self.dirty.add(path)
+        self._unsettled.add(path)
+        self._recent.add(path)
+
+    def follow(self, pages: PageTree, viewer: object) -> int:
+        """Begin a step of a viewer; return at how many paths viewers may differ."""
+        if pages.shape != self.shape:
+            self.shape = pages.shape
+            self.dirty.add("")
+        self.dirty.update(self._recent)
+        self._recent, count = set(), len(self._unsettled)
+        if viewer != self._viewer:
+            self.dirty.update(self._unsettled)
+            self._viewer = viewer
+            self._unsettled.intersection_update(pages.unstored)
+        return min(count, len(pages.unstored))
+
+    def refresh(self, pages: PageTree, budget: float) -> bool:
+        """Reread about so many dirty leaves; return whether none is left."""
+        while self.dirty and budget > 0:
+            top = self.dirty[0]
+            covering = [top[:n] for n in range(len(top)) if top[:n] in self._leaves]
+            self.dirty.add(top := covering[0] if covering else top)
+            last = top
+            for last, page in pages.leaves(top, top):
+                self._replace(last, page.items)
+                budget -= 1 + page.history.size // 16384 if page.history.seen else 0
+                if budget <= 0:
+                    break
+            # Only now: an error may have ended the walk.
+            self.dirty.difference_update(list(self.dirty.irange(top, last + _BEYOND)))
+            while (last := following(last)) and last.startswith(top):
+                self.dirty.add(last)
+        return not self.dirty
+
+    def _replace(self, path: str, items: Items) -> None:
+        leaves, before = self._leaves, list[bytes]()
+        coarser = [path[:n] for n in range(len(path)) if path[:n] in leaves]
+        for one in coarser or list(leaves.irange(path, path + _BEYOND)):
+            count, entries = leaves.pop(one)
+            self._add(-count, entries)
+            before += entries
+        after = list[bytes]()
+        if self.ranking is not None:
+            order, known = self.ranking.entries, dict(zip(before, before, strict=True))
+            assert isinstance(order, SortedList)
+            for entry in entries_of(items, doubles(items.values())):
+                if (kept := known.pop(entry, None)) is None:
+                    order.add(kept := entry)
+                after.append(kept)
+            for entry in known:
+                order.remove(entry)
+        if items:
+            leaves[path] = len(items), tuple(after)
+            self._add(len(items), after)
+            self._largest = max(self._largest, len(items))
+
+    def _add(self, count: int, entries: Sequence[bytes]) -> None:
+        size = _LEAF_BYTES + _ENTRY_BYTES * len(entries) + sum(map(len, entries))
+        self.count += count
+        self.size_bytes += size if count > 0 else -size
+
+    def entries(self, first: str) -> Iterator[tuple[str, tuple[bytes, ...]]]:
+        """Yield the leaves with items from a path on, with their entries if ranked."""
+        coarser = [first[:n] for n in range(len(first)) if first[:n] in self._leaves]
+        for path in self._leaves.irange(coarser[0] if coarser else first):
+            yield path, self._leaves[path][1]
+
+    def draw(self, rng: random.Random) -> tuple[str, int]:
+        """Return a leaf and an index in it; each item is as likely as any other."""
+        while True:
+            path, (count, _) = self._leaves.peekitem(rng.randrange(len(self._leaves)))
+            if (index := rng.randrange(self._largest)) < count:
+                return path, index
+
+
+class Summaries:
+    """The summaries of a node, by the key of their collection."""
+
+    def __init__(self) -> None:
+        self._kept: dict[str, Summary] = {}
+        """The one that was used least recently comes first."""
+        self.size_bytes = 0
+        self.wanted: dict[str, None] = {}
+        """The collections for whose summaries commands wait."""
+        self.on_wanted = lambda: None
+
+    def find(self, key: str) -> Summary | None:
+        return self._kept.get(key)
+
+    def of(self, pages: PageTree, *, ranked: bool) -> Summary:
+        """Return the summary of a collection; a new one if the kept one is unfit."""
+        summary = self._kept.get(pages.key)
+        if (
+            summary is None
+            or (ranked and summary.ranking is None)
+            or set(summary.shape[0]).isdisjoint(pages.trees)
+        ):
+            self.drop(pages.key)
+            summary = self._kept[pages.key] = Summary(pages, ranked=ranked)
+            self.size_bytes += summary.size_bytes
+        return summary
+
+    def refresh(self, pages: PageTree, summary: Summary, budget: float) -> bool:
+        """Call ``Summary.refresh``, and count the memory that it takes."""
+        before = summary.size_bytes
+        try:
+            return summary.refresh(pages, budget)
+        finally:
+            if self._kept.get(pages.key) is summary:
+                self.size_bytes += summary.size_bytes - before
+
+    def use(self, key: str, wall_us: int) -> None:
+        """Note that a command needs a summary, and drop others to make room."""
+        summary = self._kept[key] = self._kept.pop(key)
+        summary.used_us, excess, unused = wall_us, self.size_bytes - BYTES_MAX, []
+        for other, one in self._kept.items():
+            if excess <= 0 or one is summary:
+                break
+            if one.count <= LARGE_COUNT or abs(wall_us - one.used_us) > KEPT_US:
+                unused.append(other)
+                excess -= one.size_bytes
+        for other in unused:
+            self.drop(other)
+
+    def want(self, key: str) -> None:
+        """Ask for a summary to be completed in the background."""
+        self.wanted[key] = None
+        self.on_wanted()
+
+    def drop(self, key: str) -> None:
+        if summary := self._kept.pop(key, None):
+            self.size_bytes -= summary.size_bytes
+
+    def touch(self, row: str) -> None:
+        """Note that the values of a row have changed."""
+        if summary := self._kept.get(head := head_of(row)):
+            name = row[len(rows_of(head)) :]
+            if name.startswith(PAGE):
+                summary.note(parse_page_name(name)[1])
+
+    def doubt(self) -> None:
+        """Note that any row may have changed."""
+        for summary in self._kept.values():
+            summary.dirty.add("")
+
+    def clear(self) -> None:
+        self._kept.clear()
+        self.size_bytes = 0

@@ -1,0 +1,165 @@
+"""
+Reads the pages of one collection (R47).
+
+Invariant: a name shows the join (R32) of the root and of all pages on its path, in all
+trees of the head.  Pages of different depths may overlap, so a split needs no
+agreement.  A *leaf* is a path below which there is no page.
+"""
+
+from __future__ import annotations
+
+import heapq
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator
+from functools import cached_property
+from itertools import groupby
+from typing import NamedTuple
+
+from twisted_kvs.core.crdt.heads import trees_of
+from twisted_kvs.core.crdt.join import join_states
+from twisted_kvs.core.crdt.state import Paging, State
+from twisted_kvs.core.errors import ValueDamaged
+from twisted_kvs.core.values import DAMAGED
+from twisted_kvs.core.versions import Antichain
+
+from .paths import DIGITS, following, pages_of, path_of, quarters
+
+_LISTED_FIRST, _LISTED_MAX = 1, 256
+"""The keys that the first query of a listing asks for, and the later ones.  Most
+listings only ask whether there is any."""
+
+
+class RowIndex(NamedTuple):
+    """Finds the rows of the durable state, or of the applied one."""
+
+    stored: Callable[[str, int], list[str]] = lambda first, count: []
+    """Lists keys of the store, as ``VersionReader.keys`` does."""
+    pending: Callable[[], Iterable[str]] = tuple
+    """Returns the keys of which the store may not show this state."""
+    commit: Callable[[], int] | None = None
+    """Returns the number of the durable state; None for the applied one."""
+
+
+class _Paths(dict[bytes, str]):
+    """The paths of the names that were hashed so far."""
+
+    def __missing__(self, name: bytes) -> str:
+        path = self[name] = path_of(name)
+        return path
+
+
+class PageTree:
+    """The pages of a collection at one moment; each is decoded once."""
+
+    def __init__(
+        self,
+        key: str,
+        head: State,
+        siblings: Callable[[str], Antichain],
+        index: RowIndex,
+    ) -> None:
+        self.key, self.head, self._siblings, self._index = key, head, siblings, index
+        self.trees = trees_of(head.items)
+        self.shape = self.trees, self.paging.root
+        """All that the shown items depend on, apart from the rows."""
+        self._prefixes = [pages_of(key, tree) for tree in self.trees]
+        self._root = [State.of(self.paging.root)] if self.paging.root else []
+        self._pages: dict[str, list[State]] = {}
+        self._joined: dict[str, State] = {}
+        self._path = _Paths().__getitem__
+
+    @property
+    def paging(self) -> Paging:
+        assert self.head.history.paging is not None
+        return self.head.history.paging
+
+    def _values(self, row: str) -> list[bytes]:
+        return [one.value for one in self._siblings(row) if one.value]
+
+    def _unstored_keys(self) -> Iterable[str]:
+        return self._index.pending()
+
+    @cached_property
+    def unstored(self) -> list[str]:
+        """The sorted paths at which the store may not show these pages."""
+        prefixes, start = tuple(self._prefixes), len(self._prefixes[0])
+        rows = self._unstored_keys()
+        return sorted({row[start:] for row in rows if row.startswith(prefixes)})
+
+    def at(self, path: str) -> list[State]:
+        """Return the siblings of a page, from all trees."""
+        found = self._pages.get(path)
+        if found is None:
+            values = [v for one in self._prefixes for v in self._values(one + path)]
+            if DAMAGED in values:
+                raise ValueDamaged("a value is damaged on the disk of this node")
+            found = self._pages[path] = [State.of(value[1:]) for value in values]
+        return found
+
+    def over(self, path: str) -> list[State]:
+        """Return the parts of the root and of shallower pages that belong to a path."""
+        found = self._root
+        for depth, digit in enumerate(path):
+            if found := self.at(path[:depth]) + found:
+                found = [quarters(one, depth, self._path)[digit] for one in found]
+        return found
+
+    def join(self, pages: list[State]) -> State:
+        return pages[0] if len(pages) == 1 else join_states(self.head.kind, pages)
+
+    def page_of(self, name: bytes) -> State:
+        """Return a page that shows the present state of a name."""
+        path = self._path(name)[: self.paging.depth]
+        while path and not self.at(path):
+            path = path[:-1]
+        if path not in self._joined:
+            self._joined[path] = self.join(self.at(path) + self.over(path))
+        return self._joined[path]
+
+    def stored_paths(self, prefix: str, first: str) -> Iterator[str]:
+        """Yield the paths of one tree that the store has, in order from ``first``."""
+        first, count = prefix + first, _LISTED_FIRST
+        while keys := self._index.stored(first, count):
+            for key in keys:
+                if not key.startswith(prefix):
+                    return
+                yield key[len(prefix) :]
+            first, count = keys[-1] + "\0", min(16 * count, _LISTED_MAX)
+
+    def paths(self, first: str = "", under: str = "") -> Iterator[str]:
+        """Yield the paths of pages in order, from ``first`` to the end of ``under``."""
+        listed = [self.stored_paths(prefix, first) for prefix in self._prefixes]
+        places = range(bisect_left(self.unstored, first), len(self.unstored))
+        unstored = map(self.unstored.__getitem__, places)
+        for path, _ in groupby(heapq.merge(*listed, unstored)):
+            if not path.startswith(under):
+                return
+            if self.at(path):
+                yield path
+
+    def is_leaf(self, path: str) -> bool:
+        is_deepest = len(path) >= self.paging.depth
+        return is_deepest or not any(self.paths(path + DIGITS[0], path))
+
+    def leaves(self, first: str = "", under: str = "") -> Iterator[tuple[str, State]]:
+        """
+        Yield the leaves in order, each with a page that shows its items.  They cover
+        all names from where ``first`` begins to the end of ``under``.
+        """
+        paths = self.paths(first, under)
+        ahead = next(paths, None)
+
+        def walk(path: str, pages: list[State]) -> Iterator[tuple[str, State]]:
+            nonlocal ahead
+            if ahead == path:
+                pages, ahead = self.at(path) + pages, next(paths, None)
+            if ahead is None or not ahead.startswith(path):
+                yield path, self.join(pages)
+                return
+            parts = [quarters(one, len(path)) for one in pages]
+            for digit in DIGITS:
+                yield from walk(path + digit, [part[digit] for part in parts])
+
+        yield from walk(first, self.over(first))
+        while (first := following(first)) and first.startswith(under):
+            yield from walk(first, self.over(first))

@@ -1,0 +1,144 @@
+"""
+Builds the summaries of large collections in the background, in slices (R47).
+
+Commands wait for some of them.  The others are built ahead, and kept up to date, at the
+primary and at the replica that would take over from it.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from twisted.internet.interfaces import IDelayedCall
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.crdt.contents import ValueKind, is_paged
+from twisted_kvs.core.crdt.state import State
+from twisted_kvs.core.errors import ValueDamaged
+from twisted_kvs.core.pages.summaries import BYTES_MAX
+from twisted_kvs.core.pages.tree import PageTree
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.core.rows import ROWS, head_of, rows_of
+from twisted_kvs.core.versions import visible
+from twisted_kvs.replication.primary import PrimaryOrder
+
+_NOTED_MAX = 10_000
+"""With more changed collections than this, the node searches all rows instead."""
+_WANTED_PAUSE_S, _AHEAD_PAUSE_S = 0.001, 0.01
+"""The pauses between slices while commands wait, and while none does."""
+_HEAD_LEAVES = 2
+"""To find and read a head counts as so many leaves."""
+
+
+class Summarizer:
+    """Completes summaries from the durable state, one slice in a turn."""
+
+    def __init__(
+        self, runtime: Runtime, members: Members, replica: Replica, order: PrimaryOrder
+    ) -> None:
+        self._runtime, self._members, self._order = runtime, members, order
+        self._antichains = replica.antichains
+        self._summaries = replica.antichains.summaries
+        self._summaries.on_wanted = self._hurry
+        self._size = runtime.settings.page_size
+        self._changed: dict[str, None] = {}
+        self._unsearched: str | None = ROWS
+        """The row at which the search for collections goes on; None: it has ended."""
+        self._timer: IDelayedCall | None = None
+        self._stopped = False
+
+    def committed(self, commit: Commit) -> None:
+        """Note the collections that a durable commit has changed or removed."""
+        if commit.validate is not None or len(self._changed) > _NOTED_MAX:
+            self._changed, self._unsearched = {}, ROWS
+        for versions in commit.removed, commit.insert:
+            for version in versions:
+                if is_paged(version.value):
+                    self._changed[version.key] = None
+
+    def beat(self) -> None:
+        if self._changed or self._unsearched:
+            self._schedule(_AHEAD_PAUSE_S)
+
+    def stop(self) -> None:
+        self._stopped = True
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+
+    def _hurry(self) -> None:
+        self._schedule(_WANTED_PAUSE_S)
+
+    def _schedule(self, pause_s: float) -> None:
+        if self._timer is None and not self._stopped:
+            self._timer = self._runtime.clock.callLater(pause_s, self._work)
+
+    def _work(self) -> None:
+        self._timer, wanted = None, self._summaries.wanted
+        left = self._size.summarized // 2
+        if wanted:
+            # In turns, so that a small one does not wait for a large one.
+            del wanted[key := next(iter(wanted))]
+            if not self._refresh(key, left, is_wanted=True):
+                wanted[key] = None
+            self._schedule(_WANTED_PAUSE_S)
+            return
+        if not self._is_next():
+            self._unsearched = ROWS
+            for key in [k for k in self._changed if self._summaries.find(k)]:
+                self._pages(key)
+            self._changed.clear()
+            return
+        for _ in range(max(left // _HEAD_LEAVES, 1)):
+            if (found := self._next_key()) is None:
+                return
+            if not self._refresh(found, left, is_wanted=False):
+                self._changed[found] = None
+                break
+            if self._summaries.find(found):
+                break
+        self._schedule(_AHEAD_PAUSE_S)
+
+    def _is_next(self) -> bool:
+        """Whether this node is a primary, or next in line."""
+        orders = self._order, self._order.of(self._members.sites.own)
+        return any(self._members.me in order.queue()[:2] for order in orders)
+
+    def _next_key(self) -> str | None:
+        if self._changed:
+            del self._changed[key := next(iter(self._changed))]
+            return key
+        first, self._unsearched = self._unsearched, None
+        for row in self._antichains.durable_rows.stored(first, 1) if first else ():
+            if row.startswith(ROWS):
+                self._unsearched = rows_of(head_of(row)) + "\x7f"
+                return head_of(row)
+        return None
+
+    def _pages(self, key: str) -> PageTree | None:
+        """Return the pages of a key; if it has none, drop its summary."""
+        antichains = self._antichains
+        shown = visible(antichains.durable(key), wall_us=self._runtime.wall_us())
+        if shown and is_paged(shown.value):
+            head = State.of(shown.value)
+            return PageTree(key, head, antichains.durable, antichains.durable_rows)
+        self._summaries.drop(key)
+        return None
+
+    def _refresh(self, key: str, leaves: int, *, is_wanted: bool) -> bool:
+        """Work on the summary of a key; return whether that is done."""
+        summaries, commit = self._summaries, self._antichains.durable_rows.commit
+        assert commit is not None
+        # A command that meets the damage is sent to another replica.
+        with suppress(ValueDamaged):
+            if (pages := self._pages(key)) is None:
+                return True
+            is_large = pages.paging.count > self._size.large_count
+            has_room = summaries.size_bytes < BYTES_MAX or summaries.find(key)
+            if is_wanted or (is_large and has_room):
+                ranked = not is_wanted and pages.head.kind is ValueKind.ZSET
+                summary = summaries.of(pages, ranked=ranked)
+                leaves += summary.follow(pages, commit())
+                return summaries.refresh(pages, summary, leaves)
+        return True
