@@ -8,7 +8,6 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.commands import keyspace, meter
-from twisted_kvs.core.crdt import state
 from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.messages.requests import Operation, RequestOptions, Write
 from twisted_kvs.core.messages.results import Result
@@ -226,17 +225,3 @@ class LargeValueTests(BusyCase):
         line.ask("DEL", *self.KEYS)
         self.assertEqual(line.ask("EXEC"), [len(self.KEYS)])
         self.assertEqual(self.node(0).committer.commits - before, 1)
-
-    def test_members_are_not_decoded(self) -> None:
-        """DEL does not look at the members of a set; a concurrent one stays."""
-        [line], [other] = self.lines(1), self.lines(1, 2)
-        line.ask("SADD", "k", *range(100))
-        self.simulation.injector.partition(0b0100)
-        self.cluster.advance(5)
-        self.assertEqual(other.ask("SADD", "k", "new"), 1)
-        decoding = self.patch(state, "unpack_content", None)
-        self.assertEqual(line.ask("DEL", "k"), 1)
-        decoding.restore()
-        self.cluster.network.heal()
-        self.cluster.advance(5)
-        self.assertEqual(line.ask("SMEMBERS", "k"), [b"new"])

@@ -7,6 +7,7 @@ import re
 from tests.pages import PROJECT
 from tests.resp.redis_case import OneNodeCase, RedisCase
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
+from twisted_kvs.core.settings import PageSize
 from twisted_kvs.simulation.world.redis_client import (
     RefusedCommand,
     SimulatedRedisClient,
@@ -36,13 +37,21 @@ class ConflictTests(RedisCase):
 
     def test_each_row(self) -> None:
         """Both sides show the result that the page names."""
+        self.check_rows()
+
+    def test_each_row_in_pages(self) -> None:
+        """So they do if each collection is in pages."""
+        self.check_rows(page_size=PageSize(items=0))
+
+    def check_rows(self, **tuned: object) -> None:
+        """Play each row on a cluster of its own."""
         page = (PROJECT / "docs/reference/merge-tables.md").read_text("utf-8")
         rows = ROW.findall(page)
         self.assertEqual(len(rows), len(re.findall(r"^\|.*` is ", page, re.MULTILINE)))
         self.assertGreater(len(rows), 30)
         for row in rows:
             before, side_a, side_b, afterwards = row
-            self.start(2, k=2)
+            self.start(2, k=2, **tuned)
             self.cluster.advance(1)
             lines = self.connect(0), self.connect(1)
             self.do(lines[0], before)
@@ -65,35 +74,21 @@ class LimitTests(OneNodeCase):
     """What is too large is refused, and nothing of it is written."""
 
     def fill(self, key: str) -> None:
-        """Write the largest set."""
+        """Write a large set."""
         for first in range(0, ITEMS_MAX, 5000):
             self.assertEqual(self.ask("SADD", key, *range(first, first + 5000)), 5000)
-
-    def test_members(self) -> None:
-        """A full set takes no new member, until one was removed."""
-        self.fill("k")
-        self.assert_refused(self.ask("SADD", "k", "x"), "the limit is 10000")
-        self.assert_replies(("SREM k 1", 1), ("SADD k x", 1), ("SCARD k", ITEMS_MAX))
-
-    def test_bytes(self) -> None:
-        """The limit for bytes counts for all fields together."""
-        self.assertEqual(self.ask("HSET", "k", "a", bytes(2_100_000)), 1)
-        self.assert_replies(("MULTI", "OK"), ("INCR other", "QUEUED"))
-        self.ask("HSET", "k", "b", bytes(2_100_000))
-        self.assert_refused(self.ask("EXEC"), "4200002 bytes; the limit is 4194304")
-        self.assert_replies(("HLEN k", 1), ("EXISTS other", 0))
 
     def test_work(self) -> None:
         """A short request cannot make a node go through a large value very often."""
         self.fill("k")
-        self.assert_refused(self.ask("SUNION", *["k"] * 100), "is 80000")
+        self.assert_refused(self.ask("SUNION", *["k"] * 2000), "100,000 are safe")
         self.assert_refused(self.ask("SRANDMEMBER", "k", -(10**12)), "out of range")
         self.ask("SADD", "long", b"a" * 1_000_000)
         pattern = b"*" + b"a" * 1000 + b"b*"
-        self.assert_refused(self.ask("SSCAN", "long", 0, "MATCH", pattern), "is 80000")
+        self.assert_refused(self.ask("SSCAN", "long", 0, "MATCH", pattern), "are safe")
 
     def test_whole_value(self) -> None:
-        """One command can write, return, copy or remove all of a full sorted set."""
+        """One command can write, return, copy or remove all of a large sorted set."""
         members = [b"%05d" % at for at in range(ITEMS_MAX)]
         scored = [word for name in members for word in (b"%d.5" % int(name), name)]
         self.assertEqual(self.ask("ZADD", "k", *scored), ITEMS_MAX)
@@ -105,8 +100,6 @@ class LimitTests(OneNodeCase):
         self.assert_replies(("ZUNIONSTORE copy 3 k k k", ITEMS_MAX))
         three = self.ask("ZINTER", 3, *["k"] * 3, "WITHSCORES", "AGGREGATE", "MAX")
         self.assertEqual(three, shown)
-        five = self.ask("ZUNIONSTORE", "copy", 5, "copy", *["k"] * 4)
-        self.assert_refused(five, "is 80000")
 
 
 class SharingTests(OneNodeCase):
@@ -126,9 +119,9 @@ class SharingTests(OneNodeCase):
 
     def test_failed_command(self) -> None:
         """A refused command leaves nothing for the next ones of its pipeline."""
-        self.ask("HSET", "k", "a", bytes(4_190_000))
+        self.ask("HSET", "k", "a", 1)
         counts = encode_command("HINCRBY", "k", "n", 1)
-        too_much = encode_command("HSET", "k", "n", 7, "b", bytes(10_000))
+        too_much = encode_command("HSET", "k", "n", 7, "b", bytes(4_200_000))
         self.line.write(counts + too_much + counts)
         self.cluster.advance(0.2)
         first, refused, second = self.line.received()

@@ -14,10 +14,10 @@ from twisted_kvs.core.crdt.heads import ADDED
 from twisted_kvs.core.crdt.numbers import Number
 from twisted_kvs.core.crdt.ranking import Ranking
 from twisted_kvs.core.crdt.state import State
-from twisted_kvs.core.errors import NotReady, TooLarge
+from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.pages.paths import DEPTH_MAX, DIGITS, following, is_full, quarters
-from twisted_kvs.core.pages.summaries import Summary
-from twisted_kvs.core.pages.tree import PageTree
+from twisted_kvs.core.pages.summaries import Summaries, Summary
+from twisted_kvs.core.pages.tree import NotReady, PageTree
 from twisted_kvs.core.rows import INTERNAL_VALUE
 
 from .meter import BYTE_US, ITEM_US, KEY_US, STEP_US_MAX, Meter
@@ -54,6 +54,7 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
         """:param earlier: the buffered writes of earlier steps of the request."""
         super().__init__(key, head, store_view.siblings, store_view.rows)
         self._store_view, self._earlier, self._meter = store_view, earlier, meter
+        self._summaries = store_view.summaries
         self._read_bytes = 0
         self._all: Items | None = None
         self._followed: Summary | None = None
@@ -116,7 +117,7 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
         return found, ""
 
     def has_items(self) -> bool:
-        if self._store_view.summaries.find(self.key) is None:
+        if self._summaries.find(self.key) is None:
             found, rest = self.scan("", 1, leaves=_PROBED_MAX)
             if found or not rest:
                 return bool(found)
@@ -143,11 +144,13 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
         return next(islice(chain(*[page.items for page in pages]), index, None))
 
     def summary(self, *, ranked: bool = False) -> Summary:
-        view, summaries = self._store_view, self._store_view.summaries
+        view, summaries = self._store_view, self._summaries
         summary, budget = summaries.of(self, ranked=ranked), math.inf
         if summary is not self._followed:
             viewer = view.rows.commit() if view.rows.commit else view.identity
-            budget = view.page_size.summarized + summary.follow(self, viewer)
+            summary.follow(self, viewer)
+            # The background sees only the durable state.
+            budget = view.page_size.summarized + 2 * len(self.unstored)
             summaries.use(self.key, view.wall_us)
         if summary.dirty:
             # A command would not get shorter if it ran in parts.
@@ -181,7 +184,8 @@ class PagedDraft(PagedItems):
         self._owned: set[str] = set()
         """The changed paths that have one page, which no other overlaps."""
         if root is not None:
-            self._root = [root]
+            # If the step runs again, it may need the summary of the former value.
+            self._root, self._summaries = [root], Summaries()
             self._lower_root()
             self._fit("")
 
@@ -221,7 +225,7 @@ class PagedDraft(PagedItems):
         for name in names:
             self._meter.charge(_NAME_US)
             by_path.setdefault(self._own(name), []).append(name)
-        summary = self._store_view.summaries.find(self.key)
+        summary = self._summaries.find(self.key)
         for path, some in by_path.items():
             [page] = self.at(path)
             count, size = len(page.items), page.history.size

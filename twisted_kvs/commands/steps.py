@@ -14,9 +14,10 @@ from contextlib import suppress
 from msgspec import Struct
 
 from twisted_kvs.core.auth.access_tokens import AccessToken
-from twisted_kvs.core.errors import BadRequest, KVSError, NotReady, ValueDamaged
+from twisted_kvs.core.errors import BadRequest, KVSError, ValueDamaged
 from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.messages.requests import WRITES_MAX, Needs, Step
+from twisted_kvs.core.pages.tree import NotReady
 from twisted_kvs.core.settings import LARGE_BYTES
 
 from .args import Args
@@ -246,6 +247,6 @@ def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
         if step.whole and isinstance(reply, RedisError):
             break
         meter.end_command()
-    if step.cursor is not None:
-        return [*replies, keyspace.cursor or None]
+    if step.cursor is not None and not isinstance(replies[0], KVSError):
+        return [[replies[0], keyspace.cursor or None]]
     return replies + keyspace.scripts.messages

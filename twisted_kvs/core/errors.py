@@ -145,10 +145,6 @@ class Overloaded(KVSError):
     status = 503
 
 
-class NotReady(Overloaded):
-    """A step needs work that its node does in the background; it is sent again."""
-
-
 class Unanswered(KVSError):
     """
     The write may or may not have been made: a replica that got it did not answer.

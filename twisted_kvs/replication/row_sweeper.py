@@ -40,10 +40,10 @@ from twisted_kvs.core.crdt.lanes import (
     row_numbers,
 )
 from twisted_kvs.core.crdt.state import State
-from twisted_kvs.core.errors import DiskFull, NotReady, ValueDamaged
+from twisted_kvs.core.errors import DiskFull, ValueDamaged
 from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
 from twisted_kvs.core.pages.paths import PAGE, is_empty_page, pages_of, parse_page_name
-from twisted_kvs.core.pages.tree import PageTree
+from twisted_kvs.core.pages.tree import NotReady, PageTree
 from twisted_kvs.core.replica.eviction import empty_head, seal
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.rows import ROWS, head_of, rows_of
@@ -264,15 +264,14 @@ class RowSweeper:
                 continue
             name, number = _parse(key[len(own) :])
             runs = head.lanes[name].runs if name in head.lanes else []
-            is_page = key[len(own)] == PAGE
-            numbers = range(0) if is_page else row_numbers(name, number)
-            is_named = head.names(name) if is_page else overlaps(runs, numbers)
+            numbers = row_numbers(name, number) if key[len(own)] != PAGE else None
+            is_named = overlaps(runs, numbers) if numbers else head.names(name)
             if head.pages and name in head.pages.trees and not has_expired:
                 if hurries:
                     rest = pages_of(head_of(key), name) + "~"
                     break
                 self._sweep_page(key, head.pages, number, unused)
-            elif is_named and not (is_page or has_expired):
+            elif numbers and is_named and not has_expired:
                 stop = runs[bisect_right(runs, number) | 1]
                 if stop - number > SLICE_ROWS // 10 * len(numbers):
                     rest, count = own + row_name(name, stop), count + len(runs) // 20

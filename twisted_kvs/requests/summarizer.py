@@ -139,6 +139,6 @@ class Summarizer:
             if is_wanted or (is_large and has_room):
                 ranked = not is_wanted and pages.head.kind is ValueKind.ZSET
                 summary = summaries.of(pages, ranked=ranked)
-                leaves += summary.follow(pages, commit())
+                summary.follow(pages, commit())
                 return summaries.refresh(pages, summary, leaves)
         return True

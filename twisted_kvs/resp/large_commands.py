@@ -11,6 +11,7 @@ keeps what it has done.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import chain
 from typing import cast
 
 from msgspec.structs import replace
@@ -25,6 +26,7 @@ from twisted_kvs.commands.steps import IN_PARTS, StepPlan, plan
 from twisted_kvs.commands.zsets import count_flags
 from twisted_kvs.core.errors import KVSError, TooLarge
 from twisted_kvs.core.messages.requests import WRITES_MAX
+from twisted_kvs.core.pages.paths import path_of
 from twisted_kvs.requests.steps import StepBatch
 
 from .client import RedisClient
@@ -142,10 +144,16 @@ async def _run_on_items(client: RedisClient, call: RedisCall) -> Reply:
     """Run a command that names items of one collection, some items at a time."""
     name, joined = call.command.name, _JoinedReply(client.protocol)
     at = 1 + (count_flags(call.words[1:]) if name == "zadd" else 0)
-    size = STEP_ITEMS * (2 if name in {"hset", "hmset", "zadd"} else 1)
-    for start in range(at, len(call.words), size):
+    width = 2 if name in {"hset", "hmset", "zadd"} else 1
+    items = list(zip(*[iter(call.words[at:])] * width, strict=True))
+    if call.command.writes:
+        # So each page is written once.  Equal names keep their order.
+        place = int(name == "zadd")
+        items.sort(key=lambda item: path_of(item[place]))
+    for start in range(0, len(items), STEP_ITEMS):
         await _pause(client)
-        part = replace(call, words=call.words[:at] + call.words[start : start + size])
+        words = chain(call.words[:at], *items[start : start + STEP_ITEMS])
+        part = replace(call, words=list(words))
         joined.add(*await run_some(client, [plan([part], {}, client.token())]))
     return joined.reply()
 
@@ -157,13 +165,8 @@ async def _resume(client: RedisClient, call: RedisCall) -> Reply:
         await _pause(client)
         whole = plan([call], {}, client.token())
         part = replace(whole, step=replace(whole.step, cursor=cursor))
-        [outcome] = await client.run(StepBatch.of(part))
-        # A replica of the last release knows no cursor.
-        reply, cursor, *_ = (
-            [*outcome, None] if isinstance(outcome, list) else [outcome] * 2
-        )
-        if isinstance(reply, KVSError):
-            raise reply
+        [pair] = await run_some(client, [part])
+        reply, cursor = cast("tuple[Reply, Reply]", pair)
         joined.add(reply)
     return joined.reply()
 

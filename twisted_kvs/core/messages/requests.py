@@ -270,8 +270,8 @@ class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
     wait: Wait | None = None
     """Set if the step is one blocking command whose client waits."""
     cursor: bytes | None = None
-    """Set if the step is one part of a command; see ``Keyspace.cursor``.  The cursor of
-    the next part then follows its reply."""
+    """Set if the step is one part of a command; see ``Keyspace.cursor``.  Its reply is
+    then a pair: that of the part, and the cursor of the next one."""
 
 
 class RequestOptions(

@@ -12,14 +12,14 @@ paths.  For any other, it is right outside those and the ``unsettled`` ones.
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from sortedcontainers import SortedDict, SortedList, SortedSet
 
 from twisted_kvs.core.crdt.contents import Items
 from twisted_kvs.core.crdt.numbers import doubles
 from twisted_kvs.core.crdt.ranking import Ranking, entries_of
-from twisted_kvs.core.rows import head_of, rows_of
+from twisted_kvs.core.rows import ROWS, head_of, rows_of
 
 from .paths import PAGE, following, parse_page_name
 from .tree import PageTree
@@ -31,6 +31,8 @@ LARGE_COUNT, KEPT_US = 10_000, 60_000_000
 after its last use, whatever the memory."""
 _SUMMARY_BYTES, _LEAF_BYTES, _ENTRY_BYTES = 4000, 250, 60
 """About the memory of a summary, of a leaf, and of an entry beside its own bytes."""
+_STAGED_MAX = 10_000
+"""After a stage with more rows, all pages of all summaries are read again."""
 _BEYOND = "4"
 """Sorts after the digits of all paths."""
 
@@ -60,18 +62,17 @@ class Summary:
         self._unsettled.add(path)
         self._recent.add(path)
 
-    def follow(self, pages: PageTree, viewer: object) -> int:
-        """Begin a step of a viewer; return at how many paths viewers may differ."""
+    def follow(self, pages: PageTree, viewer: object) -> None:
+        """Begin a step of a viewer."""
         if pages.shape != self.shape:
             self.shape = pages.shape
             self.dirty.add("")
         self.dirty.update(self._recent)
-        self._recent, count = set(), len(self._unsettled)
+        self._recent = set()
         if viewer != self._viewer:
             self.dirty.update(self._unsettled)
             self._viewer = viewer
             self._unsettled.intersection_update(pages.unstored)
-        return min(count, len(pages.unstored))
 
     def refresh(self, pages: PageTree, budget: float) -> bool:
         """Reread about so many dirty leaves; return whether none is left."""
@@ -142,6 +143,7 @@ class Summaries:
         self.wanted: dict[str, None] = {}
         """The collections for whose summaries commands wait."""
         self.on_wanted = lambda: None
+        self._staged: dict[int, list[str]] = {}
 
     def find(self, key: str) -> Summary | None:
         return self._kept.get(key)
@@ -197,11 +199,27 @@ class Summaries:
             if name.startswith(PAGE):
                 summary.note(parse_page_name(name)[1])
 
-    def doubt(self) -> None:
-        """Note that any row may have changed."""
-        for summary in self._kept.values():
-            summary.dirty.add("")
+    def stage(self, number: int, keys: Iterable[str]) -> None:
+        """Note the keys of a part of a stage (R7), which no viewer sees yet."""
+        rows = self._staged.setdefault(number, [])
+        if len(rows) <= _STAGED_MAX:
+            rows += [key for key in keys if key[0] == ROWS]
+
+    def end_stage(self, number: int, *, is_valid: bool, removes: bool = False) -> None:
+        """
+        Note that a stage has become visible, or was dropped.
+
+        :param removes: whether it is a full join, which may remove any row (R10).
+        """
+        rows = self._staged.pop(number, [])
+        if is_valid and (removes or len(rows) > _STAGED_MAX):
+            for summary in self._kept.values():
+                summary.dirty.add("")
+        elif is_valid and self._kept:
+            for row in rows:
+                self.touch(row)
 
     def clear(self) -> None:
         self._kept.clear()
+        self._staged.clear()
         self.size_bytes = 0

@@ -18,7 +18,7 @@ from typing import NamedTuple
 from twisted_kvs.core.crdt.heads import trees_of
 from twisted_kvs.core.crdt.join import join_states
 from twisted_kvs.core.crdt.state import Paging, State
-from twisted_kvs.core.errors import ValueDamaged
+from twisted_kvs.core.errors import Overloaded, ValueDamaged
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Antichain
 
@@ -27,6 +27,10 @@ from .paths import DIGITS, following, pages_of, path_of, quarters
 _LISTED_FIRST, _LISTED_MAX = 1, 256
 """The keys that the first query of a listing asks for, and the later ones.  Most
 listings only ask whether there is any."""
+
+
+class NotReady(Overloaded):
+    """A step needs work that its node does in the background; it is sent again."""
 
 
 class RowIndex(NamedTuple):

@@ -225,6 +225,14 @@ class AppliedState:
         self.durable = self._frontiers.pop(commit.number)
         self.membership.durable = commit.state.membership
         self.antichains.published(commit.number)
+        summaries = self.antichains.summaries
+        if part := commit.stage:
+            summaries.stage(part.stage, [version.key for version in part.versions])
+        if valid := commit.validate:
+            removes = valid.fence is not None
+            summaries.end_stage(valid.stage, is_valid=True, removes=removes)
+        if commit.drop_stage is not None:
+            summaries.end_stage(commit.drop_stage, is_valid=False)
 
     def reload(self, stored: ReplicaState, rng: random.Random) -> None:
         """

@@ -30,12 +30,11 @@ from typing import NamedTuple, TypeAlias
 
 from twisted_kvs.core.causality import Dot, VersionVector, covers
 from twisted_kvs.core.databases import FIRST_PLAIN
-from twisted_kvs.core.errors import NotReady
 from twisted_kvs.core.gc.fence import Fence
 from twisted_kvs.core.gc.usage import readable_bytes
 from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.pages.summaries import Summaries
-from twisted_kvs.core.pages.tree import RowIndex
+from twisted_kvs.core.pages.tree import NotReady, RowIndex
 from twisted_kvs.core.rows import AFTER_INTERNAL, ROWS, is_internal
 from twisted_kvs.core.versions import Antichain, Version, maximal
 
@@ -406,7 +405,6 @@ class PendingSiblings:
         if self._validations:
             # A multi-part delta may have changed any cached key.
             self._validations = [v for v in self._validations if v.commit > commit]
-            self.summaries.doubt()
             self._recent.clear()
         left = {}
         for key, steps in self._steps.items():

@@ -1,0 +1,326 @@
+"""Hashes, sets and sorted sets in pages answer as whole ones do, at any size (R47)."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from typing import Any, TypeAlias
+
+from tests.resp.redis_case import RedisCase
+from twisted_kvs.commands import items, meter, ranges
+from twisted_kvs.core.crdt.draft import ITEMS_MAX
+from twisted_kvs.core.pages import summaries
+from twisted_kvs.core.protocol import PROTOCOL_VERSION
+from twisted_kvs.core.settings import PageSize
+from twisted_kvs.requests.write import executor
+from twisted_kvs.resp import interpreter, large_commands
+from twisted_kvs.simulation.world.redis_client import RefusedCommand, encode_command
+
+Command: TypeAlias = list[Any]
+WHOLE, TINY = PageSize(items=10**6, size=10**8), PageSize(items=2, summarized=2)
+UNORDERED = {"HKEYS", "HVALS", "SMEMBERS", "SUNION", "SINTER", "SDIFF"}
+SCRIPT = """
+redis.call('ZADD', KEYS[1], ARGV[1], ARGV[2])
+local lowest = redis.call('ZPOPMIN', KEYS[1])
+return {lowest, redis.call('ZCARD', KEYS[1]), redis.call('ZRANK', KEYS[1], ARGV[2])}
+"""
+
+
+def draw_command(rng: random.Random) -> Command:
+    """Return a command whose reply is not random; a few meet the wrong type."""
+
+    def some() -> list[str]:
+        return [f"m{n}" for n in rng.sample(range(40), rng.choice([1, 2, 12]))]
+
+    def key(kind: str) -> str:
+        return (kind if rng.random() < 0.97 else rng.choice("hsz")) + rng.choice("12")
+
+    def pairs() -> Command:
+        return [word for name in some() for word in (rng.randrange(-3, 6), name)]
+
+    h, s, z, name, n = key("h"), key("s"), key("z"), some()[0], rng.randrange(-3, 6)
+    ends = sorted([rng.randrange(-25, 25), rng.randrange(-25, 25)])
+    scores = rng.choice(["", "("]) + str(n), rng.choice(["", "("]) + str(n + 2)
+    any_key = rng.choice([h, s, z])
+    return rng.choice(
+        [
+            *[["HSET", h, *pairs()[::-1]], ["SADD", s, *some()], ["ZADD", z, *pairs()]]
+            * 4,
+            ["HSETNX", h, name, n],
+            ["HINCRBY", h, name, n],
+            ["HINCRBYFLOAT", h, name, n / 2],
+            ["HDEL", h, *some()],
+            ["HMGET", h, *some()],
+            [rng.choice(["HGETALL", "HKEYS", "HVALS", "HLEN"]), h],
+            ["SREM", s, *some()],
+            ["SMOVE", s, key("s"), name],
+            ["SMISMEMBER", s, *some()],
+            [rng.choice(["SMEMBERS", "SCARD"]), s],
+            [rng.choice(["SUNION", "SINTER", "SDIFF"]), s, key("s")],
+            [rng.choice(["SUNIONSTORE", "SINTERSTORE", "SDIFFSTORE"]), s, "s1", "s2"],
+            ["SORT", rng.choice([s, z]), "ALPHA"],
+            ["ZADD", z, rng.choice(["GT", "LT", "NX", "XX"]), "CH", *pairs()],
+            ["ZINCRBY", z, n, name],
+            ["ZREM", z, *some()],
+            [rng.choice(["ZRANK", "ZREVRANK", "ZSCORE"]), z, name],
+            [rng.choice(["ZRANGE", "ZREVRANGE"]), z, *ends, "WITHSCORES"],
+            ["ZRANGEBYSCORE", z, *scores, "LIMIT", 1, rng.choice([-1, 3])],
+            ["ZREVRANGEBYSCORE", z, "inf", scores[0]],
+            ["ZRANGEBYLEX", z, "[" + name, "+"],
+            [rng.choice(["ZCOUNT", "ZREMRANGEBYSCORE"]), z, *scores],
+            ["ZREMRANGEBYRANK", z, *ends],
+            [rng.choice(["ZPOPMIN", "ZPOPMAX"]), z, rng.choice([1, 30])],
+            ["ZRANGESTORE", key("z"), z, *ends],
+            [rng.choice(["ZUNIONSTORE", "ZINTERSTORE", "ZDIFFSTORE"]), z, 2, "z1", s],
+            ["EVAL", SCRIPT, 1, z, n, name],
+            [rng.choice(["EXISTS", "TYPE", "DEL", "PERSIST"]), any_key],
+            ["EXPIRE", any_key, 1000, "NX"],
+            ["OBJECT", "ENCODING", any_key],
+            [rng.choice(["RENAME", "COPY"]), any_key, key(any_key[0])],
+        ]
+    )
+
+
+def comparable(command: Command, reply: Any) -> object:
+    """Return a reply without the order that Redis leaves open."""
+    if isinstance(reply, RefusedCommand):
+        return str(reply)
+    if command[0] == "HGETALL":
+        return dict(zip(reply[::2], reply[1::2], strict=True))
+    return sorted(reply) if command[0] in UNORDERED else reply
+
+
+class PagesCase(RedisCase):
+    """One client of the first node."""
+
+    def begin(self, size: PageSize = TINY, nodes: int = 1) -> None:
+        """Start a cluster with pages of this size."""
+        self.start(nodes, k=nodes, page_size=size)
+        self.cluster.advance(1)
+        self.line = self.connect()
+
+    def ask(self, *words: Any) -> Any:
+        """Return the reply to a command, which may wait for a summary."""
+        return self.line.ask(*words, limit_s=30)
+
+    def rows(self) -> int:
+        """Return the number of pages in a node's store."""
+        return len(
+            [
+                k
+                for k in self.node(0).replica_set.storage.keys("\x11", 10**6)
+                if k < "\x12"
+            ]
+        )
+
+
+class SameRepliesTests(PagesCase):
+    """Random commands, alone, in pipelines and in transactions."""
+
+    def replies(self, seed: int, size: PageSize, *, together: list[int]) -> list[Any]:
+        """Return the commands of a seed, each with its reply."""
+        self.begin(size)
+        rng, found = random.Random(seed), list[Any]()
+        for _ in range(120):
+            commands = [draw_command(rng) for _ in range(rng.choice(together))]
+            if len(commands) > 1 and rng.random() < 0.5:
+                for command in ["MULTI"], *commands:
+                    self.ask(*command)
+                replies = self.ask("EXEC")
+            else:
+                self.line.write(
+                    b"".join([encode_command(*map(str, c)) for c in commands])
+                )
+                replies = []
+                while len(replies) < len(commands):
+                    self.cluster.advance(0.02)
+                    replies += self.line.received()
+            found += zip(commands, map(comparable, commands, replies), strict=True)
+        return found
+
+    def compare(self, seeds: range, together: list[int]) -> None:
+        """Check that pages give the replies of whole values."""
+        for seed in seeds:
+            whole = self.replies(seed, WHOLE, together=together)
+            self.assertEqual(self.rows(), 0)
+            paged = self.replies(seed, TINY, together=together)
+            self.assertGreater(self.rows(), 0)
+            for one, other in zip(whole, paged, strict=True):
+                self.assertEqual(one, other, f"seed {seed}")
+
+    def test_steps(self) -> None:
+        """Each step sees its own changes, and those of the steps before it."""
+        self.compare(range(3), [1, 4, 6])
+
+    def test_parts(self) -> None:
+        """A command that runs in parts gives the reply of the whole one."""
+        ran = Counter[str]()
+        run_in_parts = large_commands.run_in_parts
+
+        def counted(client: Any, call: Any) -> Any:
+            ran[call.command.name] += 1
+            return run_in_parts(client, call)
+
+        self.patch(interpreter, "run_in_parts", counted)
+        self.patch(meter, "COMMAND_US_MAX", 4)
+        self.patch(meter.Meter, "keep_whole", lambda meter: meter.divisible)
+        self.patch(large_commands, "STEP_ITEMS", 5)
+        for module in items, ranges:
+            self.patch(module, "PART_ITEMS", 3)
+            self.patch(module, "PART_LEAVES", 5)
+        self.compare(range(3, 5), [4])
+        for name in "hgetall", "hmget", "zadd", "zrevrange", "zremrangebyrank":
+            self.assertIn(name, ran)
+
+
+class SizeTests(PagesCase):
+    """Collections above the limit of a whole value, in pages of the usual size."""
+
+    COUNT = ITEMS_MAX + 2000
+
+    def setUp(self) -> None:
+        self.begin(PageSize())
+        self.members = [b"%05d" % at for at in range(self.COUNT)]
+
+    def test_change_is_small(self) -> None:
+        """One new member writes a page and the head, whatever the size."""
+        self.assertEqual(self.ask("SADD", "k", *self.members), self.COUNT)
+        written: list[Any] = []
+        self.patch(self.node(0).pushes, "push", written.extend)
+        self.assertEqual(self.ask("SADD", "k", "x"), 1)
+        self.assertEqual(len(written), 2)
+        self.assertLess(sum([len(one.value) for one in written]), 2500)
+        self.assertEqual(self.ask("SCARD", "k"), self.COUNT + 1)
+        self.assertEqual(sorted(self.ask("SMEMBERS", "k")), [*self.members, b"x"])
+
+    def test_sorted_set(self) -> None:
+        """All of a sorted set can be written, returned, copied and removed."""
+        scored = [word for name in self.members for word in (int(name), name)]
+        self.assertEqual(self.ask("ZADD", "k", *scored), self.COUNT)
+        self.assertEqual(self.ask("ZRANGE", "k", 0, -1), self.members)
+        self.assertEqual(self.ask("RENAME", "k", "new"), "OK")
+        self.assertEqual(self.ask("ZREMRANGEBYSCORE", "new", 1, "inf"), self.COUNT - 1)
+        self.assertEqual(self.ask("ZPOPMIN", "new"), [b"00000", b"0"])
+        self.assertEqual(self.ask("DBSIZE"), 0)
+        self.cluster.advance(10)
+        self.assertEqual(self.rows(), 0)
+
+    def test_large_fields(self) -> None:
+        """The limit for bytes is that of one field."""
+        for name in range(6):
+            self.assertEqual(self.ask("HSET", "k", name, bytes(3_000_000)), 1)
+        self.ask("MULTI"), self.ask("INCR", "other")
+        self.ask("HSET", "k", "b", bytes(4_200_000))
+        self.assert_refused(self.ask("EXEC"), "4200001 bytes; the limit is 4194304")
+        self.assertEqual([self.ask("HLEN", "k"), self.ask("EXISTS", "other")], [6, 0])
+
+
+class ScanTests(PagesCase):
+    """The cursors of HSCAN, SSCAN and ZSCAN."""
+
+    def test_changes_meanwhile(self) -> None:
+        """Each member that stays comes once, while pages split and are swept."""
+        self.begin()
+        staying, leaving = range(60), range(100, 200)
+        self.ask("SADD", "k", *staying, *leaving)
+        cursor, found, pages = b"0", Counter[int](), 0
+        while not pages or cursor != b"0":
+            cursor, names = self.ask("SSCAN", "k", cursor, "COUNT", 5)
+            self.assertLess(len(names), 5 + TINY.items)
+            found.update(map(int, names))
+            self.ask("SADD", "k", *range(1000 + 9 * pages, 1009 + 9 * pages))
+            self.ask("SREM", "k", *leaving[10 * pages :][:10], "none")
+            self.cluster.advance(1)
+            pages += 1
+        self.assertEqual([found[name] for name in staying], [1] * len(staying))
+
+    def test_random_members(self) -> None:
+        """Each member is as likely as any other, whatever the size of its page."""
+        self.begin(PageSize(items=8))
+        self.ask("SADD", "k", *range(40))
+        drawn = Counter([self.ask("SRANDMEMBER", "k") for _ in range(1200)])
+        self.assertEqual(len(drawn), 40)
+        self.assertTrue(10 < min(drawn.values()) <= max(drawn.values()) < 55, drawn)
+        popped = [self.ask("SPOP", "k") for _ in range(41)]
+        self.assertEqual(Counter(popped), Counter([*drawn, None]))
+
+
+class SummaryTests(PagesCase):
+    """The order of a large sorted set is built in slices."""
+
+    def fill(self, key: str = "k") -> None:
+        """Write a sorted set whose summary takes many slices."""
+        self.ask("ZADD", key, *[word for n in range(300) for word in (-n, n)])
+
+    def test_only_its_commands_wait(self) -> None:
+        """Other keys, and reads of single members, are answered meanwhile."""
+        self.begin()
+        self.fill()
+        other = self.connect()
+        self.node(0).replica.antichains.summaries.clear()
+        self.line.send("ZRANK", "k", 0)
+        self.assertEqual(other.ask("INCR", "n"), 1)
+        self.assertEqual(other.ask("ZSCORE", "k", 7), b"-7")
+        self.assertEqual(other.ask("ZADD", "k", -1000, "first"), 1)
+        self.assertEqual(self.line.received(), [])
+        self.assertEqual(self.line.answer(limit_s=30), 300)
+
+    def test_next_primary_is_prepared(self) -> None:
+        """The replica that would take over keeps the order; the third one does not."""
+        self.begin(nodes=3)
+        self.fill()
+        self.cluster.advance(10)
+        self.ask("ZADD", "k", 1, "last")
+        self.cluster.advance(2)
+        order = self.node(0).primary_order.queue()
+        kept: list[Any] = [
+            self.cluster.nodes[name].replica.antichains.summaries.find("k")
+            for name in order
+        ]
+        self.assertIsNone(kept[2])
+        self.assertEqual(len(kept[1].ranking), 301)
+        self.ask("DEL", "k")
+        self.cluster.advance(2)
+        for node in self.nodes():
+            self.assertEqual(node.replica.antichains.summaries.size_bytes, 0)
+
+    def test_memory(self) -> None:
+        """Above the limit, the summaries that were used least recently go."""
+        self.patch(summaries, "BYTES_MAX", 150_000)
+        self.begin(PageSize(items=2))
+        for key in "abcdef":
+            self.fill(key)
+            self.assertEqual(self.ask("ZRANK", key, 0), 299)
+        kept = self.node(0).replica.antichains.summaries
+        self.assertEqual([bool(kept.find(key)) for key in "af"], [False, True])
+        self.assertEqual(self.ask("ZRANK", "a", 0), 299)
+
+    def test_failed_step(self) -> None:
+        """A step that has used the order and then fails leaves nothing in it."""
+        self.begin()
+        self.fill()
+        failing = SCRIPT.replace(
+            "return", "redis.call('GEOADD', 'g', 0, 0, 'x') return"
+        )
+        self.assertIsInstance(self.ask("EVAL", failing, 1, "k", 5, "x"), RefusedCommand)
+        self.assertEqual(self.ask("ZRANGE", "k", 0, 0), [b"299"])
+        self.assertEqual(self.ask("ZCARD", "k"), 300)
+
+
+class OldValueTests(PagesCase):
+    """Large values that were stored whole."""
+
+    def test_next_change(self) -> None:
+        """They are read as they are, and move into pages when an item changes."""
+        self.begin()
+        older = self.patch(executor, "PAGES_PROTOCOL", PROTOCOL_VERSION + 1)
+        self.ask("HINCRBY", "k", "n", 5)
+        self.ask("HSET", "k", *range(100))
+        too_many = self.ask("SADD", "other", *range(ITEMS_MAX + 1))
+        self.assert_refused(too_many, "the limit is 10000")
+        older.restore()
+        self.assertEqual(self.ask("EXPIRE", "k", 1000), 1)
+        self.assertEqual((self.ask("HLEN", "k"), self.rows()), (51, 0))
+        self.assertEqual(self.ask("HINCRBY", "k", "n", 1), 6)
+        self.assertGreater(self.rows(), 20)
+        self.assertEqual([self.ask("HLEN", "k"), self.ask("TTL", "k")], [51, 1000])
