@@ -14,7 +14,7 @@ from twisted_kvs.core.pages.paths import from_cursor, to_cursor
 from .args import INTEGERS, SYNTAX, Args, cursor_of, scan_count
 from .globs import PATTERN_BYTES_MAX, matcher
 from .keyspace import Keyspace
-from .meter import ITEM_US
+from .meter import ITEM_US, RunInParts
 from .pages import PagedItems
 from .replies import RedisError, Reply, Shape, Shaped, score_text
 
@@ -55,6 +55,8 @@ def with_contents(
 def read_on(keyspace: Keyspace, key: str, kind: ValueKind) -> Items:
     """Return all items of a collection; for a command in parts, the next ones."""
     items, first = keyspace.items(key, kind), keyspace.cursor
+    if isinstance(items, PagedItems) and keyspace.meter.divisible:
+        raise RunInParts
     if first is None or not isinstance(items, PagedItems):
         # A value that is whole again has replaced that of the earlier parts.
         keyspace.cursor = None
