@@ -26,7 +26,7 @@ from twisted_kvs.limits import admission, outbox
 from twisted_kvs.lua import process, worker
 from twisted_kvs.requests import pubsub
 from twisted_kvs.requests.queues import blocked
-from twisted_kvs.resp import channels, large_scripts, reader, tracing
+from twisted_kvs.resp import channels, large_commands, large_scripts, reader, tracing
 from twisted_kvs.resp import connection as redis_connection
 from twisted_kvs.resp.commands import listings, multi, sessions
 from twisted_kvs.web import batches, bulk_lines, client_api, commands, parsing
@@ -52,10 +52,9 @@ LIMITS: dict[str, float] = {
     "TTL over HTTP": requests.TTL_S_MAX,
     "hidden versions of a key in a backup": requests.HIDDEN_MAX,
     "elements of a list or stream in JSON": excerpts.ELEMENTS_MAX,
-    "items of a value": draft.ITEMS_MAX,
-    "names and contents of the items": draft.BYTES_MAX,
-    "items that a command processes": meter.COMMAND_US_MAX / meter.ITEM_US,
-    "items that a transaction or script processes": meter.STEP_US_MAX / meter.ITEM_US,
+    "name and content of an item": draft.BYTES_MAX,
+    "items of a value while a node of 0.4.0 is a member": draft.ITEMS_MAX,
+    "reply of a command in parts": large_commands.REPLY_BYTES_MAX,
     "elements of a list or stream": sequence.LENGTH_MAX,
     "element of a list, or entry of a stream": sequence.ELEMENT_BYTES_MAX,
     "gaps in a list": sequence.GAPS_MAX,

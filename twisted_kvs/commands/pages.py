@@ -253,7 +253,7 @@ class PagedDraft(PagedItems):
             if len(self._changed) >= WRITTEN_MAX:
                 raise TooLarge(
                     "this changes too many fields or members of a large value at once; "
-                    "10,000 are safe for a transaction or script"
+                    "5,000 are safe for a transaction or script"
                 )
             self._changed.add(path)
             insort(self.unstored, path)
