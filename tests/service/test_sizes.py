@@ -19,11 +19,19 @@ class CapSettingTests(SynchronousTestCase):
         for text, size in (
             *(("512mb", 2**29), ("2GiB", 2**31), ("1.5 Gi", 3 * 2**29)),
             *(("100M", 10**8), ("20000000", 2 * 10**7), ("0", None)),
+            (".5gb", 2**29),
         ):
             settings = parsed(KVS_DATA_BYTES_MAX=text).settings
             self.assertEqual(settings.data_bytes_max, size, text)
         settings = parsed(KVS_VALUE_BYTES_MAX="2kb").settings
         self.assertEqual(settings.value_bytes_max, 2048)
+
+    def test_fractions(self) -> None:
+        """A number needs no digit before its point, or after it."""
+        for text, seconds in (".5", 0.5), ("1.", 1.0):
+            settings = parsed(KVS_SCRIPT_CPU_S=text).settings
+            self.assertEqual(settings.script_cpu_s, seconds)
+        self.assertIn("expected a number", self.refusal(KVS_SCRIPT_CPU_S="."))
 
     def test_no_size(self) -> None:
         """The message has examples."""

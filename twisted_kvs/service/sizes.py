@@ -11,7 +11,7 @@ from twisted_kvs.core.settings import Settings
 from .variables import DATA_BYTES_MAX, GROUPS, Variable
 
 CAP_BYTES_MAX = 2**50
-_SIZE = re.compile(r"([0-9]{1,15})b?|([0-9]{1,15}(?:\.[0-9]{1,6})?) ?([kmgt])(i?b?)")
+_SIZE = re.compile(r"([0-9]{1,15})b?|((?:[0-9]{,15}\.)?[0-9]{1,15}) ?([kmgt])(i?b?)")
 
 
 def parse_size(variable: Variable, text: str, least: float, most: float) -> int:
