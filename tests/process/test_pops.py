@@ -41,13 +41,14 @@ class PopTests(RedisServersCase):
     def ask(self, *command: str | bytes | int) -> Any:
         return read_reply(converse(self.at, [command]))[0]
 
-    def pop(self, key: str, times: int = 1) -> socket.socket:
+    def pop(self, key: str, times: int = 1, *, blocks: bool = False) -> socket.socket:
         """Send pops on a new connection; they leave when it ends, or after 0.2 s."""
         line = self.enterContext(socket.socket())
         line.settimeout(REPLY_S)
         line.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 50_000)
         line.connect(self.at)
-        line.sendall(encode_command("LPOP", key) * times, socket.MSG_MORE)
+        command = ("BLPOP", key, 0) if blocks else ("LPOP", key)
+        line.sendall(encode_command(*command) * times, socket.MSG_MORE)
         return line
 
     def wait_for_length(self, key: str, length: int) -> None:
@@ -68,6 +69,18 @@ class PopTests(RedisServersCase):
         time.sleep(UNDONE_S)
         self.wait_for_length("closed", 1)
         self.assertEqual(self.ask("EXISTS", "ended", "reset"), 0)
+
+    def test_blocking_pops_that_need_not_wait(self) -> None:
+        """The same holds for them."""
+        for key in ("closed", "ended"):
+            self.ask("RPUSH", key, "a")
+        self.pop("closed", blocks=True).close()
+        ended = self.pop("ended", blocks=True)
+        ended.shutdown(socket.SHUT_WR)
+        self.assertEqual(replies_of(ended), [[b"ended", b"a"]])
+        time.sleep(UNDONE_S)
+        self.wait_for_length("closed", 1)
+        self.assertEqual(self.ask("EXISTS", "ended"), 0)
 
     def test_http(self) -> None:
         """An element returns unless its whole answer has left, however late."""

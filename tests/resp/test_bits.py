@@ -37,6 +37,11 @@ class PartsTests(OneNodeCase):
             ("BITCOUNT c", 0),
         )
 
+    def test_an_empty_range(self) -> None:
+        """As in Redis, BITCOUNT ignores the unit of a reversed range from the end."""
+        self.assert_replies(("SET b x", "OK"), ("BITCOUNT b -1 -5 x", 0))
+        self.assert_refused(self.ask("BITCOUNT", "b", 1, 0, "x"), "syntax error")
+
     def test_fields(self) -> None:
         """An integer within a string wraps, saturates or stays when it overflows."""
         self.assert_replies(

@@ -189,11 +189,24 @@ class ReceiptTests(QueueCase):
         reset.send("LPOP", "q")
         closed.send("BRPOP", "q", 0)
         reset.hang_up()
-        closed.protocol.readConnectionLost()
+        closed.hang_up()
         self.assert_left([b"a", b"b"])
 
+    def test_a_client_ends_its_input(self) -> None:
+        """It gets an element that is there, but not one for which it has waited."""
+        self.lines[3].ask("RPUSH", "q", "a")
+        line = self.connect(3)
+        line.send("BLPOP", "q", 0)
+        line.protocol.readConnectionLost()
+        self.assertEqual(line.answer(), [b"q", b"a"])
+        line = self.block(3)
+        self.lines[self.first].send("RPUSH", "q", "b")
+        line.protocol.readConnectionLost()
+        self.assert_left([b"b"])
+        self.assertEqual(line.received(), [])
+
     def test_a_long_pop(self) -> None:
-        """More elements return than one push could add."""
+        """The elements of several receipts return in their order."""
         pushed = jobs("j", 12_000, 10)
         self.lines[3].ask("RPUSH", "q", *pushed)
         gone, primary = self.connect(3), self.node(self.first)

@@ -33,6 +33,11 @@ class SortTests(OneNodeCase):
             ("EXISTS k", 0),
         )
 
+    def test_a_long_element(self) -> None:
+        """A pattern that gives too long a name finds no key."""
+        self.ask("RPUSH", "long", "x" * 5000)
+        self.assert_replies(("SORT long BY w_* GET w_*", [None]))
+
     def test_errors(self) -> None:
         """A SORT that fails stores nothing."""
         self.assert_replies(("ZADD z 1 a", 1), ("SET k text", "OK"))

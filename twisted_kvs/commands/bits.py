@@ -69,12 +69,8 @@ def setbit(keyspace: Keyspace, args: Args) -> Reply:
     return _run_fields(StringParts(keyspace, key), [field], args)[0]
 
 
-def _range(args: Args, length: int) -> tuple[range, bool]:
-    """
-    Parse ``[first [last [BYTE|BIT]]]`` for a string of ``length`` bytes.
-
-    :returns: the bit offsets, and whether both ends are negative and in reverse order.
-    """
+def _range(args: Args, length: int) -> range:
+    """Parse ``[first [last [BYTE|BIT]]]``; return bit offsets in ``length`` bytes."""
     if len(args) > 3:
         raise RedisError(SYNTAX)
     first = args.integer() if args else 0
@@ -83,7 +79,7 @@ def _range(args: Args, length: int) -> tuple[range, bool]:
     if unit is None:
         raise RedisError(SYNTAX)
     units = span(first, last, 8 * length // unit)
-    return range(unit * units.start, unit * units.stop), last < first < 0
+    return range(unit * units.start, unit * units.stop)
 
 
 def _pieces(args: Args, offsets: range) -> Iterator[tuple[int, int]]:
@@ -101,8 +97,10 @@ def bitcount(keyspace: Keyspace, args: Args) -> Reply:
         return 0
     if len(args) == 1:
         raise RedisError(SYNTAX)
-    offsets, is_reversed = _range(args, len(string.content))
-    pieces = () if is_reversed else _pieces(args, offsets)
+    words = args.rest()
+    if len(words) in (2, 3) and 0 > integer(words[0]) > integer(words[1]):
+        return 0  # Redis does not look at the unit then.
+    pieces = _pieces(args, _range(args.of(args.name, words), len(string.content)))
     return sum(_read(string.content, *piece).bit_count() for piece in pieces)
 
 
@@ -114,7 +112,7 @@ def bitpos(keyspace: Keyspace, args: Args) -> Reply:
     string, has_end = StringParts(keyspace, key), len(args) > 1
     if not string.exists:
         return -bit
-    offsets, _ = _range(args, len(string.content))
+    offsets = _range(args, len(string.content))
     for offset, width in _pieces(args, offsets):
         inverted = 0 if bit else (1 << width) - 1
         if found := _read(string.content, offset, width) ^ inverted:

@@ -35,10 +35,9 @@ _RESTORED_MAX = 250
 def timeout_at(words: Sequence[bytes], at: int) -> float:
     """Parse the argument with the seconds that a blocking pop waits; 0 is for ever."""
     seconds = double(words[at], "ERR timeout is not a float or out of range")
-    if seconds < 0:
+    # Redis converts to a signed 64-bit number of milliseconds, which overflows.
+    if not 0 <= seconds * 1000 < 2**63:
         raise RedisError("ERR timeout is negative")
-    if seconds * 1000 >= 2**63:
-        raise RedisError("ERR timeout is out of range")
     return seconds or math.inf
 
 
@@ -46,12 +45,13 @@ def offers(keyspace: Keyspace, key: str, kind: ValueKind) -> bool:
     """
     Return whether a key has a value of the type that a blocking command waits for.
 
-    As in Redis, another type is an error only before the command has blocked.
+    As in Redis, another type is an error only before the command has blocked, and
+    afterwards only the key that has woken it counts.
     """
     found, wait = keyspace.kind(key), keyspace.wait
     if found not in (None, kind) and not (wait and wait.again):
         raise RedisError(WRONG_TYPE)
-    return found is kind
+    return found is kind and not keyspace.pops.is_woken_by_other(key)
 
 
 def pop(keyspace: Keyspace, args: Args, *, left: bool) -> Reply:

@@ -80,8 +80,13 @@ class Pops(msgspec.Struct, gc=False):
         room = self._store_view.room
         return bool(self.wait and room and room.defers(key, self.wait))
 
+    def is_woken_by_other(self, key: str) -> bool:
+        """Return whether a blocked command runs for a write of another key."""
+        room = self._store_view.room
+        return bool(self.wait and room and room.woken_by(self.wait) not in (None, key))
+
     def keep_receipt(self, key: str, draft: Draft, receipt: Receipt) -> None:
-        """Record a pop; consecutive ones from one end of a key share a receipt."""
+        """Record a pop; consecutive ones from one end of a key share receipts."""
         view, wait = self._store_view, self.wait
         assert view.editor is not None
         receipt.expires = draft.state.history.lifetime.expires

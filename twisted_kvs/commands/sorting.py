@@ -8,6 +8,7 @@ from functools import partial
 
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.crdt.ranking import by_score, names_in
+from twisted_kvs.core.databases import NAME_BYTES_MAX
 from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.messages.requests import Needs
 from twisted_kvs.core.values import from_stored
@@ -137,7 +138,9 @@ def _look_up(
     if star:
         args.meter.charge(_LOOKUP_US)
         end, _, name = after.partition(b"->")
-        key = stored_key(args.database, before + element + (end if name else after))
+        if len(raw := before + element + (end if name else after)) > NAME_BYTES_MAX:
+            return None
+        key = stored_key(args.database, raw)
         kind = keyspace.kind(key)
         if name and kind is ValueKind.HASH:
             found = keyspace.items(key, kind).get(name)

@@ -200,8 +200,7 @@ class _Request(Struct):
     def serve(self, room: WaitingRoom) -> None:
         """Run the blocked commands of the keys that were written, within the budget."""
         while room.ready:
-            key = next(iter(room.ready))
-            del room.ready[key]
+            key = room.take_ready()
             for waiter in room.waiting_for(key):
                 try:
                     if not Keyspace(self.store_view, self.edits, None).has(key):

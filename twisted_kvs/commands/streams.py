@@ -31,8 +31,9 @@ from .waiting import WouldBlock
 STREAM = ValueKind.STREAM
 ID_BYTES = 16
 _PART_MAX, _ID_MAX = 2**64 - 1, 2**128 - 1
-_ID = re.compile(rb"\+?([0-9]{1,60})(?:-\+?([0-9]{1,60}))?")
-_ENTRY_US = 2
+_ID = re.compile(rb"\s{0,9}\+?([0-9]{1,60})(?:-\s{0,9}\+?([0-9]{1,60}))?")
+_ENTRY_US, _FIND_US = 2, 50
+"""The cost of returning an entry, and of finding one by its id."""
 
 
 def parse_id(raw: bytes, sequence_number: int = 0) -> int:
@@ -258,6 +259,11 @@ def _read_options(words: list[bytes]) -> tuple[int | None, float | None, int]:
                 raise RedisError(
                     "ERR Unbalanced XREAD list of streams: for each stream key an ID "
                     "or '$' must be specified."
+                )
+            case b"NOACK" | b"GROUP" as name if name == b"NOACK" or at + 2 < len(words):
+                raise RedisError(
+                    f"ERR The {name.decode()} option is only supported by XREADGROUP. "
+                    "You called XREAD instead."
                 )
             case _:
                 break

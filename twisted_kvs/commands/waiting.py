@@ -62,6 +62,7 @@ class WaitingRoom:
         """The keys that were written since their blocked commands have last run."""
         self.served: list[tuple[Ticket, bytes]] = []
         """The outcomes to send to clients when the current request is durable."""
+        self._serving = ""
 
     def __len__(self) -> int:
         return len(self._waiters)
@@ -116,12 +117,23 @@ class WaitingRoom:
         had no time to serve all commands.
         """
         known = self._waiters.get(wait.ticket)
-        # The queued copy of a command runs only when it is that command's turn.
-        has_turn = known is not None and known.step.wait is wait
+        has_turn = self.woken_by(wait) is not None
         if has_turn or key not in self._queues or self._queues[key][0] is known:
             return False
         self.ready[key] = None
         return True
+
+    def take_ready(self) -> str:
+        """Return the key that was written first; its blocked commands run next."""
+        self._serving = key = next(iter(self.ready))
+        del self.ready[key]
+        return key
+
+    def woken_by(self, wait: Wait) -> str | None:
+        """Return the key for which a blocked command runs; None if this is a try."""
+        known = self._waiters.get(wait.ticket)
+        # The queued copy of a command runs only when it is that command's turn.
+        return self._serving if known and known.step.wait is wait else None
 
     def waiting_for(self, key: str) -> list[Waiter]:
         """

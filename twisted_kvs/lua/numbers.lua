@@ -14,6 +14,11 @@ function numbers.pack_integer(n, size)
 end
 
 function numbers.unpack_integer(text, at, size, signed)
+  -- A double is exact for six bytes.  Two exact halves are rounded only once, as in C.
+  if size > 6 then
+    local high = numbers.unpack_integer(text, at, size - 4, signed)
+    return high * 2 ^ 32 + numbers.unpack_integer(text, at + size - 4, 4)
+  end
   local n = byte(text, at)
   if signed and n > 127 then n = n - 256 end
   for place = at + 1, at + size - 1 do n = n * 256 + byte(text, place) end

@@ -188,8 +188,11 @@ class BlockingCommand:
 
     def takes_pops(self) -> bool:
         self._client.token()  # It may have expired meanwhile.
-        # A worker that has died looks like a client that has closed one direction.
-        return not self._client.input_ended and self._client.takes_pops()
+        # A worker that has died looks like a client that has closed one direction.  As
+        # in Redis, neither waits; a pop that has not waited is like one that cannot.
+        has_waited = self._is_queued or self._served is not None
+        is_gone = has_waited and self._client.input_ended
+        return not is_gone and self._client.takes_pops()
 
     def when_sent(self, outcome: Popped, settle: Settle) -> None:
         self._client.when_sent(outcome, settle)
