@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import random
+import tracemalloc
 from itertools import takewhile
 
 from tests.resp.redis_case import OneNodeCase
 from tests.resp.test_failover import FailoverCase
 from twisted_kvs.commands import lists, meter
-from twisted_kvs.commands.sequences import sequence
+from twisted_kvs.commands.sequences import row_buffer, sequence
 from twisted_kvs.core.rows import ROWS, is_internal
 from twisted_kvs.node import Node
 
@@ -118,18 +119,80 @@ class OneNodeTests(OneNodeCase):
     def test_long_commands(self) -> None:
         """Pushes and LRANGE run in parts beyond the limit; a search is refused."""
         self.patch(meter, "COMMAND_US_MAX", 2500)
+        self.patch(meter, "STEP_US_MAX", 3000)
         pushed = jobs("j", 3000, 8)
         self.assertEqual(self.ask("LPUSH", "k", *pushed), 3000)
         self.assertEqual(self.ask("LRANGE", "k", 5, -3), pushed[::-1][5:-2])
         self.assert_refused(self.ask("LREM", "k", 0, "x"), "too many elements")
 
-    def test_a_transaction_has_a_limit_for_each_command(self) -> None:
-        """Libraries move thousands of due jobs at once."""
-        self.patch(meter, "COMMAND_US_MAX", 250)
-        self.ask("MULTI")
-        for job in jobs("j", 200):
-            self.ask("RPUSH", "k", job)
-        self.assertEqual(self.ask("EXEC"), list(range(1, 201)))
+    def test_a_long_queue(self) -> None:
+        """Libraries find, cancel and park the jobs of a backlog."""
+        pushed = jobs("j", 40_000, 36)
+        self.ask("RPUSH", "k", *pushed, limit_s=9)
+        self.assertEqual(self.ask("LPOS", "k", pushed[-1]), 39_999)
+        self.assertEqual(self.ask("LREM", "k", 0, pushed.pop(-2)), 1)
+        self.assertEqual(self.ask("RENAME", "k", "paused"), "OK")
+        self.assertEqual(self.ask("LRANGE", "paused", 0, -1, limit_s=9), pushed)
+
+    def test_memory(self) -> None:
+        """A search reads any number of bytes; what a step keeps of them is limited."""
+        pushed = jobs("j", 20, 2000)
+        self.ask("RPUSH", "k", *pushed)
+        self.patch(meter, "BYTES_MAX", 30_000)
+        self.patch(row_buffer, "CACHED_BYTES_MAX", 5000)
+        self.patch(row_buffer, "CHANGED_BYTES_MAX", 30_000)
+        for command in "RENAME k l", "LPOP k 20", "SORT k ALPHA LIMIT 0 0":
+            self.assert_refused(self.ask(*command.split()), "ask for less at once")
+        self.assert_refused(self.ask("RPUSHX", "k", *pushed), "too many elements")
+        self.assertEqual(self.ask("LREM", "k", 0, pushed[-1]), 1)
+        self.assertEqual(self.ask("LPOP", "k", 10), pushed[:10])
+
+    def test_a_search_forgets_rows(self) -> None:
+        """The memory of a search does not grow with the list."""
+        self.ask("RPUSH", "k", *jobs("j", 100, 200_000), limit_s=9)
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        self.assertIsNone(self.ask("LPOS", "k", "none"))
+        self.assertLess(tracemalloc.get_traced_memory()[1], 10_000_000)
+
+    def test_slots_that_grow(self) -> None:
+        """LSET and LINSERT put more into a list than one value can hold."""
+        model = [b""] * 100
+        self.ask("RPUSH", "k", *model)
+        self.ask("EXPIRE", "k", 1000)
+        for at, job in zip((0, 1, 2, -3, -2, -1), jobs("j", 6, 3 * 2**20), strict=True):
+            self.assertEqual(self.ask("LSET", "k", at, job, limit_s=9), "OK")
+            model[at] = job
+        model.insert(1, b"x" * 5 * 2**20)
+        self.assertEqual(self.ask("LINSERT", "k", "AFTER", *model[:2], limit_s=9), 101)
+        self.assertTrue(self.ask("LRANGE", "k", 0, -1, limit_s=9) == model)
+        self.assertNotEqual(self.ask("TTL", "k"), -1)
+
+    def test_random_commands_without_room(self) -> None:
+        """The order stays when LSET and LINSERT push all elements anew."""
+        self.patch(sequence, "PLACED_BYTES_MAX", 1000)
+        self.patch(sequence, "ROW_BYTES_MAX", 2000)
+        self.patch(row_buffer, "CACHED_BYTES_MAX", 0)
+        rng, model = random.Random(2), list[bytes]()
+        for _ in range(150):
+            self.change(rng, model)
+        self.assertEqual(self.ask("LRANGE", "k", 0, -1), model)
+
+    def test_a_pop_of_the_largest_elements(self) -> None:
+        """One pop takes more than a value can hold."""
+        pushed = jobs("j", 2, sequence.ELEMENT_BYTES_MAX)
+        self.ask("RPUSH", "k", *pushed, limit_s=9)
+        self.assertTrue(self.ask("LPOP", "k", 2, limit_s=9) == pushed)
+
+    def test_arguments_as_in_redis(self) -> None:
+        """Odd arguments get the replies of Redis 7.0."""
+        self.assertEqual(self.ask("XADD", "s", " 5- 1", "f", "v"), b"5-1")
+        for command, text in (
+            ("BLPOP none inf", "timeout is negative"),
+            ("XREAD NOACK STREAMS s 0", "NOACK option is only supported"),
+            ("XREAD GROUP g c STREAMS s 0", "GROUP option is only supported"),
+        ):
+            self.assert_refused(self.ask(*command.split()), text)
 
     def test_a_stream(self) -> None:
         """Entries are found by their ids, and an emptied stream keeps its last id."""

@@ -13,6 +13,7 @@ from tests.resp.test_failover import FailoverCase
 from tests.resp.test_lists import internal_keys, jobs
 from tests.resp.test_sites import LOCAL_S, SitesCase
 from twisted_kvs.commands import steps
+from twisted_kvs.commands.sequences import sequence
 from twisted_kvs.requests.queues import blocked, confirmations
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
@@ -130,6 +131,25 @@ class BlockingTests(QueueCase):
         for reader in readers:
             self.assertEqual(reader.answer(), [[b"q", [[b"1-1", [b"f", b"v"]]]]])
         self.assertEqual(of_list.received(), [])
+
+    def test_several_keys(self) -> None:
+        """A client is served from the key that a transaction fills first."""
+        worker = self.block(3, "BLPOP p q 0")
+        reader = self.block(3, "XREAD BLOCK 0 STREAMS s t $ $")
+        for command in (
+            *("MULTI", "RPUSH q a", "RPUSH p b"),
+            *("XADD t 1 f v", "XADD s 1 f v", "EXEC"),
+        ):
+            self.lines[1].ask(*command.split())
+        self.assertEqual(worker.answer(), [b"q", b"a"])
+        self.assertEqual(reader.answer(), [[b"t", [[b"1-0", [b"f", b"v"]]]]])
+
+    def test_a_long_pop(self) -> None:
+        """A blocked client gets its elements also if the peers are warned first."""
+        worker, pushed = self.block(3, "BLMPOP 0 1 q LEFT COUNT 900"), jobs("j", 900, 9)
+        self.patch(sequence, "WALK_US", 200)
+        self.assertEqual(self.lines[3].ask("RPUSH", "q", *pushed), 900)
+        self.assertEqual(worker.answer(), [b"q", pushed])
 
     def test_the_limit(self) -> None:
         """A client beyond the limit is told so; CLIENT UNBLOCK makes room."""

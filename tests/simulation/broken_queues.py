@@ -77,7 +77,7 @@ QUEUES = (
     _broken(
         "R43",
         "a pop writes no receipt",
-        "keyspace.pops.keep_receipt(key, sequence.draft, Receipt([*contents], left))",
+        "keyspace.pops.keep_receipt(key, sequence.draft, Receipt(contents, left))",
         "pass",
     ),
     _broken(

@@ -98,9 +98,9 @@ class Keyspace:
         self.wall_us, self.rng = store_view.wall_us, store_view.rng
         self.converted, self.wait = store_view.converted, wait
         self.access = Access(store_view, token)
-        # A blocked command runs in the request of another client, which cannot wait.
-        may_block = None if wait else store_view.may_block
-        self.meter = Meter(may_block, divisible, store_view.editor is not None)
+        self.meter = Meter(
+            store_view.may_block, divisible, store_view.editor is not None
+        )
         self.pops = Pops(store_view, wait)
         self.scripts = Scripts(store_view.lua, self.meter)
         reads = store_view.reads

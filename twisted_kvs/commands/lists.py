@@ -59,11 +59,10 @@ def lrange(keyspace: Keyspace, args: Args) -> Reply:
     key, first, last = args.key(), args.integer(), args.integer()
     sequence = keyspace.sequence(key, LIST)
     wanted = span(first, last, len(sequence))
-    contents = [one.content for one in islice(sequence.walk(wanted.start), len(wanted))]
-    args.meter.charge_bytes(sum(map(len, contents)))
-    if contents:
+    elements = sequence.collect(islice(sequence.walk(wanted.start), len(wanted)))
+    if elements:
         keyspace.pops.peeked.add(key)
-    return [*contents]
+    return [one.content for one in elements]
 
 
 def lindex(keyspace: Keyspace, args: Args) -> Reply:
@@ -82,11 +81,22 @@ def lset(keyspace: Keyspace, args: Args) -> Reply:
     sequence = keyspace.changing(args.key(), LIST)
     if not sequence.items:
         raise RedisError("ERR no such key")
-    element = sequence.at(args.integer())
+    element = sequence.at(index := args.integer())
     if element is None:
         raise RedisError("ERR index out of range")
-    sequence.overwrite(element, checked(args, args.take()))
+    if sequence.has_room(content := checked(args, args.take()), element):
+        sequence.overwrite(element, content)
+    else:
+        _check_repush(keyspace)
+        index %= len(sequence)
+        sequence.repush(index, index + 1, content)
     return OK
+
+
+def _check_repush(keyspace: Keyspace) -> None:
+    """Check that no other replica pushes the elements anew, which would double them."""
+    keyspace.access.check_first_run()
+    keyspace.pops.check_may_pop()
 
 
 def linsert(keyspace: Keyspace, args: Args) -> Reply:
@@ -99,7 +109,13 @@ def linsert(keyspace: Keyspace, args: Args) -> Reply:
     if found is None:
         return -1 if sequence.items else 0
     length = grown(sequence, 1)
-    sequence.insert(found.position + b"\0" * (where == b"AFTER"), content)
+    position = found.position + b"\0" * (where == b"AFTER")
+    if sequence.has_room(content):
+        sequence.insert(position, content)
+    else:
+        _check_repush(keyspace)
+        index = sequence.rank(position)
+        sequence.repush(index, index, content)
     return length
 
 
@@ -108,7 +124,7 @@ def lrem(keyspace: Keyspace, args: Args) -> Reply:
     key, count, wanted = args.key(), args.integer(), args.take()
     sequence = keyspace.changing(key, LIST)
     equal = (one for one in sequence.walk(reverse=count < 0) if one.content == wanted)
-    found = list(islice(equal, min(abs(count), LENGTH_MAX) or None))
+    found = sequence.collect(islice(equal, min(abs(count), LENGTH_MAX) or None))
     if found:
         keyspace.pops.check_removal(key)
     sequence.remove(found)

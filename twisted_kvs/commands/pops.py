@@ -156,12 +156,11 @@ def _take_first(
 
 def _take(keyspace: Keyspace, key: str, count: int, *, left: bool) -> list[bytes]:
     sequence = keyspace.changing(key, LIST)
-    elements = list(islice(sequence.walk(reverse=not left), count))
+    elements = sequence.collect(islice(sequence.walk(reverse=not left), count))
     contents = [one.content for one in elements]
     if elements:
         keyspace.pops.check_may_pop()
-        keyspace.meter.charge_bytes(sum(map(len, contents)))
-        keyspace.pops.keep_receipt(key, sequence.draft, Receipt([*contents], left))
+        keyspace.pops.keep_receipt(key, sequence.draft, Receipt(contents, left))
         sequence.remove(elements)
     return contents
 

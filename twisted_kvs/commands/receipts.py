@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from itertools import compress
 
 import msgspec
+from msgspec.structs import replace
 
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.crdt.draft import Draft
@@ -19,6 +20,12 @@ from twisted_kvs.core.rows import head_of, receipt_key
 
 from .replies import Reply, Shaped
 from .store_view import StoreView
+
+RECEIPT_BYTES = 2**20
+"""A receipt ends with the element that reaches this size.  So it fits into a value, and
+one step can undo it."""
+_ELEMENT_BYTES = 100
+"""What each element adds to that size beside its content."""
 
 
 class Receipt(msgspec.Struct, array_like=True, gc=False):
@@ -61,6 +68,8 @@ class Pops(msgspec.Struct, gc=False):
     peeked: set[str] = set()
     """The lists whose elements the step has read.  To remove elements from them
     afterwards counts as a pop."""
+    _room: int = 0
+    """The bytes that the last receipt can still take."""
 
     def check_may_pop(self) -> None:
         """Raise ``MustLeaveSite`` unless this node is the cluster's primary."""
@@ -92,13 +101,17 @@ class Pops(msgspec.Struct, gc=False):
         receipt.expires = draft.state.history.lifetime.expires
         receipt.origin = wait.ticket.node if wait else view.origin
         receipt.repeatable = view.repeatable and not wait
-        new_name = receipt_key(key, view.editor.new_tag())
         name, last = next(reversed(self.receipts.items()), ("", receipt))
-        if (head_of(name), last.left, last.kind) == (key, receipt.left, receipt.kind):
-            last.contents += receipt.contents
-            last.scores += receipt.scores
-        else:
-            self.receipts[new_name] = receipt
+        if (head_of(name), last.left, last.kind) != (key, receipt.left, receipt.kind):
+            self._room = 0
+        for at, content in enumerate(receipt.contents):
+            if self._room <= 0:
+                last = replace(receipt, contents=[], scores=[])
+                self.receipts[receipt_key(key, view.editor.new_tag())] = last
+                self._room = RECEIPT_BYTES
+            last.contents.append(content)
+            last.scores += receipt.scores[at : at + 1]
+            self._room -= _ELEMENT_BYTES + len(content)
 
     def handed_out(self, replies: Reply) -> dict[str, Receipt]:
         """

@@ -97,7 +97,7 @@ def _elements(keyspace: Keyspace, args: Args, key: str) -> list[bytes]:
     if kind is LIST:
         sequence = keyspace.sequence(key, LIST)
         sequence.charge(_SORT_US * len(sequence))
-        return [one.content for one in sequence.walk()]
+        return [one.content for one in sequence.collect(sequence.walk())]
     if kind is ValueKind.ZSET:
         ranking = keyspace.ranking(key)
         args.meter.charge(ITEM_US * len(ranking))

@@ -186,8 +186,8 @@ def xdel(keyspace: Keyspace, args: Args) -> Reply:
     """XDEL: remove entries of a stream by their ids, and return how many."""
     stream = keyspace.changing(args.key(), STREAM)
     ids = dict.fromkeys(map(parse_id, args.rest() if stream.items else ()))
-    args.meter.charge(10 * _ENTRY_US * len(ids))
-    found = [entry for one in ids for entry in _between(stream, one, one)]
+    args.meter.charge(_FIND_US * len(ids))
+    found = stream.collect(entry for one in ids for entry in _between(stream, one, one))
     stream.remove(found)
     return len(found)
 

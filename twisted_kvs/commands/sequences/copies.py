@@ -16,7 +16,8 @@ _COPY_US = 1.5
 def copy_out(sequence: SequenceView) -> Items:
     """Return the items of a value that holds all elements itself."""
     sequence.charge(_COPY_US * len(sequence))
-    items = {INLINE + one.position: one.content for one in sequence.walk()}
+    elements = sequence.collect(sequence.walk())
+    items = {INLINE + one.position: one.content for one in elements}
     if LAST_ID in sequence.items:
         items[LAST_ID] = sequence.items[LAST_ID]
     return items

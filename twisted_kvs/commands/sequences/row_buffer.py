@@ -1,4 +1,8 @@
-"""The rows of lists and streams as one step sees them."""
+"""
+The rows of lists and streams as one step sees them.
+
+Invariant: the memory for rows is bounded in bytes, however many a step goes through.
+"""
 
 from __future__ import annotations
 
@@ -8,29 +12,40 @@ from typing import TypeAlias
 
 import msgspec
 
-from twisted_kvs.commands.meter import Meter
+from twisted_kvs.commands.meter import BYTES_MAX, Meter
 from twisted_kvs.commands.store_view import SEALED, Edit, Held, StoreView
 from twisted_kvs.core.errors import TooLarge, ValueDamaged
 from twisted_kvs.core.rows import INTERNAL_VALUE
 from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX
 from twisted_kvs.core.versions import has_any_value
 
-READ_US, WRITE_US, _BYTES_PER_US = 15, 70, 160
+READ_US, WRITE_US, _BYTES_PER_US = 30, 70, 160
 """The cost of reading and of writing a row, and its bytes that are read in a further
 microsecond."""
 SEALS_MAX = 100
 """How many emptied rows a step seals itself; the sweeper seals the others."""
 _SEALED_BYTES = 80_000
 """This many bytes of a sealed row count as one more row."""
+CACHED_BYTES_MAX = 2 * 2**20
+"""A step forgets the unchanged rows that it has read when they exceed this size."""
+CHANGED_BYTES_MAX = 2 * BYTES_MAX
+"""Limit for the contents of the rows that a step changes: more than the largest
+transaction can push."""
 
-Row: TypeAlias = dict[int, tuple[bytes, int, bytes]]
-"""The elements of a row by their numbers: position, stamp of the last LSET, content."""
+Entry: TypeAlias = tuple[bytes, int, bytes]
+"""An element in a row: its position, the stamp of its last LSET, and its content."""
+Row: TypeAlias = dict[int, Entry]
+"""The elements of a row by their numbers."""
 _decode = msgspec.msgpack.Decoder(Row).decode
 _TOO_MANY = (
-    "this goes through too many elements of a list or stream at once; the limit for "
-    "one command is about 20,000 short ones, 3,000 of 1 kB or 8 MB of large ones, and "
-    "a quarter of that if they are changed"
+    "this goes through too many elements of a list or stream at once; 100,000 of up to "
+    "64 bytes, or 10,000 with 10 MB together, are safe for one command"
 )
+
+
+def content_bytes(row: Row) -> int:
+    """Return the size of the elements of a row."""
+    return sum([len(entry[2]) for entry in row.values()])
 
 
 def pack_internal(content: object) -> Edit:
@@ -45,22 +60,22 @@ def pack_internal(content: object) -> Edit:
 
 
 class RowBuffer:
-    """
-    Reads and decodes each row once, and buffers the changed ones until ``finish``.
-    """
+    """Reads and decodes rows, and buffers the changed ones until ``finish``."""
 
     def __init__(
         self, store_view: StoreView, earlier: Mapping[str, Edit], meter: Meter
     ) -> None:
         """:param earlier: the buffered writes of earlier steps of the request."""
-        self.store_view, self._earlier, self._meter = store_view, earlier, meter
+        self.store_view, self._earlier, self.meter = store_view, earlier, meter
         self._rows: dict[str, Row] = {}
+        """The unchanged rows that were read last."""
         self._changed: dict[str, Row] = {}
+        self._cached_bytes = self._changed_bytes = 0
         self.seals_left = SEALS_MAX
 
     def charge(self, us: float) -> None:
         """Charge work on elements; a refusal names the limits for lists."""
-        self._meter.charge(us, _TOO_MANY)
+        self.meter.charge(us, _TOO_MANY)
 
     def values(self, key: str) -> list[bytes]:
         """Return the values of all siblings of a row or receipt, still encoded."""
@@ -77,27 +92,35 @@ class RowBuffer:
 
     def read(self, key: str) -> Row:
         """Return a row: the union of its siblings, in which the last LSET wins."""
-        row = self._rows.get(key)
+        row = self._changed.get(key, self._rows.get(key))
         if row is None:
-            row, *others = [*map(_decode, self.values(key))] or [{}]
+            values = self.values(key)
+            row, *others = [*map(_decode, values)] or [{}]
             for number, entry in chain(*map(dict.items, others)):
                 row[number] = max(entry, row.get(number, entry))
+            if self._cached_bytes > CACHED_BYTES_MAX:
+                self._rows, self._cached_bytes = {}, 0
             self._rows[key] = row
+            self._cached_bytes += sum(map(len, values))
         return row
 
-    def change(self, key: str) -> Row:
-        """Return a row that the caller modifies in place."""
+    def write(self, key: str, entries: Row) -> None:
+        """Add elements to a row, or replace them."""
         if key not in self._changed:
             self.charge(WRITE_US)
             self._changed[key] = self.read(key)
-        return self._changed[key]
+            self._changed_bytes += content_bytes(self._changed[key])
+        self._changed[key].update(entries)
+        self._changed_bytes += content_bytes(entries)
+        if self._changed_bytes > CHANGED_BYTES_MAX:
+            raise TooLarge(_TOO_MANY)
 
     def seal(self, key: str) -> None:
         """Remove a row or receipt; a concurrent write of it survives (R9)."""
         # A commit keeps the values that it replaces in memory.
         size = sum([len(one.value or b"") for one in self.store_view.siblings(key)])
         self.seals_left -= 1 + size // _SEALED_BYTES
-        self._rows[key] = self._changed[key] = {}
+        self._changed[key] = {}
 
     def following(self, first: str, prefix: str) -> str | None:
         """Return the first existing row with a prefix, from the key ``first`` on."""

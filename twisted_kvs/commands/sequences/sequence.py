@@ -10,10 +10,10 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from itertools import islice, zip_longest
+from itertools import groupby, islice, zip_longest
 from typing import TypeVar
 
-from twisted_kvs.core.crdt.cells import STAMP_BYTES
+from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES
 from twisted_kvs.core.crdt.contents import Items
 from twisted_kvs.core.crdt.draft import Draft
 from twisted_kvs.core.crdt.lanes import (
@@ -37,8 +37,9 @@ from twisted_kvs.core.crdt.positions import (
 )
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.rows import rows_of
+from twisted_kvs.core.values import VALUE_BYTES_MAX
 
-from .row_buffer import RowBuffer
+from .row_buffer import Entry, RowBuffer, content_bytes
 from .tracks import (
     WALK_US,
     Element,
@@ -57,6 +58,11 @@ LENGTH_MAX = 2**32 - 1
 GAPS_MAX = 20_000
 """Limit for the gaps that removals have left in a lane.  Each takes 18 bytes of the
 key's value, which every change rewrites."""
+PLACED_MAX, PLACED_BYTES_MAX = 9_900, 4 * 2**20 - 2**16
+"""LINSERT and LSET put no more items and bytes into a list's own value.  The rest of
+the limit for that value is left for its lanes."""
+ROW_BYTES_MAX = VALUE_BYTES_MAX - 2**16
+"""LSET puts no more bytes into one row."""
 _PROBED_MAX = 8
 """Before a list is counted, one element is read from each of this many lanes.  That
 finds lanes whose rows are gone, as when an old disk has brought back a deleted list."""
@@ -142,6 +148,14 @@ class SequenceView:
             else:
                 return
 
+    def collect(self, elements: Iterable[Element]) -> list[Element]:
+        """Return the elements of a walk; the meter limits their bytes as they come."""
+        kept, charge_bytes = [], self._rows.meter.charge_bytes
+        for one in elements:
+            charge_bytes(len(one.content))
+            kept.append(one)
+        return kept
+
     def at(self, index: int) -> Element | None:
         """Return the element at an index, which counts from the end if negative."""
         size = len(self)
@@ -202,49 +216,83 @@ class SequenceDraft(SequenceView):
         """Add elements to one end of a list, one by one; return the last position."""
         self._rows.charge(_PUSH_US * len(contents))
         distance, position = outermost(self.edges()), b""
+        entries, new_tag = [], self.draft.new_tag
         for content in contents:
-            tag = self.draft.new_tag()
+            tag = new_tag()
             distance = max(distance + 1, int.from_bytes(tag[:STAMP_BYTES]))
             position = at_distance(distance, tag, left=left)
-            self._append(position, content, tag, left=left)
-        self._store()
+            entries.append((position, 0, content))
+        self._append(entries, left=left)
         return position
 
-    def extend(self, entries: Iterable[tuple[bytes, bytes]]) -> None:
+    def extend(self, entries: list[tuple[bytes, bytes]]) -> None:
         """Add entries to a stream, given their ascending ids and their contents."""
-        for entry_id, content in entries:
-            self._rows.charge(_PUSH_US)
-            tag = self.draft.new_tag()
-            self._append(entry_id + tag, content, tag, left=False)
+        self._rows.charge(_PUSH_US * len(entries))
+        new_tag = self.draft.new_tag
+        self._append([(at + new_tag(), 0, one) for at, one in entries], left=False)
+
+    def _append(self, entries: list[Entry], *, left: bool) -> None:
+        """Store new elements, whose positions move outwards and end with their tags."""
+        state, inline = self.draft.state, 0
+        for position, _, content in () if self._lanes else entries:
+            fits = state.history.size + len(content) <= INLINE_BYTES_MAX
+            if not (fits and len(state.items) < INLINE_MAX):
+                break
+            state.show(INLINE + position, content, position[-TAG_BYTES:])
+            inline += 1
+
+        def lane_of(entry: Entry) -> bytes:
+            writer = entry[0][STAMP_BYTES - TAG_BYTES :]
+            return lane_name(writer, len(entry[2]), left=left)
+
+        for name, alike in groupby(entries[inline:], lane_of):
+            self._add_to_lane(name, list(alike))
         self._store()
 
-    def _append(
-        self, position: bytes, content: bytes, tag: bytes, *, left: bool
-    ) -> None:
-        state = self.draft.state
-        fits = state.history.size + len(content) <= INLINE_BYTES_MAX
-        if fits and len(state.items) < INLINE_MAX and not self._lanes:
-            state.show(INLINE + position, content, tag)
-            return
-        name = lane_name(tag[STAMP_BYTES:], len(content), left=left)
-        stamp = int.from_bytes(tag[:STAMP_BYTES])
-        number = state.history.lanes.get(name, stamp)
-        if number in self._rows.read(key := self._row(name, number)):
-            # A blind write has replaced the version that knew this number.  Numbers
-            # never overtake stamps, so the stamp is an unused one.
-            number, key = stamp, self._row(name, stamp)
-        lane = self._lanes.setdefault(name, Lane(position, []))
-        if lane.runs[-1:] == [number]:
-            lane.runs[-1] += 1
-        elif len(lane.runs) // 2 > GAPS_MAX:
-            raise TooLarge(
-                f"the limit for the gaps that removals have left between the elements "
-                f"of a list is {GAPS_MAX}; pop some elements first"
-            )
-        else:
-            lane.runs += number, number + 1
-        lane.edge, state.history.lanes[name] = position, number + 1
-        self._rows.change(key)[number] = position, 0, content
+    def _add_to_lane(self, name: bytes, entries: list[Entry]) -> None:
+        unused, at = self.draft.state.history.lanes, 0
+        while at < len(entries):
+            position = entries[at][0]
+            stamp = int.from_bytes(position[-TAG_BYTES:][:STAMP_BYTES])
+            number = unused.get(name, stamp)
+            if number in self._rows.read(key := self._row(name, number)):
+                # A blind write has replaced the version that knew this number.  Numbers
+                # never overtake stamps, so the stamp is an unused one.
+                number, key = stamp, self._row(name, stamp)
+            part = entries[at : at + row_numbers(name, number).stop - number]
+            at, stop = at + len(part), number + len(part)
+            lane = self._lanes.setdefault(name, Lane(position, []))
+            if lane.runs[-1:] == [number]:
+                lane.runs[-1] = stop
+            elif len(lane.runs) // 2 > GAPS_MAX:
+                raise TooLarge(
+                    f"the limit for the gaps that removals have left between the "
+                    f"elements of a list is {GAPS_MAX}; pop some elements first"
+                )
+            else:
+                lane.runs += number, stop
+            lane.edge, unused[name] = part[-1][0], stop
+            self._rows.write(key, dict(enumerate(part, number)))
+
+    def has_room(self, content: bytes, instead_of: Element | None = None) -> bool:
+        """Return whether ``insert`` or ``overwrite`` can store a content."""
+        growth = len(content) - (len(instead_of.content) if instead_of else 0)
+        if instead_of and instead_of.lane:
+            row = self._rows.read(self._row(instead_of.lane, instead_of.number))
+            return growth <= max(ROW_BYTES_MAX - content_bytes(row), 0)
+        fits = growth <= max(PLACED_BYTES_MAX - self.draft.state.history.size, 0)
+        return fits and (instead_of is not None or len(self.items) < PLACED_MAX)
+
+    def repush(self, start: int, stop: int, content: bytes) -> None:
+        """
+        Put a content in place of a range of indexes, by pushing all elements anew.
+        Each then gets a row that suits its size.
+        """
+        contents = [one.content for one in self.collect(self.walk())]
+        size, contents[start:stop] = len(contents), [content]
+        # The push comes first, so that the list keeps its TTL.
+        self.push(contents, left=False)
+        self.trim(size, size + len(contents))
 
     def insert(self, position: bytes, content: bytes) -> None:
         """Add an element to a list, just before the given position."""
@@ -260,10 +308,10 @@ class SequenceDraft(SequenceView):
     def overwrite(self, element: Element, content: bytes) -> None:
         """Give an element a new content."""
         if element.lane:
-            row = self._rows.change(self._row(element.lane, element.number))
+            key, number = self._row(element.lane, element.number), element.number
             stamp = int.from_bytes(self.draft.new_tag()[:STAMP_BYTES])
-            stamp = max(stamp, row[element.number][1] + 1)
-            row[element.number] = element.position, stamp, content
+            stamp = max(stamp, self._rows.read(key)[number][1] + 1)
+            self._rows.write(key, {number: (element.position, stamp, content)})
         else:
             self.draft.put({INLINE + element.position: content})
         self._store()

@@ -23,7 +23,7 @@ from .row_buffer import Row, RowBuffer
 WALK_US, _SEEK_US = 1, 5.5
 """The cost of going through one element, and of skipping a gap or moving to the next
 row."""
-_LARGE_BYTES_PER_US, _LARGE_US_MAX = 256, 10_000
+_LARGE_BYTES_PER_US = 256
 """The further cost of an element that has a row of its own."""
 
 
@@ -95,8 +95,7 @@ class LaneTrack:
             left -= len(numbers)
             self._rows.charge(_SEEK_US + WALK_US * len(numbers))
             if len(shared) == 1:
-                us = len(row[first][2]) // _LARGE_BYTES_PER_US
-                self._rows.charge(min(us, _LARGE_US_MAX))
+                self._rows.charge(len(row[first][2]) // _LARGE_BYTES_PER_US)
 
 
 Track: TypeAlias = LaneTrack | list[Element]
