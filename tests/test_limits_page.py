@@ -14,7 +14,7 @@ from twisted_kvs.commands import (
     meter,
     script_limits,
 )
-from twisted_kvs.commands.scripts import source
+from twisted_kvs.commands.scripts import clearing, source
 from twisted_kvs.commands.sequences import sequence
 from twisted_kvs.core import databases, keys, values
 from twisted_kvs.core.crdt import draft
@@ -100,6 +100,7 @@ LIMITS: dict[str, float] = {
     "keys that `KEYS` and `SCAN` match in a script": script_limits.MATCHED_MAX,
     "keys that a script in parts matches": large_scripts.FOUND_MAX,
     "pages that a script in parts lists": large_scripts.PAGES_MAX,
+    "jobs of a queue that a script clears": large_scripts.PARTS_MAX * clearing.WINDOW,
     "extra CPU time for the keys of a script": script_limits.EXTRA_S_MAX,
     "result of a script, or one of its commands": process.MESSAGE_BYTES_MAX,
     "message": DEFAULTS.small_value_bytes_max,

@@ -5,7 +5,12 @@ from __future__ import annotations
 import hashlib
 from functools import partial
 
+from twisted_kvs.cluster.protocol import CommonProtocol
+from twisted_kvs.commands import meter, script_limits
 from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, encode_token
+from twisted_kvs.core.protocol import PROTOCOL_MIN
+from twisted_kvs.lua import process
+from twisted_kvs.resp.commands import multi
 from twisted_kvs.simulation.world.redis_client import encode_command
 
 from .redis_case import OneNodeCase, RedisCase
@@ -64,14 +69,30 @@ class ScriptTests(OneNodeCase):
 
     def test_limits_cannot_be_caught(self) -> None:
         """An error that Redis would not give names its limit, and drops the writes."""
+        self.patch(meter, "STEP_US_MAX", 5000)
         for rest, error in (
             ("redis.pcall('keys', string.rep('k', 1025))", "patterns is 1024 bytes"),
             ("redis.pcall('publish', '__keyspace@0__:a', 1)", "it is reserved"),
-            ("local t = {} for i = 1, 20001 do t[i] = 1 end return t", "20000 items"),
+            ("local t = {} for i = 1, 2000 do t[i] = 1 end return t", "too many items"),
         ):
             script = f"redis.call('set', 'k', 1) {rest}"
             self.assert_refused(self.ask("EVAL", script, 0), error)
             self.assertEqual(self.ask("GET", "k"), None)
+
+    def test_replies_as_in_redis(self) -> None:
+        """An integer is rounded once to a double, and XREAD may not have BLOCK."""
+        self.ask("SET", "n", 3255307777713450284)
+        reply = self.ask("EVAL", "return redis.call('incr', 'n')", 0)
+        self.assertEqual(reply, 3255307777713450496)
+        script = "return redis.call('xread', 'block', 1, 'streams', 's', 0)"
+        self.assert_refused(self.ask("EVAL", script, 0), "not allowed with BLOCK")
+
+    def test_a_long_reply(self) -> None:
+        """A script gets a long list from a command, and returns it."""
+        elements = [b"%d" % n for n in range(25_000)]
+        self.ask("RPUSH", "q", *elements, limit_s=9)
+        script = "return redis.call('lrange', 'q', 0, -1)"
+        self.assertEqual(self.ask("EVAL", script, 0), elements)
 
     def test_old_scripts_are_forgotten(self) -> None:
         """Clients that make a script for each call do not displace one in use."""
@@ -156,6 +177,28 @@ class ClusterScriptTests(OrderCase):
         replies = [reply for line in self.lines for reply in line.received()]
         self.assertCountEqual(replies, [b"%d" % n for n in range(1, 101)])
         self.assertEqual(self.everywhere("EVAL_RO", GET, "1", "n"), [b"100"] * 4)
+
+    def transaction(self, count: int) -> object:
+        """Call a script of 1 MB again and again at a node that forwards the step."""
+        line, script = self.lines[self.other], COUNT + "--" + "x" * 10**6
+        line.ask("SCRIPT", "LOAD", script)
+        line.ask("MULTI")
+        for _ in range(count):
+            line.ask("EVALSHA", sha(script), 0)
+        return line.ask("EXEC", limit_s=9)
+
+    def test_a_source_counts_once(self) -> None:
+        """The sources of all calls together would not fit into a transaction."""
+        self.patch(script_limits, "_RUN_US", 30_000)  # For a busy machine.
+        self.patch(process, "WAIT_S", 60)
+        self.assertEqual(self.transaction(40), [b"%d" % n for n in range(1, 41)])
+
+    def test_a_source_for_an_older_replica(self) -> None:
+        """During an update, each call carries its script."""
+        self.patch(CommonProtocol, "version", PROTOCOL_MIN)
+        self.patch(multi, "shortened", None)
+        self.assertEqual(self.transaction(2), [b"1", b"2"])
+        self.assert_refused(self.transaction(40), "EXECABORT")
 
     def test_partition(self) -> None:
         """Both sides go on, and what their scripts have counted adds up."""

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 
 from msgspec import Struct
 
-from twisted_kvs.core.errors import Overloaded, TooLarge
+from twisted_kvs.core.errors import BadRequest, Overloaded, TooLarge
 from twisted_kvs.core.messages.requests import WRITES_MAX
 
 from .meter import Meter, RunInParts
@@ -22,14 +22,17 @@ takes about 1 s."""
 ATOMIC_MATCHES_MAX = 5_000
 """A flush that matches more keys runs in parts.  Deleting this many takes 0.5 s."""
 _EXAMINED_US, _MATCHED_US = 2, 25
+_RUN_US = 200
+"""The overhead of starting a further script of a transaction."""
 
 
 class Scripts(Struct, gc=False):
     """
     The scripts of one step.
 
-    A *flush* is a script outside a transaction that only lists and deletes keys.  If it
-    is too large, it runs in parts instead of failing; see ``resp/large_scripts.py``.
+    Two kinds of scripts outside a transaction run in parts instead of failing if they
+    are too large; see ``resp/large_scripts.py``.  A *flush* only lists and deletes
+    keys.  A script that *clears* a queue reads, and writes nothing but removals.
     """
 
     lua: Lua
@@ -43,6 +46,11 @@ class Scripts(Struct, gc=False):
     examined: int = 0
     matched: int = 0
     is_flush: bool = False
+    only_removes: bool = True
+    has_queue: bool = False
+    """Whether a command may have gone through a queue."""
+    sources: dict[bytes, bytes] = {}
+    """The scripts that the step has named, by their hashes."""
 
     def run(
         self,
@@ -51,23 +59,26 @@ class Scripts(Struct, gc=False):
         *,
         may_write: bool,
     ) -> object:
-        """Run a script as ``Lua.run`` does; raise ``RunInParts`` for a large flush."""
+        """Run a script as ``Lua.run`` does; raise ``RunInParts`` for a large one."""
         # Large values or lists are no reason to divide a script.
-        self.is_flush = self.meter.keep_whole() and may_write
+        self.is_flush = divisible = self.meter.keep_whole() and may_write
         if self.since_s is None:
             self.since_s = self.lua.spent_s
         else:
+            self.meter.charge_overhead(_RUN_US)
             self._grant()
         try:
             return self.lua.run(script, call, since_s=self.since_s)
-        except (TooLarge, Overloaded):
-            if self.is_flush and self.examined > WRITES_MAX:
+        except (TooLarge, Overloaded, BadRequest):
+            clears = divisible and self.only_removes and self.has_queue
+            if clears or (self.is_flush and self.examined > WRITES_MAX):
                 raise RunInParts from None
             raise
 
-    def begin_call(self, *, flushes: bool) -> None:
-        """Note whether the command that a script calls only lists or deletes keys."""
+    def begin_call(self, *, flushes: bool, removes: bool) -> None:
+        """Note whether a command fits a flush, and a script that clears a queue."""
         self.is_flush &= flushes
+        self.only_removes &= removes
 
     def end_call(self) -> None:
         """Keep the work of a command from using up the script's CPU time."""

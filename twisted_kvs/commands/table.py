@@ -38,7 +38,7 @@ from .expiry import EX, EXAT, PX, PXAT
 from .keyspace import Keyspace
 from .ranges import By
 from .replies import Reply
-from .scripts.evaluation import evaluate, evaluate_unknown
+from .scripts.evaluation import evaluate, evaluate_part
 
 UNNAMED = KeyPlaces(1, 0)
 """The key positions of EVAL: none, since a script may use keys it has not declared."""
@@ -294,16 +294,19 @@ KEY_COMMANDS |= by_name(
     | Trait.MANY_MATCHES,
     Command("eval_ro", -3, partial(_script, may_write=False), Kind.GET, UNNAMED)
     | NO_SCRIPT,
-    Command("evalsha", -3, evaluate_unknown, BATCH, UNNAMED, DECISION)
+    Command("evalsha", -3, partial(_script, may_write=True), BATCH, UNNAMED, DECISION)
     | AT_CAP
     | NO_SCRIPT,
-    Command("evalsha_ro", -3, evaluate_unknown, Kind.GET, UNNAMED) | NO_SCRIPT,
+    Command("evalsha_ro", -3, partial(_script, may_write=False), Kind.GET, UNNAMED)
+    | NO_SCRIPT,
 )
 CONFIRM = Command("kvs.confirm", -2, pops.confirm, PUT, UNNAMED, WRITES) | AT_CAP
 RESTORE = Command("kvs.restore", 2, pops.restore, PUT, UNNAMED, DECISION) | AT_CAP
 SERVE = Command("kvs.serve", 1, pops.serve, PUT, UNNAMED, DECISION) | AT_CAP
-NODE_COMMANDS = by_name(CONFIRM, RESTORE, SERVE)
-"""The commands that nodes send to the primary, and clients cannot (R43, R44)."""
+_part = partial(evaluate_part, commands=KEY_COMMANDS)
+CLEAR = Command("kvs.clear", -3, _part, BATCH, UNNAMED, DECISION) | AT_CAP
+NODE_COMMANDS = by_name(CONFIRM, RESTORE, SERVE, CLEAR)
+"""The commands that nodes send to the primary, and clients cannot (R30, R43, R44)."""
 
 
 def traits_of(name: bytes) -> Trait:

@@ -1,17 +1,21 @@
 """
-Runs a script that lists and deletes too many keys for one step, in parts (R30).
+Runs scripts that remove too much for one step, in parts (R30).
 
-The script runs at its client's node, in a Lua process of its own, and other clients
-have their turn between its commands.
+A *flush* lists and deletes keys.  It runs at its client's node, in a Lua process of its
+own, and other clients have their turn between its commands.  Nothing is deleted until
+it has ended.  So a flush that exceeds a limit writes nothing, and a script that calls
+other commands can still run in another way.
 
-Invariant: nothing is deleted until the script has ended.  So a script that exceeds a
-limit writes nothing, and one that calls other commands can still run as one step.
+A script that *clears* a queue runs at the primary, again and again; see
+``commands/scripts/clearing.py``.
 """
 
 from __future__ import annotations
 
 from contextlib import closing
+from typing import cast
 
+from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
 from twisted_kvs.commands.command import RedisCall
@@ -20,7 +24,8 @@ from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.commands.scripts.conversions import from_lua, to_lua
 from twisted_kvs.commands.scripts.evaluation import read_request
 from twisted_kvs.commands.steps import plan
-from twisted_kvs.core.errors import TooLarge
+from twisted_kvs.commands.table import CLEAR
+from twisted_kvs.core.errors import BadRequest, Overloaded, TooLarge
 from twisted_kvs.core.messages.requests import LISTED_MAX
 from twisted_kvs.lua.process import LuaProcess
 
@@ -33,6 +38,8 @@ FOUND_MAX = 500_000
 """Limit for the keys that a script in parts finds; they take about 100 MB."""
 PAGES_MAX = 5_000
 """Limit for the pages of keys that a script in parts reads; it ends endless loops."""
+PARTS_MAX = 50_000
+"""Limit for the parts of a script that clears a queue: producers may be faster."""
 
 
 class _NotDivisible(Exception):
@@ -40,13 +47,13 @@ class _NotDivisible(Exception):
 
 
 async def run_script(client: RedisClient, call: RedisCall) -> Reply:
-    """Run EVAL as one step, unless the primary finds that it lists too many keys."""
+    """Run EVAL as one step, unless the primary finds that it removes too much."""
     replies = await run_some(client, [plan([call], {}, client.token(), divisible=True)])
     return replies[0] if replies else await run_large_script(client, call)
 
 
 async def run_large_script(client: RedisClient, call: RedisCall) -> Reply:
-    """Run EVAL in parts if its script only lists and deletes keys; else atomically."""
+    """Run EVAL in parts if it is a flush or clears a queue; else atomically."""
     script = _LargeScript(client, call)
     try:
         async with client.shared.large_scripts:
@@ -54,8 +61,34 @@ async def run_large_script(client: RedisClient, call: RedisCall) -> Reply:
             await deferLater(client.shared.node.runtime.clock, 0)
             return await script.run()
     except _NotDivisible:
-        [reply] = await client.run_step([call]) or [None]
-        return reply
+        return await _clear(client, call)
+
+
+async def _clear(client: RedisClient, call: RedisCall) -> Reply:
+    """Run a script part after part, and add up the counts that it returns."""
+    part, total = replace(call, command=CLEAR), 0
+    for done in range(PARTS_MAX):
+        # Else each part would begin on the stack of the one before.
+        await deferLater(client.shared.node.runtime.clock, 0)
+        try:
+            [outcome] = await client.run_step([part]) or [None]
+        except (BadRequest, TooLarge, Overloaded) as error:
+            if done:
+                kind = Overloaded if isinstance(error, Overloaded) else BadRequest
+                raise kind(_partly(str(error))) from None
+            [reply] = await client.run_step([call]) or [None]
+            return reply
+        result, goes_on = cast("tuple[Reply, int]", outcome)
+        if isinstance(result, int):
+            result = total = total + result
+        if not goes_on:
+            return result
+    raise TooLarge(_partly(f"the limit for the parts of a script is {PARTS_MAX}"))
+
+
+def _partly(why: str) -> str:
+    why = why.removesuffix("; nothing was written")
+    return f"{why}; the queue is cleared in part"
 
 
 class _LargeScript:
@@ -70,7 +103,7 @@ class _LargeScript:
         self._pages, self._cursor = 0, b"0"
 
     async def run(self) -> Reply:
-        request, _ = read_request(self._args)
+        request, _ = read_request(self._args, {})
         with closing(self._lua):
             result = await self._lua.run_in_turns(
                 request, self._call, self._client.shared.turn.keep
@@ -102,7 +135,7 @@ class _LargeScript:
                 reply = sum(map(self._delete, words[1:]))
             case _:
                 raise _NotDivisible
-        return to_lua(reply, protocol)
+        return to_lua(reply, protocol, Meter())
 
     async def _scan(self, cursor: bytes, *options: bytes) -> list[Reply]:
         self._expect(cursor)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 
 from msgspec.structs import replace
@@ -20,7 +21,10 @@ from .shards import Shards
 KEPT_BYTES_MAX = 16 * 2**20
 _ENTRY_BYTES = 300
 _BY_HASH = {"evalsha": b"EVAL", "evalsha_ro": b"EVAL_RO"}
-_NAMES = frozenset({"eval", "eval_ro", "script", *_BY_HASH})
+_BY_SOURCE = {"eval": b"EVALSHA", "eval_ro": b"EVALSHA_RO"}
+_NAMES = frozenset({"script", *_BY_SOURCE, *_BY_HASH})
+SHORTENED_PROTOCOL = 7
+"""Replicas of older protocol versions need the source with each call of a script."""
 
 
 class KnownScripts:
@@ -65,6 +69,25 @@ class KnownScripts:
         elif name != "script":
             self.add(first)
         return call
+
+
+def source_of(call: RedisCall) -> bytes | None:
+    """Return the script that a resolved call carries, if any."""
+    return call.words[0] if call.command.name in _BY_SOURCE else None
+
+
+def shortened(calls: list[RedisCall]) -> Iterator[RedisCall]:
+    """Yield the calls of a step; only the first call of a script keeps its source."""
+    names: dict[bytes, bytes] = {}
+    for call in calls:
+        if (source := source_of(call)) is None:
+            yield call
+        elif source in names:
+            command = KEY_COMMANDS[_BY_SOURCE[call.command.name]]
+            yield replace(call, command=command, words=[names[source], *call.words[1:]])
+        else:
+            names[source] = script_hash(source)
+            yield call
 
 
 async def publish_all(shards: Shards, messages: list[Reply]) -> None:

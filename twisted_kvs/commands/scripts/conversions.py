@@ -7,7 +7,7 @@ A value of Lua is a number, bytes, a boolean, None, or a table: a list or a dict
 
 from __future__ import annotations
 
-from twisted_kvs.commands.meter import COMMAND_US_MAX, Meter
+from twisted_kvs.commands.meter import Meter
 from twisted_kvs.commands.replies import (
     RedisError,
     Reply,
@@ -16,15 +16,37 @@ from twisted_kvs.commands.replies import (
     Status,
     score_text,
 )
-from twisted_kvs.core.errors import TooLarge
 
 _ONE_LINE = bytes.maketrans(b"\r\n", b"  ")
-_CONVERTED_US = 2
-"""The cost of converting one item of a script's result."""
+_CONVERTED_US = 3
+"""The cost of passing one item to a script, or back."""
+_TOO_MANY = (
+    "this passes too many items between a script and its commands; 100,000 are safe"
+)
 
 
-def to_lua(reply: Reply, protocol: int) -> object:
-    """Convert a reply to the Lua value that ``redis.call`` returns in RESP2 or 3."""
+def to_lua(reply: Reply, protocol: int, meter: Meter) -> object:
+    """
+    Convert a reply to the Lua value that ``redis.call`` returns in RESP2 or 3.
+
+    :raises TooLarge: if it exceeds a limit of the meter.
+    """
+    if isinstance(reply, list | dict | Shaped):
+        meter.charge(_CONVERTED_US * _count(reply), _TOO_MANY)
+    return _converted(reply, protocol)
+
+
+def _count(reply: Reply) -> int:
+    """Return how many items a reply has, at any depth."""
+    if isinstance(reply, dict):
+        return 2 * len(reply)
+    items = reply.items if isinstance(reply, Shaped) else reply
+    if not isinstance(items, list):
+        return 0
+    return len(items) + sum([_count(one) for one in items if type(one) is not bytes])
+
+
+def _converted(reply: Reply, protocol: int) -> object:
     match reply:
         case bytes() | int():
             return reply
@@ -36,23 +58,28 @@ def to_lua(reply: Reply, protocol: int) -> object:
             return {b"double": reply} if protocol == 3 else score_text(reply)
         case list():
             return [
-                one if type(one) is bytes else to_lua(one, protocol) for one in reply
+                one if type(one) is bytes else _converted(one, protocol)
+                for one in reply
             ]
         case dict() if protocol == 3:
-            return {b"map": {k: to_lua(one, protocol) for k, one in reply.items()}}
+            return {b"map": {k: _converted(one, protocol) for k, one in reply.items()}}
         case dict():
-            return to_lua([part for pair in reply.items() for part in pair], protocol)
+            return _converted(
+                [part for pair in reply.items() for part in pair], protocol
+            )
         case Shaped(shape=Shape.SET, items=items) if protocol == 3:
             return {b"set": dict.fromkeys(items, True)}
         case Shaped(shape=Shape.PAIRS, items=items) if protocol == 3:
-            return to_lua([items[at : at + 2] for at in range(0, len(items), 2)], 3)
+            return _converted([items[at : at + 2] for at in range(0, len(items), 2)], 3)
         case Shaped(shape=Shape.STREAMS, items=items):
             pairs = zip(
-                items[::2], [to_lua(one, protocol) for one in items[1::2]], strict=True
+                items[::2],
+                [_converted(one, protocol) for one in items[1::2]],
+                strict=True,
             )
             return {b"map": dict(pairs)} if protocol == 3 else list(map(list, pairs))
         case Shaped(shape=Shape.SET | Shape.PAIRS, items=items):
-            return to_lua(items, protocol)
+            return _converted(items, protocol)
     return None if protocol == 3 else False
 
 
@@ -70,9 +97,7 @@ def from_lua(value: object, meter: Meter) -> Reply:
     if isinstance(value, int):
         return value
     if isinstance(value, list):
-        if len(value) > (most := COMMAND_US_MAX // _CONVERTED_US):
-            raise TooLarge(f"the limit for the result of a script is {most} items")
-        meter.charge(_CONVERTED_US * len(value))
+        meter.charge(_CONVERTED_US * len(value), _TOO_MANY)
         return [from_lua(item, meter) for item in value]
     assert isinstance(value, dict), value
     [(kind, content)] = value.items()

@@ -8,15 +8,17 @@ refusal that ends the script, aborts its transaction, and nothing is written.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from twisted_kvs.commands.args import Args
 from twisted_kvs.commands.command import Command, Trait
 from twisted_kvs.commands.keyspace import Keyspace, run_command
 from twisted_kvs.commands.refusals import REASONS, unknown
 from twisted_kvs.commands.replies import RedisError, Reply
+from twisted_kvs.commands.streams import xread_timeout
 from twisted_kvs.core.errors import BadRequest
 
+from .clearing import REMOVALS, WALKS, Window
 from .conversions import from_lua, to_lua
 from .extras import EXTRAS
 from .source import parse_script, script_hash
@@ -27,57 +29,99 @@ _Commands = Mapping[bytes, Command[Keyspace, Reply]]
 def evaluate(
     keyspace: Keyspace, args: Args, *, commands: _Commands, may_write: bool
 ) -> Reply:
-    """EVAL, EVAL_RO: run a Lua script, which may use keys that it has not declared."""
-    request, script_writes = read_request(args)
-    may_write, scripts = may_write and script_writes, keyspace.scripts
-    refusals: set[str] = set()
+    """
+    EVAL, EVALSHA and their read-only forms: run a Lua script, which may use keys that
+    it has not declared.
 
-    def call(words: list[bytes], protocol: int) -> object:
-        reply: Reply
-        name = words[0].upper()
-        entry = commands.get(name) or EXTRAS.get(name)
-        scripts.begin_call(flushes=entry is not None and Trait.FLUSHES in entry.traits)
+    The client's node turns EVALSHA into EVAL, unless it lacks the script or an earlier
+    command of the step has it.
+    """
+    script = _Script(keyspace, args, commands, may_write=may_write)
+    return script.run(script.call)
+
+
+def evaluate_part(keyspace: Keyspace, args: Args, *, commands: _Commands) -> Reply:
+    """
+    KVS.CLEAR: run one part of a script that clears a queue; the arguments are those of
+    EVAL.  Return the script's result, and whether another part must follow.
+    """
+    script = _Script(keyspace, args, commands, may_write=True)
+    window = Window(script.call)
+    result = script.run(window.call)
+    only_removes = keyspace.scripts.only_removes
+    return [result, int(window.finish(result, only_removes=only_removes))]
+
+
+class _Script:
+    """One run of a script."""
+
+    def __init__(
+        self, keyspace: Keyspace, args: Args, commands: _Commands, *, may_write: bool
+    ) -> None:
+        self._keyspace, self._args, self._commands = keyspace, args, commands
+        self._request, writes = read_request(args, keyspace.scripts.sources)
+        self._may_write = may_write and writes
+        self._refusals: set[str] = set()
+
+    def run(self, call: Callable[[list[bytes]], Reply]) -> Reply:
+        """Return the script's result; ``call`` serves its commands."""
+        scripts, access = self._keyspace.scripts, self._keyspace.access
+
+        def serve(words: list[bytes], protocol: int) -> object:
+            converted = to_lua(call(words), protocol, scripts.meter)
+            scripts.end_call()
+            return converted
+
+        access.has_written = False
         try:
-            command = _checked(entry, words, may_write=may_write)
+            value = scripts.run(self._request, serve, may_write=self._may_write)
+        finally:
+            access.has_written = None
+        result, refusals = from_lua(value, scripts.meter), tuple(self._refusals)
+        if isinstance(result, RedisError) and str(result).startswith(refusals):
+            # The script was written for Redis, where it would not have stopped halfway.
+            raise BadRequest(str(result).removeprefix("ERR "))
+        return result
+
+    def call(self, words: list[bytes]) -> Reply:
+        """Run one command of the script."""
+        name, args = words[0].upper(), self._args
+        entry = self._commands.get(name) or EXTRAS.get(name)
+        scripts = self._keyspace.scripts
+        scripts.begin_call(
+            flushes=entry is not None and Trait.FLUSHES in entry.traits,
+            removes=entry is not None and (name in REMOVALS or not entry.writes),
+        )
+        scripts.has_queue |= name in WALKS
+        try:
+            command = _checked(entry, words, may_write=self._may_write)
         except RedisError as error:
-            reply = error
             if name in REASONS:
-                refusals.add(str(error))
-        else:
-            inner = args.of(command.name, words[1:])
-            reply = run_command(command, keyspace, inner)
-            args.database = inner.database  # SELECT has changed it.
-        scripts.end_call()
-        return to_lua(reply, protocol)
-
-    keyspace.access.has_written = False
-    try:
-        result = from_lua(scripts.run(request, call, may_write=may_write), args.meter)
-    finally:
-        keyspace.access.has_written = None
-    if isinstance(result, RedisError) and str(result).startswith(tuple(refusals)):
-        # The script was written for Redis, where it would not have stopped halfway.
-        raise BadRequest(str(result).removeprefix("ERR "))
-    return result
+                self._refusals.add(str(error))
+            return error
+        inner = args.of(command.name, words[1:])
+        reply = run_command(command, self._keyspace, inner)
+        args.database = inner.database  # SELECT has changed it.
+        return reply
 
 
-def evaluate_unknown(keyspace: Keyspace, args: Args) -> Reply:
+def read_request(
+    args: Args, sources: dict[bytes, bytes]
+) -> tuple[Sequence[object], bool]:
     """
-    EVALSHA of an unknown script: raise NOSCRIPT.
+    Parse EVAL or EVALSHA; return the script for ``Lua.run``, and whether it may write.
 
-    If the client's node knows the script, it has already turned the call into EVAL.
+    :param sources: the scripts of the step so far, by their hashes; this adds to them.
     """
-    args.take()
-    _split(args)
-    raise RedisError("NOSCRIPT No matching script. Please use EVAL.")
-
-
-def read_request(args: Args) -> tuple[Sequence[object], bool]:
-    """Parse EVAL; return the script for ``Lua.run``, and whether it may write."""
-    source = args.take()
+    name = args.take()
+    if not args.name.startswith("evalsha"):
+        source, name = name, script_hash(name)
+        sources[name] = source
     keys, rest = _split(args)
-    script = parse_script(source)
-    return (script.code, script_hash(source), keys, rest), script.may_write
+    if name not in sources:
+        raise RedisError("NOSCRIPT No matching script. Please use EVAL.")
+    script = parse_script(sources[name])
+    return (script.code, name, keys, rest), script.may_write
 
 
 def _split(args: Args) -> tuple[list[bytes], list[bytes]]:
@@ -106,4 +150,9 @@ def _checked(
         ) from None
     if command.writes and not may_write:
         raise RedisError("ERR Write commands are not allowed from read-only scripts.")
+    if command.name == "xread" and xread_timeout(words[1:]) is not None:
+        raise RedisError(
+            f"ERR {words[0].decode()} command is not allowed with BLOCK option from "
+            "scripts"
+        )
     return command

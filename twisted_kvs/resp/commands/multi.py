@@ -16,6 +16,7 @@ from twisted_kvs.core.databases import NAME_BYTES_MAX
 from twisted_kvs.core.errors import KVSError, TooLarge
 from twisted_kvs.metrics import Kind
 from twisted_kvs.resp.client import Later, RedisClient
+from twisted_kvs.resp.scripts import SHORTENED_PROTOCOL, shortened, source_of
 from twisted_kvs.resp.wire import encode, encode_error
 
 from .publish import check_message, publish
@@ -48,6 +49,11 @@ def enqueue(client: RedisClient, call: RedisCall) -> None:
         call.allowed(token)
     if call.command.run is publish:
         check_message(client, call.words)
+    if (source := source_of(call)) and _shortens(client):
+        if source in client.queued_scripts:
+            length -= len(source)
+        shared = client.queued_scripts.get(source, source)
+        call = replace(call, words=[shared, *call.words[1:]])
     size = client.queued_bytes + length
     words = client.queued_words + len(call.words)
     limit = client.shared.node.settings.body_bytes_max
@@ -61,7 +67,14 @@ def enqueue(client: RedisClient, call: RedisCall) -> None:
         with suppress(RedisError):
             client.queued_database = database_of(call.words[0])
     client.queue.append(call)
+    if source:
+        client.queued_scripts[source] = call.words[0]
     client.queued_bytes, client.queued_words = size, words
+
+
+def _shortens(client: RedisClient) -> bool:
+    """Return whether a step carries each script only once."""
+    return client.shared.node.protocol.version >= SHORTENED_PROTOCOL
 
 
 def refuse(client: RedisClient, name: bytes, error: KVSError) -> KVSError:
@@ -95,6 +108,8 @@ async def execute(client: RedisClient, args: Args) -> Reply:
     size = 0
     for part in _parts(queue):
         calls = [call for call in part if call.command.keys]
+        if _shortens(client):
+            calls = list(shortened(calls))
         failed: KVSError | None = None
         try:
             check_bytes(size)

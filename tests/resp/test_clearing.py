@@ -1,0 +1,133 @@
+"""Scripts clear queues that are too long for one step (R30)."""
+
+from __future__ import annotations
+
+from twisted_kvs.commands import keyspace
+from twisted_kvs.commands.scripts import clearing
+from twisted_kvs.lua import process
+from twisted_kvs.resp import large_scripts
+
+from .redis_case import RedisCase
+
+JOBS = 30
+POP = """
+    local n = 0
+    while true do
+      local id = redis.call('lpop', 'q')
+      if not id then break end
+      redis.call('del', 'job:' .. id, 'result:' .. id)
+      n = n + 1
+    end
+"""
+"""As RQ does it."""
+READ = """
+    local ids = redis.call(ARGV[1] or 'lrange', 'q', 0, -1)
+    for _, id in ipairs(ids) do
+      redis.call('hget', 'job:' .. id, 'parent')
+      redis.call('del', 'job:' .. id, 'logs:' .. id)
+    end
+"""
+TRIM = READ + "redis.call('ltrim', 'q', #ids, -1) "
+"""As BullMQ does it."""
+
+
+class ClearingTests(RedisCase):
+    """Three replicas with small limits; the client's node is not the primary."""
+
+    def setUp(self) -> None:
+        self.patch(process, "WAIT_S", 60)  # For a busy machine.
+        self.patch(keyspace, "STEP_WRITES_MAX", 12)
+        self.patch(clearing, "WINDOW", 4)
+        self.start(3)
+        self.cluster.advance(2)
+        self.line, self.other = self.connect(1), self.connect(2)
+        self.fill()
+
+    def fill(self) -> None:
+        """Queue jobs, each with a hash."""
+        for n in range(JOBS):
+            self.line.ask("HSET", f"job:{n}", "name", "make")
+        self.line.ask("RPUSH", "q", *range(JOBS))
+
+    def assert_script(self, script: str, reply: str, *args: str, left: int) -> None:
+        """Check a part of a script's reply, and how many keys another node shows."""
+        found = self.line.ask("EVAL", script, 0, *args, limit_s=9)
+        self.assertIn(reply, str(found), script)
+        self.assertEqual(self.other.ask("DBSIZE"), left, script)
+
+    def test_lists(self) -> None:
+        """All jobs go, and the reply is that of one run."""
+        for script, reply in (
+            (POP + "return n", "30"),
+            (TRIM, "None"),
+            (READ + "assert(redis.call('del', 'none', 'q') == 1) return #ids", "30"),
+        ):
+            self.assert_script(script, reply, left=0)
+            self.fill()
+
+    def test_sorted_sets(self) -> None:
+        """A script may spare a job."""
+        spare = READ.replace("for _, id", "table.remove(ids, 1) for _, id")
+        for script, left in (
+            (spare + "redis.call('zrem', 'q', unpack(ids))", 2),
+            (READ + "redis.call('del', 'q')", 0),
+        ):
+            self.line.ask("DEL", "q")
+            self.fill()
+            self.line.ask("DEL", "q")
+            self.line.ask("ZADD", "q", *[n // 2 for n in range(2 * JOBS)])
+            self.assert_script(script, "None", "zrange", left=left)
+
+    def test_workers_and_producers(self) -> None:
+        """Between two parts, the jobs in the queue are those that have their keys."""
+        self.line.send("EVAL", TRIM, 0)
+        take = """
+            local id = redis.call('rpop', 'q')
+            if not id then return end
+            redis.call('lpush', 'q', ARGV[1])
+            redis.call('hset', 'job:' .. ARGV[1], 'name', 'new')
+            return redis.call('del', 'job:' .. id)
+        """
+        taken = list[object]()
+        while found := self.other.ask("EVAL", take, 0, f"new{len(taken)}"):
+            taken.append(found)
+            self.assertLess(len(taken), 1000)
+        self.assertIsNone(found)
+        self.assertGreater(len(taken), 2)
+        self.assertIsNone(self.line.answer())
+        self.assertEqual(self.other.ask("DBSIZE"), 0)
+
+    def test_others_stay_atomic(self) -> None:
+        """A script whose runs would not add up to one writes nothing."""
+        self.line.ask("RPUSH", "tokens", 1, 2)
+        for script in (
+            READ,
+            READ + "redis.call('ltrim', 'q', 0, -#ids - 1)",
+            READ + "redis.call('ltrim', 'q', 1, 0)",
+            TRIM + "return ids",
+            TRIM + "return 1",
+            TRIM + "error('late')",
+            TRIM + "redis.call('incr', 'n')",
+            TRIM + "redis.call('publish', 'news', 1)",
+            TRIM + "redis.call('lpop', 'tokens')",
+            TRIM + "redis.call('lpop', 'tokens', 1)",
+            TRIM + "redis.call('ltrim', 'tokens', 1, -1)",
+            "redis.call('llen', 'tokens')" + TRIM + "redis.call('del', 'tokens')",
+        ):
+            self.assert_script(script, "too many keys", left=JOBS + 2)
+        self.line.ask("MULTI")
+        self.line.ask("EVAL", TRIM, 0)
+        self.assert_refused(self.line.ask("EXEC"), "too many keys")
+
+    def test_an_end_halfway(self) -> None:
+        """The error says that jobs are gone."""
+        script = TRIM + "if ids[1] == '8' then redis.call('incr', 'n') end"
+        self.assert_script(script, "cleared in part", left=JOBS - 8 + 1)
+        self.patch(large_scripts, "PARTS_MAX", 2)
+        self.assert_script(TRIM, "parts of a script is 2", left=JOBS - 16 + 1)
+
+    def test_missing_keys(self) -> None:
+        """Deletes of missing keys do not count as writes, also in a transaction."""
+        self.line.ask("MULTI")
+        self.line.ask("DEL", *range(100), "q")
+        self.assertEqual(self.line.ask("EXEC"), [1])
