@@ -40,7 +40,7 @@ ROW = re.compile(r"^\| (.+?) \| (\d[\d,.]*) ?(KiB|MiB|ms)?", re.MULTILINE)
 """What is limited, and the number and the unit with which the next cell begins."""
 UNITS = {"": 1, "KiB": 1024, "MiB": MIB, "ms": 0.001}
 DEFAULTS = Settings()
-ADD_FIVE = "for _ = 1, 5 do redis.call('xadd', 'stream', '*', 'f', ARGV[1]) end"
+ADD_50 = "for _ = 1, 50 do redis.call('xadd', 'stream', '*', 'f', ARGV[1]) end"
 LIMITS: dict[str, float] = {
     "groups": max(slots.COUNTS),
     "key over HTTP": keys.KEY_CODE_POINTS_MAX,
@@ -149,14 +149,14 @@ class SafeLengthTests(OneNodeCase):
     """The page's length for lists and streams is safe for the costliest commands."""
 
     def test_commands(self) -> None:
-        """None refuses a twentieth of the page's sizes with a twentieth of the work."""
-        self.patch(meter, "STEP_US_MAX", meter.STEP_US_MAX / 20)
-        for count, size in (5000, 64), (500, 1000), (390, 1281), (5, 100_000):
+        """None refuses a fiftieth of the page's sizes with a fiftieth of the work."""
+        self.patch(meter, "STEP_US_MAX", meter.STEP_US_MAX / 50)
+        for count, size in (2000, 64), (200, 1000), (150, 1300), (50, 4000):
             element = b"x" * size
             self.ask("DEL", "list", "stream")
             self.assertEqual(self.ask("RPUSH", "list", *[element] * count), count)
-            for _ in range(count // 5):
-                self.ask("EVAL", ADD_FIVE, 0, element[6:])
+            for _ in range(count // 50):
+                self.ask("EVAL", ADD_50, 0, element[6:])
             for key in "list", "stream":
                 self.assertEqual(self.ask("COPY", key, "copy", "REPLACE"), 1)
                 self.assertEqual(self.ask("RENAMENX", "copy", "renamed"), 1)
@@ -167,6 +167,8 @@ class SafeLengthTests(OneNodeCase):
 
     def test_search(self) -> None:
         """The same holds for a search through longer elements."""
-        self.patch(meter, "STEP_US_MAX", meter.STEP_US_MAX / 20)
-        self.ask("RPUSH", "list", *[b"x" * 600] * 5000, limit_s=9)
+        self.patch(meter, "STEP_US_MAX", meter.STEP_US_MAX / 50)
+        for _ in range(10):
+            self.ask("RPUSH", "list", *[b"x" * 600] * 200)
         self.assertEqual(self.ask("LREM", "list", 1, "none"), 0)
+        self.assertEqual(self.ask("LLEN", "list"), 2000)

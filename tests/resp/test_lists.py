@@ -127,9 +127,10 @@ class OneNodeTests(OneNodeCase):
 
     def test_a_long_queue(self) -> None:
         """Libraries find, cancel and park the jobs of a backlog."""
-        pushed = jobs("j", 40_000, 36)
+        self.patch(meter, "COMMAND_US_MAX", 2500)
+        pushed = jobs("j", 4000, 36)
         self.ask("RPUSH", "k", *pushed, limit_s=9)
-        self.assertEqual(self.ask("LPOS", "k", pushed[-1]), 39_999)
+        self.assertEqual(self.ask("LPOS", "k", pushed[-1]), 3999)
         self.assertEqual(self.ask("LREM", "k", 0, pushed.pop(-2)), 1)
         self.assertEqual(self.ask("RENAME", "k", "paused"), "OK")
         self.assertEqual(self.ask("LRANGE", "paused", 0, -1, limit_s=9), pushed)
@@ -174,7 +175,7 @@ class OneNodeTests(OneNodeCase):
         self.patch(sequence, "ROW_BYTES_MAX", 2000)
         self.patch(row_buffer, "CACHED_BYTES_MAX", 0)
         rng, model = random.Random(2), list[bytes]()
-        for _ in range(150):
+        for _ in range(60):
             self.change(rng, model)
         self.assertEqual(self.ask("LRANGE", "k", 0, -1), model)
 

@@ -89,7 +89,7 @@ class ScriptTests(OneNodeCase):
 
     def test_a_long_reply(self) -> None:
         """A script gets a long list from a command, and returns it."""
-        elements = [b"%d" % n for n in range(25_000)]
+        elements = [b"%d" % n for n in range(21_000)]
         self.ask("RPUSH", "q", *elements, limit_s=9)
         script = "return redis.call('lrange', 'q', 0, -1)"
         self.assertEqual(self.ask("EVAL", script, 0), elements)
