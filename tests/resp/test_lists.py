@@ -188,6 +188,7 @@ class OneNodeTests(OneNodeCase):
     def test_arguments_as_in_redis(self) -> None:
         """Odd arguments get the replies of Redis 7.0."""
         self.assertEqual(self.ask("XADD", "s", " 5- 1", "f", "v"), b"5-1")
+        self.assert_replies(("RPUSH k a", 1), ("BLPOP k -0.0001", [b"k", b"a"]))
         for command, text in (
             ("BLPOP none inf", "timeout is negative"),
             ("XREAD NOACK STREAMS s 0", "NOACK option is only supported"),

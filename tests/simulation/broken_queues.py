@@ -147,4 +147,10 @@ QUEUES = (
         "max(distance + 1, int.from_bytes(tag[:STAMP_BYTES]))",
         "int.from_bytes(tag[:STAMP_BYTES])",
     ),
+    Mutation(
+        "R30",
+        "a part of a script removes jobs that the script has not seen",
+        (("is_short and self._at(read, key, -number) == first", "is_short"),),
+        test="tests.resp.test_clearing.ClearingTests.test_others_stay_atomic",
+    ),
 )

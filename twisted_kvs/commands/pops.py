@@ -35,10 +35,10 @@ _RESTORED_MAX = 250
 def timeout_at(words: Sequence[bytes], at: int) -> float:
     """Parse the argument with the seconds that a blocking pop waits; 0 is for ever."""
     seconds = double(words[at], "ERR timeout is not a float or out of range")
-    # Redis converts to a signed 64-bit number of milliseconds, which overflows.
-    if not 0 <= seconds * 1000 < 2**63:
+    # Redis converts to signed 64-bit milliseconds: it rounds up, and overflows.
+    if not -1 < seconds * 1000 < 2**63:
         raise RedisError("ERR timeout is negative")
-    return seconds or math.inf
+    return seconds if seconds > 0 else math.inf
 
 
 def offers(keyspace: Keyspace, key: str, kind: ValueKind) -> bool:
