@@ -8,14 +8,15 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import chain, islice
 
+from twisted_kvs.core.causality import covers
 from twisted_kvs.core.crdt.contents import Items
 from twisted_kvs.core.crdt.draft import ITEMS_MAX, Draft
-from twisted_kvs.core.crdt.heads import ADDED
+from twisted_kvs.core.crdt.heads import ADDED, DEPTH_MAX
 from twisted_kvs.core.crdt.numbers import Number
 from twisted_kvs.core.crdt.ranking import Ranking
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import TooLarge
-from twisted_kvs.core.pages.paths import DEPTH_MAX, DIGITS, following, is_full, quarters
+from twisted_kvs.core.pages.paths import DIGITS, following, is_full, quarters
 from twisted_kvs.core.pages.summaries import Summaries, Summary
 from twisted_kvs.core.pages.tree import NotReady, PageTree
 from twisted_kvs.core.rows import INTERNAL_VALUE
@@ -32,8 +33,8 @@ WRITTEN_MAX = 12_000
 GATHERED_MAX = 4096
 """A delete keeps the totals of the increments in up to this many pages."""
 _PROBED_MAX, _MOVED_MAX = 32, 4
-"""The leaves that are searched for an item before the summary is asked, and the pages
-that each change moves from a younger tree into the oldest."""
+"""The pages that are searched for an item or for one to move, and those that each
+change moves from a younger tree into the oldest."""
 
 
 class PagedItems(PageTree, Mapping[bytes, bytes]):
@@ -117,11 +118,11 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
         return found, ""
 
     def has_items(self) -> bool:
-        if self._summaries.find(self.key) is None:
-            found, rest = self.scan("", 1, leaves=_PROBED_MAX)
-            if found or not rest:
-                return bool(found)
-        return len(self) > 0
+        if self._summaries.find(self.key):
+            with suppress(NotReady):
+                return len(self) > 0
+        found, rest = self.scan("", 1, leaves=_PROBED_MAX)
+        return bool(found or (rest and len(self)))
 
     def estimated_count(self) -> int:
         """Return the number of items; the head's estimate if counting takes long."""
@@ -225,11 +226,11 @@ class PagedDraft(PagedItems):
         for name in names:
             self._meter.charge(_NAME_US)
             by_path.setdefault(self._own(name), []).append(name)
-        summary = self._summaries.find(self.key)
+        summary, is_complete = self._summaries.find(self.key), self.is_complete()
         for path, some in by_path.items():
             [page] = self.at(path)
             count, size = len(page.items), page.history.size
-            change(self.draft.beside(page), some)
+            change(self.draft.beside(page, is_complete=is_complete), some)
             paging.count += len(page.items) - count
             paging.size += page.history.size - size
             has_items = has_items or bool(page.items)
@@ -330,7 +331,8 @@ class PagedDraft(PagedItems):
         paging.is_partial = not self.is_complete()
         if paging.is_rough and not paging.is_partial:
             with suppress(NotReady):
-                count = len(self)
+                count, depth = self.summary().count, self.summary().depth
+                paging.depth = max([depth, *map(len, self.unstored)])
                 paging.size = paging.size * count // max(paging.count, 1)
                 paging.count, paging.is_rough = count, False
         paging.is_rough |= paging.is_partial
@@ -340,24 +342,42 @@ class PagedDraft(PagedItems):
             pages = self.at(path)
             for prefix in self._prefixes:
                 if pages and prefix == self._prefixes[0]:
-                    value = INTERNAL_VALUE + self.draft.beside(pages[0]).close()
+                    # Another page may have a share that this one has removed in part.
+                    is_alone = path in self._owned and not paging.is_partial
+                    page = self.draft.beside(pages[0])
+                    value = INTERNAL_VALUE + page.close(forgets=is_alone)
                     edits[prefix + path] = Edit(Held(value))
                 elif self._values(prefix + path):
                     edits[prefix + path] = SEALED
         return edits
 
     def _merge_trees(self) -> None:
-        """Move a few pages into the oldest tree, and forget a tree that has none."""
+        """
+        Move a few pages into the oldest tree.  Forget a tree that has none, but only
+        when no member can still have its items only there.
+        """
         if len(self.trees) == 1 or self.draft.only_renewed:
             return
-        prefix = self._prefixes[-1]
-        listed = chain(self.unstored, self.stored_paths(prefix, ""))
-        left = (
-            p for p in listed if p not in self._changed and self._values(prefix + p)
+        prefix, paging, editor = (
+            self._prefixes[-1],
+            self.paging,
+            self._store_view.editor,
         )
-        paths = list(islice(left, _MOVED_MAX))
-        for path in paths:
+        listed = chain(self.unstored, self.stored_paths(prefix, ""))
+        left = list(
+            islice((p for p in listed if self._values(prefix + p)), _PROBED_MAX)
+        )
+        for path in [p for p in left if p not in self._changed][:_MOVED_MAX]:
             self._set(path, [self.join(self.at(path))])
-        if len(paths) < _MOVED_MAX and self.is_complete():
+        if left:
+            paging.moved = []
+        elif not (paging.moved or self.key in self._earlier) and self.is_complete():
+            paging.moved = [one.dot for one in self._siblings(self.key)]
+        if (
+            paging.moved
+            and editor
+            and all(covers(editor.stable, d) for d in paging.moved)
+        ):
+            paging.moved = []
             self.draft.remove(self.trees[-1:])
         self._tag(adds=False)

@@ -16,6 +16,8 @@ ITEMS_MAX, BYTES_MAX = 10_000, 4 * 2**20
 """Limits for the items that one version holds, and for their names and contents; so
 also for one item in a page.  The rest of the protocol's limit is left for merge
 history, and for growth by merges."""
+_SECOND_WRITER = 2**23
+"""The highest bit in which the writer ids of one process differ."""
 
 
 class Draft:
@@ -47,9 +49,21 @@ class Draft:
     def kind(self) -> ValueKind:
         return self.state.kind
 
-    def beside(self, page: State) -> Draft:
-        """Return a draft of one of this value's pages, with the same writer."""
-        return Draft(page, self._tick, self._writer, 0)
+    def beside(self, page: State, *, is_complete: bool = True) -> Draft:
+        """
+        Return a draft of one of this value's pages.
+
+        :param is_complete: False if a missing page may hold earlier changes of this
+            writer.  The page must not claim to have seen those, so it gets another.
+        """
+        second = (int.from_bytes(self._writer) ^ _SECOND_WRITER).to_bytes(8)
+        writer = self._writer if is_complete else second
+
+        def tick() -> int:
+            stamp = self.state.history.seen[writer] = self._tick()
+            return stamp
+
+        return Draft(page, tick, writer, 0)
 
     def _stamp(self) -> int:
         self.changed = True
@@ -174,12 +188,15 @@ class Draft:
                 f"the value would have {history.size} bytes; the limit is {limit}"
             )
 
-    def close(self) -> bytes:
+    def close(self, *, forgets: bool = True) -> bytes:
         """
         Return the stored form; raise ``TooLarge`` if, with its history, it exceeds the
         protocol's limit.
+
+        :param forgets: whether to drop this writer's shares from the removed items.
         """
-        self.state.forget_removed(self._writer)
+        if forgets:
+            self.state.forget_removed(self._writer)
         value = self.state.pack()
         if len(value) > VALUE_BYTES_MAX:
             raise TooLarge(

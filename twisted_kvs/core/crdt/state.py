@@ -76,6 +76,8 @@ class Paging(msgspec.Struct, array_like=True, gc=False, omit_defaults=True):
     may_be_empty: bool = False
     is_partial: bool = False
     """Whether a writer lacked writes, which its version then does not name (R33)."""
+    moved: list[Dot] = []
+    """Versions in which the youngest of several trees had no page left."""
     root: bytes = b""
     """Only in the result of a join; ``heads.py`` explains it."""
 

@@ -11,11 +11,12 @@ import hashlib
 from collections.abc import Callable
 from itertools import product
 
+from twisted_kvs.core.crdt.heads import DEPTH_MAX
 from twisted_kvs.core.crdt.state import History, State
 from twisted_kvs.core.rows import rows_of
 from twisted_kvs.core.settings import PageSize
 
-DIGITS, DEPTH_MAX = "0123", 16
+DIGITS = "0123"
 PAGE = "p"
 """Begins the name of a row that is a page; its tree and its path follow."""
 _TREE_DIGITS = 32

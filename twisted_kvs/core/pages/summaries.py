@@ -43,6 +43,8 @@ class Summary:
     def __init__(self, pages: PageTree, *, ranked: bool) -> None:
         self.shape = pages.shape
         self.count = 0
+        self.depth = 0
+        """No leaf has a longer path."""
         self.size_bytes = _SUMMARY_BYTES
         self.used_us = 0
         self.ranking = Ranking(SortedList()) if ranked else None
@@ -94,6 +96,7 @@ class Summary:
 
     def _replace(self, path: str, items: Items) -> None:
         leaves, before = self._leaves, list[bytes]()
+        self.depth = max(self.depth, len(path))
         coarser = [path[:n] for n in range(len(path)) if path[:n] in leaves]
         for one in coarser or list(leaves.irange(path, path + _BEYOND)):
             count, entries = leaves.pop(one)
