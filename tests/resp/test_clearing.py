@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from itertools import count
+
 from twisted_kvs.commands import keyspace
+from twisted_kvs.commands.replies import Reply
 from twisted_kvs.commands.scripts import clearing
+from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.lua import process
 from twisted_kvs.resp import large_scripts
 
@@ -125,6 +129,18 @@ class ClearingTests(RedisCase):
         self.assert_script(script, "cleared in part", left=JOBS - 8 + 1)
         self.patch(large_scripts, "PARTS_MAX", 2)
         self.assert_script(TRIM, "parts of a script is 2", left=JOBS - 16 + 1)
+
+    def test_a_busy_machine(self) -> None:
+        """A part that had no time is repeated."""
+        finish, parts = clearing.Window.finish, count()
+
+        def busy(window: clearing.Window, result: Reply, *, only_removes: bool) -> bool:
+            if next(parts) % 2:
+                raise Overloaded("the machine is too busy")
+            return finish(window, result, only_removes=only_removes)
+
+        self.patch(clearing.Window, "finish", busy)
+        self.assert_script(POP + "return n", "30", left=0)
 
     def test_missing_keys(self) -> None:
         """Deletes of missing keys do not count as writes, also in a transaction."""

@@ -31,7 +31,7 @@ from twisted_kvs.lua.process import LuaProcess
 
 from .client import RedisClient
 from .commands.listings import scan_page
-from .flushes import Flush, Marks
+from .flushes import FLUSH_REPEATS, Flush, Marks
 from .large_commands import run_some
 
 FOUND_MAX = 500_000
@@ -68,22 +68,34 @@ async def _clear(client: RedisClient, call: RedisCall) -> Reply:
     """Run a script part after part, and add up the counts that it returns."""
     part, total = replace(call, command=CLEAR), 0
     for done in range(PARTS_MAX):
-        # Else each part would begin on the stack of the one before.
-        await deferLater(client.shared.node.runtime.clock, 0)
         try:
-            [outcome] = await client.run_step([part]) or [None]
+            result, goes_on = await _run_part(client, part)
         except (BadRequest, TooLarge, Overloaded) as error:
             if done:
                 kind = Overloaded if isinstance(error, Overloaded) else BadRequest
                 raise kind(_partly(str(error))) from None
             [reply] = await client.run_step([call]) or [None]
             return reply
-        result, goes_on = cast("tuple[Reply, int]", outcome)
         if isinstance(result, int):
             result = total = total + result
         if not goes_on:
             return result
     raise TooLarge(_partly(f"the limit for the parts of a script is {PARTS_MAX}"))
+
+
+async def _run_part(client: RedisClient, part: RedisCall) -> tuple[Reply, int]:
+    """Run one part; repeat it if a busy node has refused it, and so written nothing."""
+    repeats = FLUSH_REPEATS
+    while True:
+        # Else each part would begin on the stack of the one before.
+        await deferLater(client.shared.node.runtime.clock, 0)
+        try:
+            [outcome] = await client.run_step([part]) or [None]
+        except Overloaded:
+            if (repeats := repeats - 1) < 0:
+                raise
+        else:
+            return cast("tuple[Reply, int]", outcome)
 
 
 def _partly(why: str) -> str:
