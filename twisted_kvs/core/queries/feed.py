@@ -20,6 +20,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from twisted_kvs.core.causality import Dot, VersionVector, join, leq, restrict
+from twisted_kvs.core.crdt.contents import is_paged
 from twisted_kvs.core.databases import (
     FIRST_PLAIN,
     in_all_databases,
@@ -31,7 +32,7 @@ from twisted_kvs.core.payload import Checkpoint
 from twisted_kvs.core.replica.cuts import below
 from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.replica.pending import PendingSiblings
-from twisted_kvs.core.rows import is_internal, outside
+from twisted_kvs.core.rows import ROWS, head_of, is_internal, outside
 from twisted_kvs.core.versions import Antichain, has_any_value, visible
 
 from .listing import PAGE_BYTES_MAX, answer_bytes, join_upto
@@ -260,10 +261,16 @@ class Feed:
                 done, upto, examined_max=self._examined_max
             )
             before: Dot | None = None
-            for dot, key in changes:
+            for dot, stored in changes:
+                key = head_of(stored) if stored.startswith(ROWS) else stored
                 prefixes = self.prefixes if key >= self._least else self._marked
                 wanted = key.startswith(prefixes) and key not in page.keys
                 wanted = wanted and key != NO_KEY and not is_internal(key)
+                if wanted and key != stored:
+                    # A page may arrive after the head of another actor that has
+                    # replaced its own; it changes the value, but not the key (R47).
+                    heads = [x for x in antichains.durable(key) if is_paged(x.value)]
+                    wanted = any(head.actor != dot[0] for head in heads)
                 # Values count even if the reader does not want them: they are read.
                 if wanted and not page.add(key, antichains.durable(key), values=True):
                     return done if before is None else join(done, until(upto, before))

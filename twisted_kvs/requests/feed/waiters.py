@@ -25,6 +25,7 @@ from twisted.python.failure import Failure
 from twisted_kvs.core.databases import ranges_of
 from twisted_kvs.core.queries.feed import Feed
 from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.rows import head_of
 from twisted_kvs.requests.page_throttle import PageThrottle
 
 WAKE_S = 0.005
@@ -93,7 +94,7 @@ class FeedWaiters:
         if keys is None or self._keys is None:
             self._keys = None
         else:
-            self._keys.update(keys)
+            self._keys.update(map(head_of, keys))
             if len(self._keys) > KEYS_MAX:
                 self._keys = None
         if self._keys != set():
