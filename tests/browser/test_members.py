@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import json
+
 from tests.process.harness import wait_until
+from twisted_kvs.client import backup
 
 from .case import MARKUP, SEEN_S, OneNodeCase
 
@@ -101,6 +104,40 @@ class TableTests(OneNodeCase):
         self.shows("#about", "expires at")
         self.remove(0)
         self.shows("#edit", "Write a value")
+
+    def test_large_values(self) -> None:
+        """A value that does not come whole is read page by page, and searched."""
+        kvs = self.open()
+        lines = [
+            {"key": kind[0], "kind": kind, "offset": some.start}
+            | {"value": {f"m*{n}": convert(n) for n in some}}
+            for kind, convert in (("hash", str), ("zset", int))
+            for some in (range(10_000), range(10_000, 11_000))
+        ]
+        backup.load(kvs, ["\n".join(map(json.dumps, lines)).encode()])
+        self.open_key("h")
+        self.shows("#keys", "11,000 fields")
+        self.shows("#total", "Hash: 11,000 fields")
+        pages = [self.browser.run(ROWS)]
+        for _ in range(4):
+            self.browser.click("Next")
+            wait_until("it turns", lambda: self.browser.run(ROWS) != pages[-1], SEEN_S)
+            pages.append(self.browser.run(ROWS))
+        self.assertEqual(len({name for page in pages for name, _ in page}), 100)
+        self.browser.click("Previous")
+        self.has_rows(*pages[-2])
+        self.browser.fill("#find", "*7777")
+        self.has_rows(["m*7777", "7777"])
+        self.edit(0)
+        self.save(None, "new")
+        self.has_rows(["m*7777", "new"])
+        self.open_key("z")
+        self.shows("#total", "Sorted set: 11,000 members")
+        self.browser.click("Last")
+        self.shows("#rows tbody tr:last-child", "m*1099910999")
+        self.browser.fill("#find", "*7777")
+        self.has_rows(["m*7777", "7777"])
+        self.check_page()
 
     def test_long_list(self) -> None:
         """Any part of a long list is shown, and only the chosen element changes."""

@@ -113,6 +113,8 @@ class MovingTests(CommandCase, RedisServersCase):
             client.rpush(
                 "backlog", *[b"%1000d" % n for n in range(2500)], b"x" * 2 * MIB
             )
+            client.zadd("many", {f"m{n}": n / 7 for n in range(10_001)})
+            client.hset("wide", mapping=dict.fromkeys("abc", b"\xff" * 2 * MIB))
             for n in range(1100):
                 client.xadd("log", {"n": n, "odd": b"\xff" * (n == 1050)})
             client.mset(
@@ -144,8 +146,7 @@ class MovingTests(CommandCase, RedisServersCase):
             client.xadd("log", {"a": 1})
             client.xgroup_create("log", "readers")
             client.setrange("huge", 16 * MIB, "x")
-            client.sadd("many", *range(20_001))
-            client.hset("wide", "a", b"x" * 5 * MIB)
+            client.hset("wide", mapping={"a": b"x" * 5 * MIB, "b": "kept"})
             other.set("far", 1)
         url = "redis://{}:{}".format(*old)
         said = self.fails(url, status=5)
@@ -153,14 +154,14 @@ class MovingTests(CommandCase, RedisServersCase):
             "'jobs' in database 0: the copy ends before an element above",
             "'log' in database 0: consumer groups are not copied",
             "'huge' in database 0: the value has 16777217 bytes",
-            "'many' in database 0: the value has 20001 items",
-            "'wide' in database 0: the value has 5242881 bytes",
+            "'wide' in database 0: a field or member is above 4194304 bytes",
             "kk...' in database 0: the key has 4097 bytes",
             "database 16: there are only",
-            "keys left out: 5",
+            "keys left out: 3",
         ):
             self.assertIn(words, said)
-        self.assertEqual(set(content(*self.ours)), {(0, b"kept"), (0, b"log")})
+        copied = {(0, b"kept"), (0, b"log"), (0, b"wide")}
+        self.assertEqual(set(content(*self.ours)), copied)
         self.assertEqual(self.kvs("import", f"{url}/1"), b"0 keys written\n")
         self.assertEqual(self.said, "kvs: the source has no keys in database 1\n")
 

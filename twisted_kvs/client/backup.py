@@ -24,7 +24,7 @@ from .results import (
     kind_of,
     lacks_elements,
 )
-from .sequences import ElementPages, uniform
+from .sequences import ElementPages, shaped
 from .session import PAYLOAD_HEADER_BYTES_MAX, Call
 from .watching import ChangeFeed
 
@@ -32,11 +32,13 @@ LOAD_S = 60.0
 """Timeout for each send of a bulk load, and for its answer.  An overloaded node may
 retry one batch for 30 s."""
 PAGE_S = 15.0
-"""The additional timeout for a page of a long list or stream, which may have 8 MiB."""
+"""The additional timeout for a page of a large value, which may have 8 MiB."""
 RESET = b'{"type":"reset"}'
 POSTPONED_MAX = 5000
-"""An export reads long lists and streams last, since the feed names a busy one again
+"""An export reads large values last, since the feed names a busy one again
 and again.  It reads them earlier when about this many wait."""
+LINE_ITEMS_MAX = 1000
+"""How many items or elements a line of a bulk load may add to a value."""
 _LINES = "Content-Type: application/x-ndjson"
 
 
@@ -109,9 +111,7 @@ def export(
 
 
 class _Pages:
-    """
-    Makes a backup of the feed's pages, adding the elements of long lists and streams.
-    """
+    """Makes a backup of the feed's pages, and fetches the values that they lack."""
 
     def __init__(self, client: Client, prefix: str) -> None:
         self._client, self._prefix = client, prefix
@@ -138,34 +138,40 @@ class _Pages:
         yield b"\n".join([*lines, encode_fields({"type": "checkpoint", **end}), b""])
 
     def _parts(self, line: _KeyLine) -> Iterator[bytes]:
-        """Fetch the elements of a long list or stream; yield a line for each page."""
+        """Fetch a large value, and yield its lines."""
         # A node puts this field last.  Python would round the numbers in it.
         head, mark, hidden = line.text.partition(b',"hidden":')
         fields, (db, key) = decode_json(head + b"}" * bool(mark)), line.name
         kind, offset = kind_of(fields), 0
         for name in ("length", "kind", "value"):
             del fields[name]
-        end = {"last_id": fields.pop("last_id")} if kind == "stream" else {}
+        end: dict[str, Value] = {}
+        if kind == "stream":
+            end["last_id"] = fields.pop("last_id")
         pages = ElementPages(
             self._client._session, key, kind, db=db, prefix=self._prefix
         )
+
+        def encoded(part: dict[str, Value]) -> bytes:
+            text = encode_fields(fields | ({"offset": offset} if offset else {}) | part)
+            return text[:-1] + mark + hidden if mark and not offset else text
+
         while not pages.has_ended:
-            page = uniform(self._client._run(pages.next(PAGE_S)), kind)
+            page = self._client._run(pages.next(PAGE_S))
             if pages.stale:
                 raise Unanswered(
                     f"the nodes that were asked still lack elements of {key!r}; export "
                     "again when they have caught up"
                 )
-            if page or end:
-                part = encode_value(page, kind) | (end if pages.has_ended else {})
-            elif offset:
-                return
-            else:
-                fields.pop("expires", None)
-                part = {"deleted": True}
-            text = encode_fields(fields | ({"offset": offset} if offset else {}) | part)
-            yield text[:-1] + mark + hidden if mark and not offset else text
-            offset += len(page)
+            last: dict[str, Value] = end if pages.has_ended else {}
+            # A stream has a line even without entries.
+            for start in range(0, len(page) or len(last), LINE_ITEMS_MAX):
+                value = shaped(page[start : start + LINE_ITEMS_MAX], kind)
+                yield encoded(encode_value(value, kind) | last)
+                offset += len(value)
+        if not (offset or end):
+            fields.pop("expires", None)
+            yield encoded({"deleted": True})
 
 
 def load(

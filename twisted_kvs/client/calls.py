@@ -29,7 +29,7 @@ from .session import Call, Session, Steps, quote
 
 
 def read(session: Session, key: Text) -> Steps[Found | None]:
-    """Read a key; a long list or stream takes several requests."""
+    """Read a key; a large value takes several requests."""
     key = session.name("key", key)
     found = yield from _read_state(session, key)
     if found is None or not found.length or found.value is not None:

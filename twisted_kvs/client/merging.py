@@ -10,12 +10,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import TypeAlias, cast
 
-from twisted_kvs.core.errors import KVSError, Unanswered
+from twisted_kvs.core.errors import KVSError, TooLarge, Unanswered
 
 from .arguments import Duration, Text, text, whole_number, whole_seconds, wrong_type
 from .results import Value, decode_json, decode_value, encode_fields, to_base64
+from .sequences import by_score
 from .session import Call, Session, Steps
 
 Word: TypeAlias = str | bytes | int | float
@@ -25,6 +27,8 @@ Words: TypeAlias = Sequence[Word]
 
 _POPS = {"LPOP", "RPOP", "LMPOP", "BLPOP", "BRPOP", "BLMPOP"}
 """These are safe to retry: if a reply is lost, the elements return to the list."""
+_ATOMIC_MAX = 10_000
+"""A set or sorted set with up to this many members is read at one moment."""
 
 
 def run(
@@ -133,7 +137,7 @@ def change(
 
 def members(session: Session, key: Text) -> Steps[set[Value]]:
     """Read a set."""
-    return set((yield from first(session, "SMEMBERS", key, ())))
+    return set((yield from _read_all(session, key, "SSCAN", "SMEMBERS")))
 
 
 def get_field(session: Session, key: Text, field: Word, default: Value) -> Steps[Value]:
@@ -151,8 +155,27 @@ def incr_score(
 
 def scores(session: Session, key: Text) -> Steps[dict[Value, float]]:
     """Read a sorted set."""
-    found = yield from first(session, "ZRANGE", key, (0, -1, "WITHSCORES"))
-    return dict(zip(found[::2], map(float, found[1::2]), strict=True))
+    found = yield from _read_all(session, key, "ZSCAN", "ZRANGE", 0, -1, "WITHSCORES")
+    return by_score(dict(zip(found[::2], map(float, found[1::2]), strict=True)))
+
+
+def _read_all(
+    session: Session, key: Text, scan: str, name: str, *words: Word
+) -> Steps[list[Value]]:
+    """
+    Return the reply of a command that reads a whole set or sorted set, in any order.
+    A large one is scanned: the command would block the node, or be refused.
+    """
+    found: list[Value] = []
+    cursor, pages = "0", 0
+    while cursor != "0" or not pages:
+        cursor, page = yield from first(session, scan, key, (cursor, "COUNT", 5000))
+        found += page
+        pages += 1
+    if pages > 1 and len(found) <= _ATOMIC_MAX * (2 if scan == "ZSCAN" else 1):
+        with suppress(TooLarge):
+            found = yield from first(session, name, key, words)
+    return found
 
 
 def _word(word: object) -> str | dict[str, str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Callable, Iterator, Mapping
+from itertools import chain
 from json import JSONDecodeError, JSONEncoder, loads
 from typing import Any, NamedTuple, TypeAlias
 
@@ -44,20 +45,20 @@ class Found(NamedTuple):
     @property
     def length(self) -> int | None:
         """
-        The number of elements if the value is a list or stream, else None.  Listings
-        and watches return a long one without its value; ``read`` fetches it.
+        The length of a list or stream, or of a large hash, set or sorted set; else
+        None.  Watches return a large one without its value; ``read`` fetches it.
         """
         return getattr(self, "elements", None)
 
 
 class _FoundSequence(Found):
-    """The result of reading a list or stream."""
+    """The result of reading a value that has a length."""
 
     elements: int
 
 
 def with_length(found: Found, length: int | None) -> Found:
-    """Return a read's result with the length of its list or stream, if it has one."""
+    """Return a read's result with the length of its value, if it has one."""
     if length is None:
         return found
     sequence = _FoundSequence(*found)
@@ -259,7 +260,7 @@ def decode_key(fields: dict[str, Value]) -> str:
 
 
 def lacks_elements(fields: Mapping[str, Value]) -> bool:
-    """Whether a key's JSON fields hold fewer elements than its list or stream has."""
+    """Whether a key's JSON fields hold fewer elements or items than its value has."""
     return "length" in fields and int(fields["length"]) > len(fields["value"])
 
 
@@ -280,10 +281,10 @@ def decode_value(fields: Mapping[str, Value]) -> Value:
 
 
 def words_of(value: Value, kind: str) -> Iterator[Value]:
-    """Yield a collection's names or elements; of a stream, its fields and values."""
+    """Yield the words that ``map_items`` converts."""
     if kind == "stream":
         return (word for _, words in value for word in words)
-    return iter(value)
+    return chain(value, value.values()) if kind == "hash" else iter(value)
 
 
 def map_items(value: Value, kind: str, convert: Callable[[Value], Value]) -> Value:

@@ -1,6 +1,8 @@
-"""Reads lists and streams of any length page by page, without I/O."""
+"""Reads hashes, sets, sorted sets, lists and streams page by page, without I/O."""
 
 from __future__ import annotations
+
+from math import isinf
 
 from .arguments import Text
 from .results import (
@@ -15,7 +17,7 @@ from .session import PAUSE_MAX_S, Call, Pause, Session, Steps
 
 
 class ElementPages:
-    """Reads one list or stream page by page, with the command ``KVS.ELEMENTS``."""
+    """Reads one value of any size page by page, with the command ``KVS.ELEMENTS``."""
 
     def __init__(
         self, session: Session, key: Text, kind: str, *, db: int, prefix: Text
@@ -30,7 +32,8 @@ class ElementPages:
 
     def next(self, patience_s: float = 0.0) -> Steps[list[Value]]:
         """
-        Return the next elements, each as ``str``, or ``bytes`` if it is no text.
+        Return the next elements, members, or pairs of a name and its content or score.
+        A page may be empty.  ``shaped`` makes a value of them.
 
         :param patience_s: how long to wait for a slow node, and for one that is behind.
         """
@@ -53,25 +56,42 @@ class ElementPages:
                 answer = yield from self._session.request(call)
         self._cursor, page = answer.fields["results"][0]
         self.has_ended, self.stale = self._cursor == "0", self.stale or answer.stale
-        return list(map_items(page, self._kind, _decoded))
+        return list(page)
 
-    def all(self) -> Steps[list[Value]]:
-        """Return all remaining elements."""
+    def all(self) -> Steps[Value]:
+        """Return the whole value, as a read shows a small one."""
         elements: list[Value] = []
         while not self.has_ended:
             elements += yield from self.next()
-        return uniform(elements, self._kind)
+        value, parse = shaped(elements, self._kind), self._session.parse_number
+        if self._kind == "zset" and parse:
+            return {n: x if isinf(x) else parse(repr(x)) for n, x in value.items()}
+        return value
 
 
-def uniform(elements: list[Value], kind: str) -> list[Value]:
-    """Return elements as reads show them: all as ``bytes`` if one is no text."""
-    if bytes not in map(type, words_of(elements, kind)):
-        return elements
-    return list(map_items(elements, kind, _encoded))
+def shaped(elements: list[Value], kind: str) -> Value:
+    """
+    Return what ``KVS.ELEMENTS`` has returned as reads show it: members in their order,
+    and all words as ``bytes`` if one is no text.
+    """
+    value: Value = elements
+    if kind in {"hash", "zset"}:
+        value = {_decoded(name): content for name, content in elements}
+    value = map_items(value, kind, _decoded)
+    if bytes in map(type, words_of(value, kind)):
+        value = map_items(value, kind, _encoded)
+    if kind == "zset":
+        return by_score({name: float(score) for name, score in value.items()})
+    return sorted(set(value)) if kind == "set" else value
+
+
+def by_score(scores: dict[Value, float]) -> dict[Value, float]:
+    """Return a sorted set in its order: by score, then by the bytes of the members."""
+    return dict(sorted(scores.items(), key=lambda one: (one[1], _encoded(one[0]))))
 
 
 def _decoded(word: Value) -> Value:
-    return word if isinstance(word, str) else decode_value(word)
+    return decode_value(word) if isinstance(word, dict) else word
 
 
 def _encoded(word: str | bytes) -> bytes:

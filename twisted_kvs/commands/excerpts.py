@@ -18,6 +18,7 @@ from twisted_kvs.core.crdt.contents import (
     Content,
     ValueKind,
     content_of,
+    kind_of,
     pack_content,
 )
 from twisted_kvs.core.crdt.lanes import lanes_of
@@ -81,6 +82,11 @@ class Excerpt(NamedTuple):
             before=int(items.get(_BEFORE, 0))
         )
 
+    @property
+    def end(self) -> int:
+        """How many elements this excerpt and the earlier ones have."""
+        return self.before + len(self.contents)
+
     def pack(self) -> bytes:
         """Encode the excerpt; one with all elements is a valid stored value."""
         tags = [at.to_bytes(TAG_BYTES) for at in range(len(self.contents))]
@@ -116,6 +122,15 @@ def is_sequence(value: bytes | None) -> bool:
 def needs_rows(value: bytes | None) -> bool:
     """Return whether a client's value must be written by ``write_excerpts``."""
     return is_sequence(value) or is_portion(value)
+
+
+def part_of(value: bytes | None) -> Excerpt | Portion | None:
+    """Decode a client's value if it is of a kind that may come in parts."""
+    if value and is_sequence(value):
+        return Excerpt.of(value)
+    if value and (is_portion(value) or kind_of(value).is_collection):
+        return Portion.of(value)
+    return None
 
 
 def _limited(elements: Iterable[Element], meter: Meter) -> list[Element]:

@@ -28,8 +28,9 @@ from twisted_kvs.core.values import CRDT
 from .keyspace import Keyspace
 from .pages import PagedItems
 
-PORTION_ITEMS, PORTION_BYTES = 1000, 256 * 1024
-"""A portion that is read ends with the page that reaches this many items or bytes."""
+PORTION_ITEMS, PORTION_BYTES = 900, 256 * 1024
+"""A portion that is read ends with the page that reaches this many items or bytes.  So
+it seldom has more than the 1,000 items that a line of a bulk load may add."""
 _LEAVES_MAX = 4 * ITEMS_MAX
 """A collection with more leaves, most of them empty, is not read whole."""
 _PORTION = CRDT + b"p"
@@ -56,6 +57,11 @@ class Portion(NamedTuple):
             return cls(kind_of(value), {}, after=max(paging.count, 1))
         content = content_of(value)
         return cls(content.kind, content.items)
+
+    @property
+    def end(self) -> int:
+        """How many items this portion and the earlier ones have."""
+        return self.before + len(self.items)
 
     def pack(self) -> bytes:
         """Encode the portion; one with all items is a valid stored value."""

@@ -8,16 +8,17 @@ from typing import Annotated
 
 import msgspec
 
-from twisted_kvs.commands.excerpts import ELEMENTS_MAX, Excerpt, is_sequence
+from twisted_kvs.commands.excerpts import ELEMENTS_MAX, Excerpt, needs_rows, part_of
+from twisted_kvs.commands.portions import Portion
 from twisted_kvs.core.causality import COUNTER_MAX
-from twisted_kvs.core.crdt.contents import ValueKind, content_of
+from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge
 from twisted_kvs.core.messages.requests import ANY_VALUE, TTL_S_MAX, WRITES_MAX, Write
 from twisted_kvs.core.values import VALUE_BYTES_MAX, merges
 
 from . import parsing
-from .kinds import KindName, kind_named, parse_content, parse_excerpt
+from .kinds import KindName, kind_named, parse_excerpt, parse_portion
 from .names import Database, key_of
 
 BODY_BYTES_MAX = 22 * 2**20
@@ -48,8 +49,8 @@ class KeyWrite(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     kind: KindName | msgspec.UnsetType = msgspec.UNSET
     """Makes ``value`` a counter, a hash, a set, a sorted set, a list or a stream."""
     length: int | msgspec.UnsetType = msgspec.UNSET
-    """The full length of a list or stream.  The write is refused if it has another
-    number of elements, so that writing back a truncated read does not lose the rest."""
+    """The full length of a value with a ``kind``.  The write is refused if it has
+    another, so that writing back a truncated read does not lose the rest."""
     last_id: str | msgspec.UnsetType = msgspec.UNSET
     """The greatest id that a stream has had, if that entry was deleted."""
     base64: bytes | msgspec.UnsetType = msgspec.UNSET
@@ -138,9 +139,9 @@ def parse_writes(fields: parsing.Fields, *, value_bytes_max: int) -> tuple[Write
 
 def count_items(value: bytes | None) -> int:
     """Return how many fields or members a CRDT has; a write takes time for each."""
-    if value and is_sequence(value):
-        return _ELEMENT_ITEMS * len(Excerpt.of(value).contents)
-    return len(content_of(value).items) if value and merges(value) else 0
+    if part := part_of(value):
+        return (part.end - part.before) * (_ELEMENT_ITEMS if needs_rows(value) else 1)
+    return int(merges(value))
 
 
 def check_single(fields: Iterable[str]) -> None:
@@ -203,7 +204,7 @@ def parse_value(
     Return the value of a write as it is stored.
 
     :param value_bytes_max: None for a value that a cluster has stored, as in a backup.
-    :param offset: how many elements of a list or stream were in earlier lines.
+    :param offset: how many items or elements were in earlier lines.
     :returns: None if the write deletes; ``UNSET`` if it says nothing about the value.
     :raises KVSError: if it is invalid or too large.
     """
@@ -211,8 +212,8 @@ def parse_value(
     if item.kind is not msgspec.UNSET and value is msgspec.UNSET:
         raise BadRequest("only a write with a value has a kind")
     named = kind_named(item.kind) if item.kind else ValueKind.STRING
-    if (offset or item.length is not msgspec.UNSET) and not named.is_sequence:
-        raise BadRequest("only a list or stream has a length or an offset")
+    if (offset or item.length is not msgspec.UNSET) and named.is_string:
+        raise BadRequest("only a hash, set, zset, list or stream has length or offset")
     if item.last_id is not msgspec.UNSET and named is not ValueKind.STREAM:
         raise BadRequest("only a stream has a last_id")
     if not isinstance(item.base64, msgspec.UnsetType):
@@ -234,29 +235,31 @@ def parse_value(
     if item.kind and named.is_sequence:
         last = item.last_id or "0"
         excerpt = parse_excerpt(item.kind, bytes(value), value_bytes_max, last_id=last)
-        return _complete(excerpt._replace(before=offset), item).pack()
+        return _complete(excerpt._replace(before=offset), item)
     if not isinstance(item.kind, msgspec.UnsetType):
-        return parse_content(item.kind, bytes(value), value_bytes_max)
+        portion = parse_portion(item.kind, bytes(value), value_bytes_max, offset=offset)
+        return _complete(portion, item)
     bytes_max = VALUE_BYTES_MAX if value_bytes_max is None else value_bytes_max
     return parsing.check_value(bytes(value), "value", bytes_max=bytes_max)
 
 
-def _complete(excerpt: Excerpt, item: KeyWrite) -> Excerpt:
+def _complete(part: Excerpt | Portion, item: KeyWrite) -> bytes:
     """
-    Refuse an empty list, and a list or stream that lacks its stated ``length``.
+    Encode a value; refuse it if it is empty, or lacks its stated ``length``.
 
-    A read shows only the beginning of a long one; writing that back would lose the
-    rest.
+    A read shows only a part of a large one; writing that back would lose the rest.
     """
-    count = excerpt.before + len(excerpt.contents)
-    if item.length not in (msgspec.UNSET, count):
+    if item.length not in (msgspec.UNSET, part.end):
+        what = "elements" if part.kind.is_sequence else "fields or members"
         raise BadRequest(
-            f"the value has {count} of {item.length} elements; kvs export copies long "
-            "lists and streams whole"
+            f"the value has {part.end} of {item.length} {what}; kvs export copies "
+            "large values whole"
         )
-    if not excerpt.contents and excerpt.kind is ValueKind.LIST:
-        raise BadRequest("a list cannot be empty; to remove it, send deleted: true")
-    return excerpt
+    if part.end == part.before and part.kind is not ValueKind.STREAM:
+        raise BadRequest(
+            f"a {item.kind} cannot be empty; to remove it, send deleted: true"
+        )
+    return part.pack()
 
 
 def _condition(item: BatchWrite) -> tuple[str, ...] | None:

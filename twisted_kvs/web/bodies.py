@@ -84,7 +84,8 @@ class KeyState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     kind: Optional[KindName] = UNSET
     """The CRDT type of the value; absent for a plain value."""
     length: Optional[int] = UNSET
-    """The length of a list or stream; ``value`` may have fewer elements, or none."""
+    """The length of a list or stream, or of a large hash, set or sorted set; ``value``
+    may have fewer elements or items, or none."""
     last_id: Optional[str] = UNSET
     """The greatest id that a stream has had."""
     value: Optional[msgspec.Raw] = UNSET
@@ -155,7 +156,8 @@ class VersionState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     kind: Optional[KindName] = UNSET
     """The CRDT type of the value; absent for a plain value."""
     length: Optional[int] = UNSET
-    """The length of a list or stream; ``value`` may have fewer elements, or none."""
+    """The length of a list or stream, or of a large hash, set or sorted set; ``value``
+    may have fewer elements or items, or none."""
     last_id: Optional[str] = UNSET
     """The greatest id that a stream has had."""
     value: Optional[msgspec.Raw] = UNSET
@@ -218,7 +220,8 @@ class Found(Stored, frozen=True, kw_only=True):
     kind: Optional[KindName] = UNSET
     """The CRDT type of the value; absent for a plain value."""
     length: Optional[int] = UNSET
-    """The length of a list or stream; ``value`` may have fewer elements, or none."""
+    """The length of a list or stream, or of a large hash, set or sorted set; ``value``
+    may have fewer elements or items, or none."""
     last_id: Optional[str] = UNSET
     """The greatest id that a stream has had."""
 

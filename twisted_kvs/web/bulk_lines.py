@@ -35,8 +35,8 @@ class BulkLine(KeyWrite, frozen=True):
     """A line of a bulk load that writes or deletes one key."""
 
     offset: Annotated[int, msgspec.Meta(ge=0)] = 0
-    """How many elements of a list or stream were in earlier lines; above 0, this line
-    appends to them."""
+    """How many fields, members or elements of the value were in earlier lines; above 0,
+    this line adds to them."""
     type: str = ""
     etag: msgspec.Raw = msgspec.Raw()
     timestamp: msgspec.Raw = msgspec.Raw()

@@ -1,7 +1,7 @@
 """
 Convert CRDTs (counters, hashes, sets, sorted sets, lists, streams) to and from JSON.
 
-Invariant: ``parse_content`` accepts what ``show`` returns, and makes the same content.
+Invariant: the parsers accept what ``show`` returns, and make the same content.
 """
 
 from __future__ import annotations
@@ -20,13 +20,7 @@ from twisted_kvs.commands.sequences.sequence import ELEMENT_BYTES_MAX
 from twisted_kvs.commands.streams import id_text, parse_id
 from twisted_kvs.core.crdt import numbers
 from twisted_kvs.core.crdt.cells import TAG_BYTES
-from twisted_kvs.core.crdt.contents import (
-    ONLY,
-    Content,
-    Items,
-    ValueKind,
-    pack_content,
-)
+from twisted_kvs.core.crdt.contents import ONLY, Items, ValueKind
 from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX
 from twisted_kvs.core.errors import BadRequest, TooLarge
 from twisted_kvs.core.values import VALUE_BYTES_MAX, is_readable, merges
@@ -116,7 +110,7 @@ def _show_excerpt(excerpt: Excerpt) -> Shown:
     return Shown(
         _encode(tree[0][1] if is_list else tree),
         cast(KindName, excerpt.kind.type + ("" if readable else _BASE64)),
-        excerpt.before + len(excerpt.contents) + excerpt.after,
+        excerpt.end + excerpt.after,
         None if is_list else id_text(excerpt.last_id).decode(),
     )
 
@@ -181,12 +175,15 @@ def _strings(text: bytes) -> int:
     return text.replace(b"\\\\", b"").replace(b'\\"', b"").count(b'"') // 2
 
 
-def parse_content(name: KindName, text: bytes, bytes_max: int | None) -> bytes:
+def parse_portion(
+    name: KindName, text: bytes, bytes_max: int | None, *, offset: int
+) -> Portion:
     """
-    Convert a client's JSON text to a stored CRDT without causal history.
+    Convert a client's JSON text to the items of a counter, hash, set or sorted set.
 
     :param bytes_max: limit for names and contents; None if a cluster has stored it.
-    :raises KVSError: if it does not fit its kind, is empty, or exceeds a limit.
+    :param offset: how many items were in earlier lines.
+    :raises KVSError: if it does not fit its kind, or exceeds a limit.
     """
     kind = kind_named(name)
     try:
@@ -195,19 +192,18 @@ def parse_content(name: KindName, text: bytes, bytes_max: int | None) -> bytes:
         else:
             items_max = VALUE_BYTES_MAX // TAG_BYTES if bytes_max is None else ITEMS_MAX
             raw = _from_base64 if name.endswith(_BASE64) else str.encode
-            items = _items(kind, text, raw, items_max)
+            items = _items(kind, text, raw, ELEMENTS_MAX if offset else items_max)
     except (ValueError, msgspec.DecodeError):
         raise BadRequest(f"the value of a {name} must be {_EXPECTED[kind]}") from None
-    if not items:
-        raise BadRequest(f"a {name} cannot be empty; to remove it, send deleted: true")
-    value = pack_content(Content(kind, items))
-    size, limit = len(value), VALUE_BYTES_MAX
-    if bytes_max is not None:
+    portion = Portion(kind, items, offset)
+    if bytes_max is None:
+        size, limit = len(portion.pack()), VALUE_BYTES_MAX
+    else:
         size = sum(map(len, items)) + sum(map(len, items.values()))
         limit = min(bytes_max, BYTES_MAX)
     if size > limit:
         raise TooLarge(f"the value has {size} bytes; the limit is {limit}")
-    return value
+    return portion
 
 
 def _number(text: bytes, *, stored: bool) -> bytes:
@@ -228,7 +224,10 @@ def _items(
         ranked = _RANKED(text)
         count -= list(map(type, ranked.values())).count(str)
     if count > items_max:
-        raise TooLarge(f"the value has more than {items_max} fields or members")
+        raise TooLarge(
+            f"the value has more than {items_max} fields or members; add the others "
+            "by HSET, SADD or ZADD, or by further lines of a bulk load"
+        )
     if kind is ValueKind.SET:
         return dict.fromkeys(map(raw, _MEMBERS(text)), b"")
     if kind is ValueKind.HASH:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple, Protocol
 
-from twisted_kvs.commands.excerpts import is_sequence
+from twisted_kvs.commands.excerpts import needs_rows
 from twisted_kvs.core.causality import actor_name
 from twisted_kvs.core.messages.requests import (
     NOTHING_TO_DELETE,
@@ -92,7 +92,7 @@ class NodeTarget:
             self._payload,
             RequestOptions(id=name, hidden=dict(hidden) or None),
             # A load cannot repeat a part of a list after a timeout.
-            waits=any(is_sequence(write.value) for write in writes),
+            waits=any(needs_rows(write.value) for write in writes),
             client_left=self._client_left,
         )
         if isinstance(result, Rejected):

@@ -34,8 +34,8 @@ LINE_S = 0.0002
 
 
 @dataclass(slots=True)
-class LoadedSequence:
-    """A list or stream that further lines of a bulk load may continue."""
+class LoadedValue:
+    """A value that further lines of a bulk load may continue."""
 
     key: str
     length: int = 0
@@ -50,9 +50,9 @@ class LoadLine(Struct, gc=False):
     size: int
     write: Write
     hidden: tuple[Hidden, ...]
-    sequence: LoadedSequence | None
+    begun: LoadedValue | None
     appends: bool
-    """Whether the line continues the list or stream of the line before."""
+    """Whether the line continues the value of the line before."""
 
 
 class LoadBatch:
@@ -63,9 +63,9 @@ class LoadBatch:
         """The lowest line number of this batch and all later ones, for errors."""
         self.writes: dict[str, Write] = {}
         self.hidden: dict[str, tuple[Hidden, ...]] = {}
-        self.sequences: dict[str, LoadedSequence] = {}
+        self.begun: dict[str, LoadedValue] = {}
         self.appended: set[str] = set()
-        """The lists and streams whose first lines were in earlier batches."""
+        """The keys whose first lines were in earlier batches."""
         self._versions = self._size = self._items = 0
 
     def add(self, line: LoadLine) -> bool:
@@ -83,8 +83,8 @@ class LoadBatch:
         self.writes[key] = line.write
         if line.hidden:
             self.hidden[key] = line.hidden
-        if line.sequence:
-            self.sequences[key] = line.sequence
+        if line.begun:
+            self.begun[key] = line.begun
             self.appended |= {key} if line.appends else set()
         return True
 
@@ -125,7 +125,7 @@ class LoadWindow:
         """Yield the lines in batches; sorted by key if they are too many for one."""
         keys = list(self._lines)
         if len(keys) > WRITES_MAX:
-            # Both ends may be parts of long lists, which should be incomplete briefly.
+            # Both ends may be parts of values, which should be incomplete briefly.
             keys[1:-1] = sorted(keys[1:-1])
         lines = [self._lines[key] for key in keys]
         if not lines:

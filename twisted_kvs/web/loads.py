@@ -8,7 +8,7 @@ load sorts its lines in windows: see ``load_window.py``.
 Invariants: if a load ends with an error, every line before ``at`` is stored.  Nothing
 from a bad line on is stored; if the node was the problem, later lines of its windows
 may be.  Writes of one key are made in the order of their lines.  Of all loads,
-only one at a time has a line of more than ``LONG_BYTES``.  The lines of a long list
+only one at a time has a line of more than ``LONG_BYTES``.  The lines of a large value
 follow each other in one load, and the first replaces the key: no load doubles a list.
 """
 
@@ -26,7 +26,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from twisted_kvs.commands.excerpts import Excerpt, is_sequence
+from twisted_kvs.commands.excerpts import is_sequence, part_of
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import (
@@ -52,7 +52,7 @@ from .api import Answer
 from .bodies import Loaded, to_json
 from .bulk_lines import LINE_BYTES_MAX, LineSplitter, check_line_nesting, parse_line
 from .load_target import LoadTarget
-from .load_window import LoadBatch, LoadedSequence, LoadLine, LoadWindow
+from .load_window import LoadBatch, LoadedValue, LoadLine, LoadWindow
 from .port.incoming import IncomingBody
 
 LONG_BYTES = 4 * 2**20
@@ -104,8 +104,8 @@ class Load:
         self._batches = 0
         self._number = self._written = self._skipped = 0
         self._window = LoadWindow(0)
-        self._sequence: LoadedSequence | None = None
-        """What the last line about a key has written, if a list or stream."""
+        self._begun: LoadedValue | None = None
+        """What the last line about a key has written, if another may continue it."""
         self._in_flight: deque[tuple[LoadBatch, Deferred[list[None]]]] = deque()
         self._failed: KVSError | None = None
         """The error of the earliest failed batch; it names that batch's first line."""
@@ -160,7 +160,7 @@ class Load:
             try:
                 data = await self._body.next(limit_s=limit_s)
             except KVSError as error:
-                begun = [self._sequence.key] if self._sequence else []
+                begun = [self._begun.key] if self._begun else []
                 raise _at(self._number + 1, error, begun) from None
             if data == b"":
                 await self._write_window()
@@ -218,27 +218,25 @@ class Load:
             write = Write(write.key)
         if not self._window.takes(write.key, len(line)):
             await self._write_window()
-        sequence = self._sequence if write.value else None
-        taken = LoadLine(number, len(line), write, hidden, sequence, appends)
+        begun = self._begun if write.value else None
+        taken = LoadLine(number, len(line), write, hidden, begun, appends)
         self._window.add(taken, self._clock.seconds())
         self._number = number
 
     def _follow(self, write: Write) -> bool:
-        """Whether a line continues a list or stream; raise if its offset is wrong."""
-        begun, self._sequence = self._sequence, None
-        if not (write.value and is_sequence(write.value)):
+        """Whether a line continues a value; raise if its offset is wrong."""
+        begun, self._begun = self._begun, None
+        if (part := part_of(write.value)) is None:
             return False
-        excerpt = Excerpt.of(write.value)
-        if begun is None or not excerpt.before:
-            begun = LoadedSequence(write.key)
-        if (begun.key, begun.length) != (write.key, excerpt.before):
+        if begun is None or not part.before:
+            begun = LoadedValue(write.key)
+        if (begun.key, begun.length) != (write.key, part.before):
             raise BadRequest(
-                f"offset is {excerpt.before}, but the line before does not end there; "
-                "send all lines of a list or stream in one load"
+                f"offset is {part.before}, but the line before does not end there; "
+                "send all lines of a value in one load"
             )
-        begun.length += len(excerpt.contents)
-        self._sequence = begun
-        return excerpt.before > 0
+        begun.length, self._begun = part.end, begun
+        return part.before > 0
 
     # Batches.
 
@@ -308,7 +306,8 @@ class Load:
                 error = failed
             ended = self._body.error or self._failed or self._clock.seconds() >= until
             # Another replica would not know the batch, and add its elements again.
-            may_double = batch.sequences and error.status != Overloaded.status
+            has_lists = any(is_sequence(write.value) for write in writes)
+            may_double = has_lists and error.status != Overloaded.status
             if ended or may_double or error.status not in _AGAIN:
                 raise error
             await deferLater(self._clock, wait_s)
@@ -321,10 +320,10 @@ class Load:
         done = await self._target.change(writes, hidden, name)
         if self._only_new and done.origin is not None:
             self._own.add(done.origin)
-        sequences = batch.sequences.keys() & [write.key for write in writes]
-        for key in sequences:
-            batch.sequences[key].is_written = True
-        self._written += done.versions - len(sequences & batch.appended)
+        begun = batch.begun.keys() & [write.key for write in writes]
+        for key in begun:
+            batch.begun[key].is_written = True
+        self._written += done.versions - len(begun & batch.appended)
         self._skipped += len(writes) - done.versions
 
     async def _choose(
@@ -348,7 +347,7 @@ class Load:
                 state = found[write.key]
                 if write.key in batch.appended:
                     # Workers may have popped since the first line.
-                    chosen += [write] * batch.sequences[write.key].is_written
+                    chosen += [write] * batch.begun[write.key].is_written
                 elif not state.etag:
                     chosen.append(msgspec.structs.replace(write, expects=()))
                 elif (state.node, state.ts) in self._own:
@@ -365,12 +364,12 @@ def _at(number: int, error: KVSError, begun: Iterable[str] = ()) -> KVSError:
     """
     Return an error that names the first line which is not stored.
 
-    :param begun: the lists and streams that this line may continue.
+    :param begun: the keys whose values this line may continue.
     """
     message = f"line {number}: {error}"
     for key in begun:
         message += (
-            f". The list or stream {in_words(key)} may be incomplete: overwrite it by "
+            f". The value of {in_words(key)} may be incomplete: overwrite it by "
             "a load with all its lines"
         )
     return type(error)(message, at=number)

@@ -178,7 +178,7 @@ HEADERS: Mapping[str, tuple[Schema, str]] = {
     "KVS-Siblings": ({"type": "integer", "minimum": 2}, "Concurrent versions."),
     "KVS-Encoding": ({"const": "base64"}, "The value is binary."),
     "KVS-Kind": ({"enum": list(get_args(KindName))}, "The type of a CRDT."),
-    "KVS-Length": ({"type": "integer"}, "The length of a list or stream."),
+    "KVS-Length": ({"type": "integer"}, "The length of a list, stream or large value."),
     "KVS-Expires": (
         {"type": "string", "pattern": r"^\d+\.\d{6}$"},
         "When the value expires, in seconds since the epoch.",

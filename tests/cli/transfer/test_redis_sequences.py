@@ -27,7 +27,7 @@ class SequenceTests(OneNodeCase):
 
         self.ask("RPUSH", "q", *JOBS)
         source = SourceSequence(ask, b"q", ValueKind.LIST, len(JOBS))
-        copied = [one for part in source.excerpts() for one in part.contents]
+        copied = [one for part in source.parts() for one in part.contents]
         return copied, " ".join(source.flaws)
 
     def test_a_growing_list(self) -> None:

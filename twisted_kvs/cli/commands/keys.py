@@ -31,7 +31,8 @@ def state(client: Client, key: str, found: Found) -> dict[str, Value]:
     if found.length is not None:
         fields["length"] = found.length
         if found.value is None:
-            return fields | encode_value([], found.kind)
+            empty: Value = {} if found.kind in {"hash", "zset"} else []
+            return fields | encode_value(empty, found.kind)
     return fields | encode_value(found.value, found.kind)
 
 

@@ -1,8 +1,8 @@
 """
 Imports the keys of Redis, Consul or etcd as bulk loads, and reports skipped data.
 
-Invariant: a key is one line, so it is written completely or not at all.  Only a long
-list or stream has several, which are all in one load.
+Invariant: a key is one line, so it is written completely or not at all.  Only a large
+value has several, which are all in one load.
 """
 
 from __future__ import annotations
@@ -48,9 +48,9 @@ class Moved(NamedTuple):
     expires: int = 0
     """In microseconds since the epoch; 0: never."""
     offset: int = 0
-    """For a part of a list or stream: how many elements precede it."""
+    """For a part of a large value: how many items or elements precede it."""
     goes_on: bool = False
-    """Whether another part of the list or stream follows."""
+    """Whether another part of the value follows."""
 
 
 class LeftOut(NamedTuple):

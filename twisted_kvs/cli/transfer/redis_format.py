@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import chain
 
 from twisted_kvs.client.backup import RESET
-from twisted_kvs.commands.excerpts import Excerpt
+from twisted_kvs.commands.excerpts import Excerpt, part_of
 from twisted_kvs.commands.streams import id_text
 from twisted_kvs.core.crdt.contents import ONLY, ValueKind, content_of
 from twisted_kvs.core.databases import database_and_name
@@ -45,10 +46,9 @@ class _Sequences:
         self._last_id = 0
 
     def commands(self, name: bytes, part: Excerpt) -> Iterator[Words]:
-        """Yield the commands for a part: the first replaces the key, others append."""
+        """Yield the commands that append a part."""
         if not part.before:
             self._last_id = 0
-            yield [b"DEL", name]
         if part.kind is ValueKind.LIST:
             yield [b"RPUSH", name, *part.contents]
             return
@@ -66,20 +66,18 @@ def _commands(name: bytes, write: Write, sequences: _Sequences) -> list[Words]:
     """Return the Redis commands that atomically apply one line of a backup."""
     if write.value is None:
         return [[b"DEL", name]]
-    content = content_of(write.value)
-    kind, items = content.kind, content.items
-    at_ms = b"%d" % -(-write.expires // 1000)
-    if kind.is_string:
-        expiry = [b"PXAT", at_ms] if write.expires else []
-        return [[b"SET", name, from_stored(items[ONLY]), *expiry]]
-    expire = [[b"PEXPIREAT", name, at_ms]] if write.expires else []
-    if kind.is_sequence:
-        part = sequences.commands(name, Excerpt.of(write.value))
-        return [[b"MULTI"], *part, *expire, [b"EXEC"]]
-    if kind is ValueKind.SET:
-        add = [b"SADD", name, *items]
-    elif kind is ValueKind.HASH:
-        add = [b"HSET", name, *[word for pair in items.items() for word in pair]]
+    part, at_ms = part_of(write.value), b"%d" % -(-write.expires // 1000)
+    if part is None:
+        text = from_stored(content_of(write.value).items[ONLY])
+        return [[b"SET", name, text, *([b"PXAT", at_ms] if write.expires else [])]]
+    commands: list[Words] = [] if part.before else [[b"DEL", name]]
+    if isinstance(part, Excerpt):
+        commands += sequences.commands(name, part)
+    elif part.kind is ValueKind.SET:
+        commands.append([b"SADD", name, *part.items])
+    elif part.kind is ValueKind.HASH:
+        commands.append([b"HSET", name, *chain(*part.items.items())])
     else:
-        add = [b"ZADD", name, *[word for pair in items.items() for word in pair[::-1]]]
-    return [[b"MULTI"], [b"DEL", name], add, *expire, [b"EXEC"]]
+        commands.append([b"ZADD", name, *chain(*map(reversed, part.items.items()))])
+    expire = [[b"PEXPIREAT", name, at_ms]] if write.expires else []
+    return [[b"MULTI"], *commands, *expire, [b"EXEC"]]

@@ -20,7 +20,7 @@ from twisted_kvs.core.errors import TooLarge
 
 from .redis_connection import RedisLink, Refusal, Words
 
-_FIRST_COUNT = 50
+FIRST_COUNT = 50
 """The elements of the first page; their size decides that of the next one."""
 Ask: TypeAlias = Callable[[Sequence[Words]], Iterator[Any]]
 
@@ -36,7 +36,7 @@ class SourceSequence:
         self._ask, self._name, self._kind, self._length = ask, name, kind, length
         self._last_id = 0
         self.flaws: dict[str, None] = {}
-        """Why the copy is not exact; final when ``excerpts`` is exhausted."""
+        """Why the copy is not exact; final when ``parts`` is exhausted."""
 
     def inspect(self, redis: RedisLink) -> None:
         """
@@ -51,14 +51,13 @@ class SourceSequence:
             if facts.get(b"groups"):
                 self.flaws["consumer groups are not copied"] = None
 
-    def excerpts(self) -> Iterator[Excerpt]:
+    def parts(self) -> Iterator[Excerpt]:
         """Yield the elements in order; ``after`` is 0 only in the last excerpt."""
         part, size = Excerpt(self._kind, [], []), 0
         for entry_id, content in self._elements():
             if len(part.contents) == ELEMENTS_MAX or size >= EXCERPT_BYTES:
                 yield part._replace(after=1)
-                before = part.before + len(part.contents)
-                part, size = Excerpt(self._kind, [], [], before=before), 0
+                part, size = Excerpt(self._kind, [], [], before=part.end), 0
             part.contents.append(content)
             size += len(content)
             if entry_id:
@@ -68,7 +67,7 @@ class SourceSequence:
 
     def _elements(self) -> Iterator[tuple[int, bytes]]:
         """Yield each element's id, which is 0 in a list, and its content."""
-        done, count, last = 0, _FIRST_COUNT, (0, b"")
+        done, count, last = 0, FIRST_COUNT, (0, b"")
         while done < self._length:
             count = min(count, self._length - done)
             page = self._page(done, count, last)

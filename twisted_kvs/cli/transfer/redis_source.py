@@ -2,7 +2,7 @@
 Reads all keys of a running Redis, Valkey or KeyDB, or of all masters of a cluster.
 
 Invariants: nothing is written to the source.  The size of a value is asked first, so
-that a huge one does not block the server.  Only one value at a time is in memory.
+that a huge one does not block the server.  Of a large value, only a part is in memory.
 
 There is no ``MULTI``: a Redis at ``maxmemory`` refuses even reads in it, and a cluster
 refuses keys of several slots.
@@ -18,7 +18,6 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from twisted_kvs.commands.expiry import EXPIRES_MAX_US
-from twisted_kvs.core.crdt import numbers
 from twisted_kvs.core.crdt.contents import Content, ValueKind, pack_content
 from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX
 from twisted_kvs.core.databases import DATABASES
@@ -27,6 +26,7 @@ from twisted_kvs.core.values import VALUE_BYTES_MAX, to_stored
 from twisted_kvs.slots import SLOTS
 
 from .migration import LeftOut, Moved, Outcome
+from .redis_collections import SourceCollection, items_of
 from .redis_connection import RedisLink, RedisTls, RedisUrl, Refusal, Words
 from .redis_sequences import SourceSequence
 
@@ -211,14 +211,16 @@ def _page(redis: RedisLink, database: int, names: list[bytes]) -> Iterator[Outco
     group: list[tuple[bytes, _Type]] = []
     size = 0
     for (name, of), count in zip(typed, counts, strict=True):
-        if of.kind.is_sequence:
-            yield from _sequence(redis, database, name, of)
+        # After a refusal, reading the value reports the error.
+        length = 0 if isinstance(count, Refusal) else count
+        if of.kind.is_sequence or (of.kind.is_collection and length > ITEMS_MAX):
+            yield from _in_parts(redis, database, name, of)
             continue
-        try:
-            size += _estimate(of, count)
-        except TooLarge as error:
-            yield LeftOut.key(database, name, str(error))
+        if length > VALUE_BYTES_MAX:
+            why = f"the value has {length} bytes; the limit is {VALUE_BYTES_MAX}"
+            yield LeftOut.key(database, name, why)
             continue
+        size += length if of is _STRING else length * _ITEM_BYTES
         group.append((name, of))
         if size >= GROUP_BYTES:
             yield from _values(redis, database, group)
@@ -226,19 +228,23 @@ def _page(redis: RedisLink, database: int, names: list[bytes]) -> Iterator[Outco
     yield from _values(redis, database, group)
 
 
-def _sequence(
+def _in_parts(
     redis: RedisLink, database: int, name: bytes, of: _Type
 ) -> Iterator[Outcome]:
-    """Yield the parts of a list or stream, and then what the copy lacks."""
+    """Yield the parts of a value, and then what the copy lacks."""
     ask, now_us = partial(_ask_about_keys, redis), time.time_ns() // 1000
     length, ttl_ms = ask([[of.measure, name], [b"PTTL", name]])
     if refusals := [one for one in (length, ttl_ms) if isinstance(one, Refusal)]:
         yield LeftOut.key(database, name, refusals[0].message)
     elif ttl_ms != _GONE:
-        source = SourceSequence(ask, name, of.kind, length)
-        if of.kind is ValueKind.STREAM:
-            source.inspect(redis)
-        for part in source.excerpts():
+        source: SourceSequence | SourceCollection
+        if of.kind.is_collection:
+            source = SourceCollection(ask, name, of.kind)
+        else:
+            source = SourceSequence(ask, name, of.kind, length)
+            if of.kind is ValueKind.STREAM:
+                source.inspect(redis)
+        for part in source.parts():
             value, expires = part._replace(after=0).pack(), _expiry(now_us, ttl_ms)
             yield Moved(database, name, value, expires, part.before, part.after > 0)
         for why in source.flaws:
@@ -247,18 +253,6 @@ def _sequence(
 
 def _expiry(now_us: int, ttl_ms: int) -> int:
     return min(now_us + ttl_ms * 1000, EXPIRES_MAX_US) if ttl_ms >= 0 else 0
-
-
-def _estimate(of: _Type, count: int | Refusal) -> int:
-    """
-    Estimate a Redis value's bytes from its length; raise ``TooLarge`` if too long.
-    """
-    if isinstance(count, Refusal):
-        return 0  # Reading the value will report the error.
-    limit, unit = (VALUE_BYTES_MAX, "bytes") if of is _STRING else (ITEMS_MAX, "items")
-    if count > limit:
-        raise TooLarge(f"the value has {count} {unit}; the limit is {limit}")
-    return count if of is _STRING else count * _ITEM_BYTES
 
 
 def _values(
@@ -270,7 +264,7 @@ def _values(
         commands += [of.read, name, *of.arguments], [b"PTTL", name]
     # Take the time before the server answers, so that no TTL becomes longer here.
     now_us = time.time_ns() // 1000
-    replies = _ask_about_keys(redis, commands)
+    replies, large = _ask_about_keys(redis, commands), []
     for (name, of), reply, ttl_ms in zip(group, replies, replies, strict=True):
         if refusals := [one for one in (reply, ttl_ms) if isinstance(one, Refusal)]:
             yield LeftOut.key(database, name, refusals[0].message)
@@ -278,7 +272,13 @@ def _values(
             try:
                 yield Moved(database, name, _stored(of, reply), _expiry(now_us, ttl_ms))
             except TooLarge as error:
-                yield LeftOut.key(database, name, str(error))
+                if of is _STRING:
+                    yield LeftOut.key(database, name, str(error))
+                else:
+                    large.append((name, of))
+    # Only now is the connection free for other commands.
+    for name, of in large:
+        yield from _in_parts(redis, database, name, of)
 
 
 def _stored(of: _Type, reply: Any) -> bytes:
@@ -287,14 +287,8 @@ def _stored(of: _Type, reply: Any) -> bytes:
         raise reply
     if of is _STRING:
         return to_stored(reply, VALUE_BYTES_MAX)
-    if of.kind is ValueKind.SET:
-        items = dict.fromkeys(reply, b"")
-    else:
-        items = dict(zip(reply[::2], reply[1::2], strict=True))
-    if of.kind is ValueKind.ZSET:
-        items = {name: numbers.spell_score(float(x)) for name, x in items.items()}
-    _estimate(of, len(items))
+    items = items_of(of.kind, reply)
     size = sum(map(len, items)) + sum(map(len, items.values()))
-    if size > BYTES_MAX:
-        raise TooLarge(f"the value has {size} bytes; the limit is {BYTES_MAX}")
+    if size > BYTES_MAX or len(items) > ITEMS_MAX:
+        raise TooLarge("the value does not fit into one line")
     return pack_content(Content(of.kind, items))

@@ -379,6 +379,11 @@ class WriteExecutor:
                 if not meets(etag, write.expects):
                     yield at, etag
 
+    @property
+    def may_page(self) -> bool:
+        """Whether all members know values in pages (R47)."""
+        return self._protocol.version >= PAGES_PROTOCOL
+
     def names_unknown(self, request: KeyRequest) -> bool:
         """
         Whether a client expects an ETag that this node does not find.
@@ -438,7 +443,7 @@ class WriteExecutor:
             rows=replica.antichains.applied_rows,
             summaries=replica.antichains.summaries,
             page_size=self._runtime.settings.page_size,
-            may_page=self._protocol.version >= PAGES_PROTOCOL,
+            may_page=self.may_page,
             has_all=replica.has_all,
             may_block=partial(self._may_block, self._runtime.now()),
             is_repeat=request.unanswered_at is not None,

@@ -1,8 +1,9 @@
 // The table of a hash, set, sorted set, list or stream.  A row is a list of raw cells.
 
 const ROWS_SHOWN = 20;
-const PAGE_BYTES = 2 ** 20; // The page of a list or stream is read again after each change.
+const PAGE_BYTES = 2 ** 20; // The page of a large value is read again after each change.
 const CELL_BYTES = 120;
+const SCAN_COUNT = 5000, SCANS_MAX = 40; // A search goes through so many names for one page.
 
 // By kind: the columns, the label of the field that finds a row, and the function that reads a page.
 // Such a function returns the rows, their total number, and the positions of the pages around them.
@@ -29,8 +30,13 @@ function rangeOf({ from = 0, to }, total, size) {
   return [Math.max(0, end - size), end];
 }
 
-// Hashes, sets and sorted sets come whole, with the versions of their key.
-function readMembers({ current: { kind, value, shownAs } }, at, size) {
+// Hashes, sets and sorted sets come whole with the versions of their key, unless they are large.
+async function readMembers(state, at, size) {
+  const { kind, value, shownAs, length } = state.current;
+  if (length !== undefined) {
+    const read = shownAs.kind === "zset" && !$("find").value ? readRanks : scanMembers;
+    return { ...await read(state, at, size), find: `${TABLES[shownAs.kind].columns[0]} contains` };
+  }
   const raw = kind.endsWith("+base64") ? atob : toUtf8;
   const isRanked = shownAs.kind === "zset";
   const score = (row) => (isRanked ? Number(row[1].replace("inf", "Infinity")) : 0);
@@ -41,6 +47,35 @@ function readMembers({ current: { kind, value, shownAs } }, at, size) {
     .sort((one, other) => compare(score(one), score(other)) || compare(one[0], other[0]));
   const [start, end] = rangeOf(at, rows.length, size);
   return { rows: rows.slice(start, end), total: all.length, pages: pagesAround(start, end, rows.length) };
+}
+
+const pairsOf = (words) => words.flatMap((word, index) => (index % 2 ? [[words[index - 1], String(word)]] : []));
+
+async function readRanks({ key }, at, size) {
+  const [total] = await runCommands(key, [["ZCARD"]]);
+  const [start, end] = rangeOf(at, total, size);
+  const [words] = await runCommands(key, [["ZRANGE", start, end - 1, "WITHSCORES"]]);
+  return { rows: pairsOf(words), total, pages: pagesAround(start, end, total) };
+}
+
+// The page begins `skip` rows after `cursor`.  A scan cannot go back, so a position names the one before it.
+async function scanMembers({ key, current: { shownAs: { kind }, length } }, at, size) {
+  const wanted = unescapeBytes($("find").value).replace(/[*?[\]\\]/g, "\\$&");
+  const options = wanted ? ["MATCH", `*${wanted}*`, "COUNT", SCAN_COUNT] : ["COUNT", size];
+  const rows = [];
+  let next = { cursor: at.cursor ?? "0", skip: at.skip ?? 0 };
+  for (let scans = 0; next && rows.length < size && scans < SCANS_MAX && at === position; scans++) {
+    const [[cursor, words]] = await runCommands(key, [[`${kind[0].toUpperCase()}SCAN`, next.cursor, ...options]]);
+    const found = kind === "set" ? words.map((member) => [member]) : pairsOf(words);
+    const end = next.skip + size - rows.length;
+    rows.push(...found.slice(next.skip, end));
+    next = end < found.length ? { ...next, skip: end }
+      : cursor !== "0" && { cursor, skip: Math.max(0, next.skip - found.length) };
+  }
+  return { rows, total: length, pages: {
+    ...(at.previous && { First: {}, Previous: at.previous }),
+    ...(next && { Next: { ...next, previous: at } }),
+  } };
 }
 
 async function readList({ key }, at, size) {
@@ -101,8 +136,8 @@ function drawTable() {
   $("members").hidden = !opened?.table;
   $("add-member").hidden = !EDITS[opened?.table?.kind]?.add;
   if (!opened?.table) return show($("rows"));
-  const { kind, rows, total, pages } = opened.table;
-  const { noun, columns, find } = TABLES[kind];
+  const { kind, rows, total, pages, find = TABLES[kind].find } = opened.table;
+  const { noun, columns } = TABLES[kind];
   const verb = EDITS[kind].put ? "Edit" : "Open";
   const drawCell = (raw) => html("td", {}, html("bdi", { class: raw ? "value" : "quiet" }, previewBytes(raw, CELL_BYTES) || "(empty)"));
   const drawMember = (row, index) => html("tr", {}, ...row.map(drawCell), html("td", {}, html("button",
@@ -110,7 +145,7 @@ function drawTable() {
   say("add-member", `Add ${noun}`);
   say("find-label", find);
   say("total", `${kind === "zset" ? "Sorted set" : capitalize(kind)}: ${count(total, noun)}${
-    total && !rows.length ? ", none found" : ""}`);
+    total && !rows.length ? `, none found${pages.Next ? " so far" : ""}` : ""}`);
   $("finder").hidden = total <= ROWS_SHOWN && !$("find").value && $("find") !== document.activeElement;
   $("rows").className = `of-${kind}`;
   show($("rows"), html("thead", {}, html("tr", {}, ...columns.map((title) => html("th", { scope: "col" }, title)), html("td"))),

@@ -46,7 +46,7 @@ function describeValue({ value, base64, content_type, deleted, kind, length }) {
     fields: { json } };
   if (kind) {
     const plain = kind.replace("+base64", "");
-    // A list or stream comes without its elements, and base64 tells a reader nothing.
+    // A large value comes without its content, and base64 tells a reader nothing.
     const size = TABLES[plain] && (length || plain !== kind) &&
       count(length ? Number(length.rawJSON) : Object.keys(value).length, TABLES[plain].noun);
     const short = size || described.name;

@@ -1,0 +1,97 @@
+"""Hashes, sets and sorted sets in pages over HTTP (R47)."""
+
+from __future__ import annotations
+
+import json
+from urllib.parse import quote
+
+from twisted.internet.defer import ensureDeferred
+
+from tests.web.test_backups import PROXY, REPLICA, line
+from tests.web.test_kinds import KindCase
+from twisted_kvs.commands import portions
+from twisted_kvs.commands.command import RedisCall
+from twisted_kvs.commands.steps import plan
+from twisted_kvs.commands.table import KEY_COMMANDS
+from twisted_kvs.core.crdt.contents import is_paged
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.requests.steps import Routing
+from twisted_kvs.requests.write import executor
+
+MEMBERS = sorted(f"m{n}" for n in range(400))
+PARTS = b"\n".join(
+    line("k", kind="set", value=MEMBERS[at : at + 200], offset=at).strip()
+    for at in (0, 200)
+)
+
+
+class PagedTests(KindCase):
+    """A set in pages."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.ask = self.connect().ask
+        self.ask("SADD", "k", *MEMBERS)
+        self.cluster.advance(0.1)
+
+    def test_shown_whole(self) -> None:
+        """Up to the limit, no read tells it from a value without pages."""
+        [head] = self.node(REPLICA).replica.antichains.durable("k")
+        self.assertTrue(is_paged(head.value))
+        for at in (REPLICA, PROXY):
+            for state in (
+                self.get("/kv-store/k", at),
+                self.get("/v1/keys", at)["keys"][0],
+                self.get("/v1/versions/k", at)["versions"][0],
+                self.exported(at)["k"],
+            ):
+                self.assertEqual((state["value"], state.get("length")), (MEMBERS, None))
+
+    def test_shown_in_part(self) -> None:
+        """Above it, reads have the length, and their values cannot be written back."""
+        self.patch(portions, "ITEMS_MAX", 300)
+        self.patch(portions, "PORTION_ITEMS", 100)
+        for at in (REPLICA, PROXY):
+            found = self.get("/kv-store/k", at)
+            self.assertEqual(found["length"], 400)
+            self.assertLess(set(found["value"]), set(MEMBERS))
+            raw = self.http(at, "GET", "/v1/raw/k")
+            self.assertEqual(raw.headers["kvs-length"], "400")
+            [state] = self.get("/v1/keys", at)["keys"]
+            self.assertEqual((state["length"], state["value"]), (400, []))
+        write = {name: found[name] for name in ("kind", "value", "length")}
+        self.assertIn("of 400 fields", self.batch({"key": "k", **write})["msg"])
+
+    def test_concurrent_additions(self) -> None:
+        """The versions have only their lengths; their merge has the members."""
+        self.apart("SADD k a", "SADD k b")
+        found = self.get("/v1/versions/k")
+        self.assertEqual([one["length"] for one in found["versions"]], [401, 401])
+        self.assertEqual(found["merged"]["value"], ["a", "b", *MEMBERS])
+
+    def test_parts_in_a_mixed_cluster(self) -> None:
+        """A line cannot add to a value until all members know pages."""
+        self.patch(executor, "PAGES_PROTOCOL", 2**16)
+        for at in (REPLICA, PROXY):
+            answer = self.load(at, PARTS)
+            self.assertEqual((answer["at"], answer["code"]), (2, "too_large"))
+            self.assertIn("until all members run 0.5.0", answer["msg"])
+
+    def test_pages_after_their_head(self) -> None:
+        """The feed shows a value again when a page of an earlier write arrives."""
+        injector, late = self.simulation.injector, 2
+        injector.cut(0, late)
+        injector.cut(late, 1, both=False)
+        self.ask("SADD", "k", "a")
+        self.cluster.advance(0.05)
+        call = RedisCall(KEY_COMMANDS[b"SADD"], [b"k", b"b"], 100, database=0)
+        adding = plan([call], {}, None)
+        here = Routing(adding.needs, ordered=False)
+        ensureDeferred(self.node(1).steps.request([adding], here, EMPTY_PAYLOAD))
+        self.cluster.advance(0.05)
+        *_, state, end = map(json.loads, self.export(late).splitlines())
+        self.assertEqual(state["value"], ["b", *MEMBERS])
+        injector.heal()
+        self.cluster.advance(10, until=self.cluster.converged)
+        since = f"all=true&since={quote(end['checkpoint'])}"
+        self.assertEqual(self.exported(late, since)["k"]["value"], ["a", "b", *MEMBERS])
