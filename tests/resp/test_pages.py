@@ -206,13 +206,15 @@ class SizeTests(PagesCase):
         self.assertEqual(self.rows(), 0)
 
     def test_large_fields(self) -> None:
-        """The limit for bytes is that of one field."""
+        """The limit for bytes is that of one field, also for a full read."""
+        self.patch(meter, "BYTES_MAX", 10_000_000)
         for name in range(6):
             self.assertEqual(self.ask("HSET", "k", name, bytes(3_000_000)), 1)
         self.ask("MULTI"), self.ask("INCR", "other")
         self.ask("HSET", "k", "b", bytes(4_200_000))
         self.assert_refused(self.ask("EXEC"), "4200001 bytes; the limit is 4194304")
         self.assertEqual([self.ask("HLEN", "k"), self.ask("EXISTS", "other")], [6, 0])
+        self.assertEqual(list(map(len, self.ask("HVALS", "k"))), [3_000_000] * 6)
 
 
 class ScanTests(PagesCase):

@@ -428,7 +428,7 @@ class Keyspace:
 
     def _pages_in_use(self, key: str) -> PagedItems | None:
         pages = self._pages(key)
-        if pages and pages.paging.count <= ITEMS_MAX:
+        if pages and pages.paging.count <= ITEMS_MAX and pages.paging.size <= BYTES_MAX:
             self.meter.keep_whole()
         return pages
 

@@ -10,7 +10,7 @@ from itertools import chain, islice
 
 from twisted_kvs.core.causality import covers
 from twisted_kvs.core.crdt.contents import Items
-from twisted_kvs.core.crdt.draft import ITEMS_MAX, Draft
+from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX, Draft
 from twisted_kvs.core.crdt.heads import ADDED, DEPTH_MAX
 from twisted_kvs.core.crdt.numbers import Number
 from twisted_kvs.core.crdt.ranking import Ranking
@@ -152,6 +152,7 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
             summary.follow(self, viewer)
             # The background sees only the durable state.
             budget = view.page_size.summarized + 2 * len(self.unstored)
+            budget = 0 if self.key in summaries.wanted else budget
             summaries.use(self.key, view.wall_us)
         if summary.dirty:
             # A command would not get shorter if it ran in parts.
@@ -317,7 +318,8 @@ class PagedDraft(PagedItems):
         """Return the tombstones that a delete would leave in a whole value."""
         found: dict[bytes, bytes] = {}
         has_time = self._meter.us < STEP_US_MAX / 2
-        if self.paging.counted and self.paging.count <= ITEMS_MAX and has_time:
+        is_small = self.paging.count <= ITEMS_MAX and self.paging.size <= 2 * BYTES_MAX
+        if self.paging.counted and is_small and has_time:
             for _, page in islice(self.leaves(), GATHERED_MAX):
                 page.clear(stamp)
                 found |= page.history.leaving | page.history.removed

@@ -38,7 +38,7 @@ class PageSize(NamedTuple):
     items: int = 64
     size: int = 4096
     """In bytes.  A change rewrites its page, so this is near one page of the disk."""
-    summarized: int = 256
+    summarized: int = 128
     """A step reads about this many pages for a summary, and leaves more to its node."""
 
     @property

@@ -152,18 +152,16 @@ class PageTree:
         """
         paths = self.paths(first, under)
         ahead = next(paths, None)
-
-        def walk(path: str, pages: list[State]) -> Iterator[tuple[str, State]]:
-            nonlocal ahead
-            if ahead == path:
-                pages, ahead = self.at(path) + pages, next(paths, None)
-            if ahead is None or not ahead.startswith(path):
-                yield path, self.join(pages)
+        while first.startswith(under):
+            left = [(first, self.over(first))]
+            while left:
+                path, pages = left.pop()
+                if ahead == path:
+                    pages, ahead = self.at(path) + pages, next(paths, None)
+                if ahead is None or not ahead.startswith(path):
+                    yield path, self.join(pages)
+                    continue
+                parts = [quarters(one, len(path)) for one in pages]
+                left += [(path + d, [one[d] for one in parts]) for d in DIGITS[::-1]]
+            if not (first := following(first)):
                 return
-            parts = [quarters(one, len(path)) for one in pages]
-            for digit in DIGITS:
-                yield from walk(path + digit, [part[digit] for part in parts])
-
-        yield from walk(first, self.over(first))
-        while (first := following(first)) and first.startswith(under):
-            yield from walk(first, self.over(first))
