@@ -316,6 +316,14 @@ def queues(session: nox.Session) -> None:
 
 
 @with_tools
+def collections(session: nox.Session) -> None:
+    """Run applications with large collections, times ``SCALE``, through kill -9."""
+    python = install_applications(session)
+    scale = f"KVS_COLLECTION_SCALE={os.environ.get('SCALE', '1')}"
+    run_tests(session, "env", scale, python, *TRIAL, "tests.apps.test_collections")
+
+
+@with_tools
 def failover(session: nox.Session) -> None:
     """Kill and cut off the master of cluster clients, with TLS; needs root."""
     python = install_applications(session)

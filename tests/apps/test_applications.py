@@ -17,12 +17,13 @@ import os
 import signal
 import subprocess
 import sys
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from threading import Timer
 
 from tests.process.asking import status
 from tests.process.cutting import CuttableCase
-from tests.process.harness import free_names, wait_until
+from tests.process.harness import NodeProcess, free_names, wait_until
 from tests.process.redis_servers import Address
 
 HERE = Path(__file__).parent
@@ -46,6 +47,55 @@ def find_programs(*patterns: str) -> list[Path]:
     return sorted(p for p in found if p.suffix in INTERPRETERS and p.stem != "common")
 
 
+def run_program(
+    program: Path,
+    directory: Path,
+    settings: Mapping[str, str],
+    orders: Mapping[str, Callable[[], None]],
+    within_s: float = PROGRAM_S,
+) -> tuple[int, str]:
+    """Obey the orders of a program; return its exit status, and what it has printed."""
+    printed = []
+    with subprocess.Popen(
+        [*INTERPRETERS[program.suffix], program],
+        cwd=directory,
+        env={**os.environ, **settings},
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        errors="replace",
+        process_group=0,  # On Linux a new session would lose the CPU priority.
+    ) as process:
+        assert process.stdin is not None and process.stdout is not None
+
+        def end() -> None:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+
+        timer = Timer(within_s, end)
+        timer.start()
+        try:
+            for line in process.stdout:
+                printed.append(line)
+                if obey := orders.get(line.removesuffix("\n")):
+                    obey()
+                    print(file=process.stdin, flush=True)
+            return process.wait(), "".join(printed)
+        finally:
+            timer.cancel()
+            end()
+
+
+def wait_equal(nodes: Sequence[NodeProcess]) -> None:
+    """Wait until all nodes have the same writes."""
+
+    def are_equal() -> bool:
+        first, *others = [status(node.name)["version_vector"] for node in nodes]
+        return all(other == first for other in others)
+
+    wait_until("the nodes have the same writes", are_equal)
+
+
 class ApplicationTests(CuttableCase):
     """One cluster serves all programs, one after the other."""
 
@@ -64,7 +114,7 @@ class ApplicationTests(CuttableCase):
         faults = []
         for number, program in enumerate(programs):
             at = number % len(servers)
-            code, printed = self.run_program(program, at, servers[at], servers[at - 1])
+            code, printed = self.run_at(program, at, servers[at], servers[at - 1])
             is_good = code == 0
             print(program.relative_to(HERE), "passed" if is_good else "FAILED")
             if not is_good:
@@ -74,47 +124,24 @@ class ApplicationTests(CuttableCase):
         if faults:
             self.fail("\n".join(faults))
 
-    def run_program(
+    def run_at(
         self, program: Path, at: int, server: Address, other: Address
     ) -> tuple[int, str]:
-        """Return the exit status of a program, and what it has printed."""
+        """Run a program with empty databases; return what ``run_program`` does."""
         addresses = {"REDIS": "{}:{}".format(*server), "OTHER": "{}:{}".format(*other)}
         clear = ["redis-cli", "-u", f"redis://{addresses['REDIS']}", "flushall"]
         wait_until("all is cleared", lambda: subprocess.check_output(clear) == b"OK\n")
-        printed = []
-        with subprocess.Popen(
-            [*INTERPRETERS[program.suffix], program],
-            cwd=self.directory,
-            env={**os.environ, **addresses, "SPARE": self.spare},
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            errors="replace",
-            process_group=0,  # On Linux a new session would lose the CPU priority.
-        ) as process:
-            assert process.stdin is not None and process.stdout is not None
-
-            def end() -> None:
-                with contextlib.suppress(ProcessLookupError):
-                    os.killpg(process.pid, signal.SIGKILL)
-
-            timer = Timer(PROGRAM_S, end)
-            timer.start()
-            try:
-                for line in process.stdout:
-                    printed.append(line)
-                    if line in ("cut\n", "heal\n"):
-                        self.change_network(at if line == "cut\n" else None)
-                        print(file=process.stdin, flush=True)
-                return process.wait(), "".join(printed)
-            finally:
-                timer.cancel()
-                end()
+        orders = {
+            "cut": lambda: self.change_network(at),
+            "heal": lambda: self.change_network(None),
+        }
+        settings = addresses | {"SPARE": self.spare}
+        return run_program(program, self.directory, settings, orders)
 
     def change_network(self, alone: int | None) -> None:
         """Cut off one node, or none; wait until all nodes have noticed it."""
         if alone is not None:
-            self.wait_equal()
+            wait_equal(self.nodes)
         self.cut_off(None if alone is None else self.nodes[alone])
         wanted = [3] * 3 if alone is None else [1, 2, 2]
         wait_until(
@@ -122,13 +149,4 @@ class ApplicationTests(CuttableCase):
             lambda: sorted(len(status(n.name)["alive"]) for n in self.nodes) == wanted,
         )
         if alone is None:
-            self.wait_equal()
-
-    def wait_equal(self) -> None:
-        """Wait until all nodes have the same writes."""
-
-        def are_equal() -> bool:
-            first, *others = [status(n.name)["version_vector"] for n in self.nodes]
-            return others == [first, first]
-
-        wait_until("the nodes have the same writes", are_equal)
+            wait_equal(self.nodes)
