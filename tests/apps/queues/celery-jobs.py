@@ -6,7 +6,6 @@ from celery import Celery
 from common import URL, main, note
 
 app = Celery(broker=URL, backend=URL)
-app.conf.worker_eta_task_limit = 1000
 task = app.task(note)
 main(
     lambda: app.worker_main(["worker", "--concurrency=1", f"--hostname={os.getpid()}"]),
