@@ -14,7 +14,9 @@ from tests.resp.test_lists import internal_keys, jobs
 from tests.resp.test_sites import LOCAL_S, SitesCase
 from twisted_kvs.commands import steps
 from twisted_kvs.commands.sequences import sequence
+from twisted_kvs.requests import steps as requests
 from twisted_kvs.requests.queues import blocked, confirmations
+from twisted_kvs.requests.steps import Routing
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 
@@ -240,6 +242,21 @@ class ReceiptTests(QueueCase):
         """The primary waits for a node that is slow to confirm."""
         self.patch(confirmations, "CONFIRM_S", 4.0)
         self.assertEqual(self.pipeline(self.lines[3], "RPUSH q a", "LPOP q"), [1, b"a"])
+        self.assert_left([])
+
+    def test_a_confirmation_behind_a_backlog(self) -> None:
+        """The primary waits for one that the client's node has stored itself."""
+        own = self.node(self.other)
+        self.hold_pushes(self.other)
+        held = self.patch(own.sender, "make", lambda *_, **__: None)
+        self.lines[self.first].ask("RPUSH", "q", "a")
+        self.assertEqual(self.lines[self.other].ask("LPOP", "q"), b"a")
+        # As when the primary is too slow to take the confirmation.
+        local = self.patch(requests, "Routing", lambda needs, _: Routing(needs, False))
+        self.cluster.advance(0.5)
+        local.restore()
+        self.cluster.advance(5)
+        held.restore()
         self.assert_left([])
 
     def test_an_early_confirmation(self) -> None:

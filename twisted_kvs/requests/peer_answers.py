@@ -156,7 +156,7 @@ class PeerAnswers:
             case Served():
                 return self.blocked.answer(request)
             case AskReceipts():
-                return self.steps.confirmations.answer(request)
+                return self.steps.confirmations.answer(request, self.replica)
             case AskEvicted():
                 return self.outdated.answer(request)
             case Tell():

@@ -21,6 +21,7 @@ from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.peer import AskReceipts, HeldReceipts
 from twisted_kvs.core.messages.requests import WRITES_MAX
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
+from twisted_kvs.core.replica.replica import Replica
 
 CONFIRM_S = 0.1
 """Confirmations are collected for so long, so that many pops share one commit."""
@@ -106,12 +107,16 @@ class Confirmations:
             self._past = EMPTY_PAYLOAD
         self._flush_soon()
 
-    def answer(self, asked: AskReceipts) -> HeldReceipts:
+    def answer(self, asked: AskReceipts, replica: Replica) -> HeldReceipts:
         """Return the receipts that this node has confirmed or may still confirm."""
         now = self._runtime.now()
         open_s = now - min(self._open.values(), default=now) + _IN_TRANSIT_S
         ages = asked.ages_s.items()
         known = set(self._answered).union(*self._sending.values())
+        for key in asked.ages_s:
+            # A confirmation that this node has stored may reach the primary late.
+            if any(one.is_seal for one in replica.antichains.durable(key)):
+                known.add(key)
         return HeldReceipts([k for k, age in ages if k in known or age < open_s])
 
     async def finish(self) -> None:

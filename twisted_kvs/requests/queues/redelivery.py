@@ -134,7 +134,7 @@ class Redelivery:
     async def _held(self, origin: Name, asked: AskReceipts) -> list[str]:
         """Return the receipts that a node may still confirm."""
         if origin == self.runtime.me:
-            return self.confirmations.answer(asked).keys
+            return self.confirmations.answer(asked, self.replica).keys
         with suppress(KVSError):
             answer = await self.messenger.ask(origin, asked, connect_s=1, total_s=2)
             if isinstance(answer, HeldReceipts):
