@@ -8,6 +8,7 @@ from twisted.internet.defer import Deferred, ensureDeferred, succeed
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.replica_case import ReplicaCase
+from tests.eviction.capped import VALUE, CappedCase
 from tests.protocol import names
 from tests.protocol.versions import A, B, version
 from tests.simulation.cluster_case import ClusterCase
@@ -292,3 +293,34 @@ class AbandonedDeltaTests(ClusterCase):
             sender.make(self.names[1], {}, one_part=False)
         self.assertEqual(sender.sending, 2)
         self.assertIsNotNone(sender.make(self.names[2], {}, one_part=False))
+
+
+class ResumedFullJoinTests(CappedCase):
+    """The sender's log fills faster than it can list its live dots."""
+
+    def test_finishes_under_steady_writes(self) -> None:
+        """Each snapshot continues the list, while both sides write and delete."""
+        self.start_capped("noeviction", 2, delta_part_dots_max=1, tombstone_bytes_min=1)
+        self.ask("MSET", *[word for key in range(300) for word in (key, "v")])
+        self.ask("RPUSH", "jobs", *[VALUE] * 20)
+        self.cluster.advance(5)
+        self.cut_off(1)
+        ask_other = self.connect(1).ask
+        self.ask("DEL", "jobs")
+        self.ask("LPUSH", "jobs", *[VALUE] * 5)
+        self.cluster.advance(20)
+        self.cluster.network.heal()
+        receiver = self.node(1).receiver
+        self.cluster.advance(5, until=lambda: receiver.receiving is not None)
+        closed = 0
+        for key in range(150):
+            if receiver.receiving is None:
+                break
+            self.ask("DEL", key)
+            ask_other("SET", "other", key)
+            self.cluster.advance(0.02)
+            closed += self.cluster.disks[self.names[0]].close_snapshots()
+        self.assertIsNone(receiver.receiving)
+        self.assertGreater(closed, 3)
+        self.assertTrue(ask_other("EXISTS", 299))
+        self.heal()

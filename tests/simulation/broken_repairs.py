@@ -30,12 +30,34 @@ REPAIRS = (
         ".test_abandoned_deltas_of_one_peer",
     ),
     _undone(
+        "R7",
+        "a resumed full join lists its live dots anew",
+        "folded = not snapshot.result.unfolded",
+        "folded = False",
+        test="protocol.test_deltas.ResumedFullJoinTests"
+        ".test_finishes_under_steady_writes",
+    ),
+    _undone(
+        "R7",
+        "a resumed full join keeps its list although the sender has compacted since",
+        "and leq(delta.floor, join(fence.claim, stage.base))",
+        "and fence",
+        test="core.replica.test_staging.StageTests.test_when_the_rest_continues_a_list",
+    ),
+    _undone(
         "R11",
         "an empty CRDT keeps its past beside a tombstone",
         "awaited and all(v.value is not None or v.is_seal for v in siblings)",
         "awaited",
         test="protocol.test_crdt_compaction.PassTests"
         ".test_an_empty_value_beside_a_tombstone",
+    ),
+    _undone(
+        "R43",
+        "a pop is undone while its confirmation is on the way",
+        "known.add(key)",
+        "pass",
+        test="resp.test_queues.ReceiptTests.test_a_confirmation_behind_a_backlog",
     ),
     _undone(
         "R12",

@@ -6,7 +6,7 @@ from tests.simulation.mutation import Mutation
 
 _HERE = "return join(self._floor, *upto)"
 _NONE = "upto={} if covered else {},"
-_CLAIMS = "return self._delta(base, frontier, versions=versions)"
+_CLAIMS = "return self._delta(base, frontier, versions)"
 _READ_PAYLOAD = "vector = join(self.durable.floor, payload.vector, *upto)"
 _SERVING = "msgspec.structs.replace(found, fresh=False)"
 _LAG = """\

@@ -8,7 +8,7 @@ _WAITS_FOR_DISK = "await self.replica_set.committer.durable(commit, with_others=
 _RANK = "return version.ts, name_order(version.origin), version.actor, version.counter"
 _KEEPS_ALL = "return (*[x for x in siblings if not dominates(version, x)], version)"
 _PAST = "past = join(self.replaced(write[0] for write in writes), payload.vector)"
-_CLAIMS = "return self._delta(base, frontier, versions=versions)"
+_CLAIMS = "return self._delta(base, frontier, versions)"
 _CHECKS_BASE = "if not self._holds_all or not leq(delta.base, self._vv):"
 _DROPS_SEALS = """\
             if version.is_seal:

@@ -371,6 +371,14 @@ class DeletesContract(StorageCase):
 
     # Full joins.
 
+    def test_live_leaves_out_what_was_listed(self) -> None:
+        """So a new snapshot can continue the list of one that was closed."""
+        self.put(*run_of(A, range(1, 4)), *run_of(B, [5, 6]))
+        snapshot = self.storage.snapshot()
+        found = snapshot.live(START, dots_max=9, listed={A: 2})
+        self.assertEqual(found, ({A: [3], B: [5, 6]}, None))
+        snapshot.close()
+
     def test_full_join_leaves_what_is_live(self) -> None:
         """What the sender no longer has goes; what it did not know stays (R10)."""
         for slice_ in (1, 2, 100):

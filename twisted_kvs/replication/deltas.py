@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from dataclasses import KW_ONLY, dataclass
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -117,7 +118,7 @@ class DeltaSender:
             # Even an empty delta of a proxy needs a base: the asker may have lost data
             # since it asked (hole H5).
             base = asker if replica.holds_all else restrict(asker, sorted(durable.vv))
-            return self._delta(base, durable)
+            return self._delta(base, durable, [])
         self.forget_idle()
         held = False
         snapshot = self._replica_set.storage.snapshot()
@@ -131,7 +132,7 @@ class DeltaSender:
             known = join(base, staged)
             versions, cursor = self._list(snapshot, known, START, scale)
             if cursor is None and not full:
-                return self._delta(base, frontier, versions=versions)
+                return self._delta(base, frontier, versions)
             if one_part or not self._has_place(peer):
                 return None
             held = True
@@ -151,9 +152,9 @@ class DeltaSender:
         )
         what = "missing writes and deletions" if full else "missing writes"
         self._log.debug("sending {what} to {peer}, in parts", what=what, peer=peer)
-        return self._delta(
-            base, frontier, versions=versions, session=self._numbers, full=full
-        )
+        delta = self._delta(base, frontier, versions)
+        folded = not snapshot.result.unfolded
+        return replace(delta, session=self._numbers, full=full, folded=folded)
 
     def _has_place(self, peer: Name) -> bool:
         """
@@ -193,7 +194,7 @@ class DeltaSender:
         if asked.index != session.index + 1 or session.ended:
             return Refused(400, f"part {asked.index} is out of turn; pull again")
         try:
-            part = self._part(session)
+            part = self._part(session, asked.listed)
         except SnapshotLost as error:
             self._log.warn(
                 "stopped sending data to {peer}, which will ask again: {error}",
@@ -208,7 +209,7 @@ class DeltaSender:
             session.snapshot.close()
         return part
 
-    def _part(self, session: _Session) -> PartAnswer:
+    def _part(self, session: _Session, listed: VersionVector) -> PartAnswer:
         """Return the next part: first versions, then, in a full join, the live dots."""
         if session.cursor is not None:
             versions, session.cursor = self._list(
@@ -216,8 +217,9 @@ class DeltaSender:
             )
             return PartAnswer(versions=versions, more=not session.ended)
         assert session.listed is not None
+        dots_max = self._runtime.settings.delta_part_dots_max
         live, session.listed = session.snapshot.live(
-            session.listed, dots_max=self._runtime.settings.delta_part_dots_max
+            session.listed, dots_max=dots_max, listed=listed
         )
         return PartAnswer(versions=[], more=not session.ended, live=live)
 
@@ -244,23 +246,15 @@ class DeltaSender:
         )
 
     def _delta(
-        self,
-        base: VersionVector,
-        frontier: Frontier,
-        *,
-        versions: list[Version] | None = None,
-        session: int = 0,
-        full: bool = False,
+        self, base: VersionVector, frontier: Frontier, versions: list[Version]
     ) -> Delta:
         return Delta(
             base=dict(base),
             claim=dict(frontier.vv),
             lamport=frontier.lamport,
             standing=self._standing.level,
-            versions=versions or [],
-            session=session,
+            versions=versions,
             floor=dict(frontier.floor),
-            full=full,
             executed=self._replica_set.replica.executed.between(base, frontier.vv),
             cuts=dict(frontier.cuts),
         )
@@ -370,13 +364,14 @@ class DeltaReceiver:
         """
         replica_set = self.replica_set
         versions, live, more, index = delta.versions, None, bool(delta.session), 0
+        listed = stage.fence.listed if stage.fence else {}
         while True:
             commit = replica_set.replica.staging.add(stage, versions, live)
             stored = replica_set.committer.durable(commit)
             index += 1
             fetched = None
             if more:
-                asked = NextPart(session=delta.session, index=index)
+                asked = NextPart(session=delta.session, index=index, listed=listed)
                 fetched = await self._ask_for(peer, asked)
             await stored
             self.received = stage.versions

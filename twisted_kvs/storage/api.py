@@ -32,7 +32,7 @@ from msgspec import Struct
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from twisted_kvs.core.causality import DOT_COUNTER_MAX, Actor, VersionVector
+from twisted_kvs.core.causality import DOT_COUNTER_MAX, EMPTY, Actor, VersionVector
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.gc.fence import LiveDots
 from twisted_kvs.core.gc.usage import Usage
@@ -179,7 +179,9 @@ class Snapshot(Protocol):
         :raises ValueDamaged: if a value does not match its hash.
         """
 
-    def live(self, after: Cursor, *, dots_max: int) -> tuple[LiveDots, Cursor | None]:
+    def live(
+        self, after: Cursor, *, dots_max: int, listed: VersionVector = EMPTY
+    ) -> tuple[LiveDots, Cursor | None]:
         """
         Return one part of the dots of all visible versions, for a full join (R10).
 
@@ -187,6 +189,7 @@ class Snapshot(Protocol):
 
         :param after: ``START``, or the cursor that the last call returned.
         :param dots_max: the most dots in the part, > 0.
+        :param listed: leave out the dots that this vector covers.
         :returns: ascending counters by actor, and the cursor for the next part, which
             is None after the last part.
         :raises SnapshotLost: if the store closed the snapshot to shrink its log.

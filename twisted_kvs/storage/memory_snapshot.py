@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from operator import itemgetter
 
-from twisted_kvs.core.causality import Actor, VersionVector
+from twisted_kvs.core.causality import EMPTY, Actor, VersionVector
 from twisted_kvs.core.gc.fence import LiveDots
 from twisted_kvs.core.replica.state import CommitResult, ReplicaState
 from twisted_kvs.core.versions import Version
@@ -78,11 +78,13 @@ class MemorySnapshot(Snapshot):
             last = cursor
         return found, None
 
-    def live(self, after: Cursor, *, dots_max: int) -> tuple[LiveDots, Cursor | None]:
+    def live(
+        self, after: Cursor, *, dots_max: int, listed: VersionVector = EMPTY
+    ) -> tuple[LiveDots, Cursor | None]:
         assert dots_max > 0
         found: LiveDots = {}
         last, room = after, dots_max
-        for cursor, version in self._after({}, after):
+        for cursor, version in self._after(listed, after):
             if not room:
                 return found, last
             last, room = cursor, room - 1

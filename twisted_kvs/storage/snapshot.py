@@ -13,7 +13,7 @@ from typing import Protocol
 
 import msgspec
 
-from twisted_kvs.core.causality import Dot, VersionVector
+from twisted_kvs.core.causality import EMPTY, Dot, VersionVector
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.gc.fence import LiveDots
 from twisted_kvs.core.replica.state import CommitResult, ReplicaState
@@ -140,11 +140,13 @@ class SqliteSnapshot(Snapshot):
         return found, None
 
     @reads
-    def live(self, after: Cursor, *, dots_max: int) -> tuple[LiveDots, Cursor | None]:
+    def live(
+        self, after: Cursor, *, dots_max: int, listed: VersionVector = EMPTY
+    ) -> tuple[LiveDots, Cursor | None]:
         assert dots_max > 0
         found: LiveDots = {}
         last, room = after, dots_max
-        for above, upto in self._spans({}, after):
+        for above, upto in self._spans(listed, after):
             # All dots in one JSON row: one row for each takes three times as long.
             (encoded,) = self._opened.execute(
                 self._select_dots, (above, upto, room + 1)

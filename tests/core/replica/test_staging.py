@@ -113,6 +113,25 @@ class StageTests(ReplicaCase):
         b.do(b.replica.finish_stage, stage)
         self.assertEqual([v.dot for v in b.replica.antichains.applied("k")], [new.dot])
 
+    def test_when_the_rest_continues_a_list(self) -> None:
+        """Not if the sender may have compacted what replaced a listed version."""
+        a, b = self.stations(2)
+        old = a.put("k", b"1").version
+        begun = structs.replace(a.delta(session=1), floor=old.upto, full=True)
+        new = a.put("k", b"2").version
+        for folded, floor, listed in (
+            (True, old.upto, old.upto),
+            (True, new.upto, {}),
+            (False, old.upto, {}),
+        ):
+            stage = b.stage(structs.replace(begun, folded=folded), [old])
+            b.do(b.replica.staging.add, stage, [], {a.actor: [old.counter]})
+            rest = structs.replace(begun, claim=new.upto, floor=floor)
+            b.replica.staging.resume(stage, rest)
+            assert stage.fence is not None
+            self.assertEqual(stage.fence.listed, listed)
+            self.assertEqual(stage.fence.dooms(new.dot), not listed)
+
     def test_an_older_store_cannot_send_the_rest(self) -> None:
         """As when a twin answers, which has forgotten no pasts."""
         a, b = self.stations(2)

@@ -40,6 +40,11 @@ class Fence:
     def __len__(self) -> int:
         return sum(map(len, self._live.values()))
 
+    @property
+    def listed(self) -> dict[Actor, int]:
+        """For each actor, the last dot that was spared."""
+        return {actor: known[-1] for actor, known in self._live.items() if known}
+
     def spare(self, live: Mapping[Actor, Sequence[int]]) -> None:
         """
         Add dots of versions that are live at the sender, and so must be kept.

@@ -207,6 +207,9 @@ class Delta(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True
     cuts: Cuts = {}
     """``claim`` covers the writes that were given up, so the receiver applies the delta
     only if it agrees on the cuts (R28)."""
+    folded: bool = False
+    """Whether the snapshot has no dominated versions, so that a later one may continue
+    its list of live dots; False from a sender that ignores ``NextPart.listed``."""
 
 
 class Hello(PeerMessage, frozen=True, tag="Hello"):
@@ -306,6 +309,8 @@ class NextPart(PeerMessage, frozen=True, kw_only=True, tag="NextPart"):
 
     session: Natural
     index: Natural
+    listed: WireVector = {}
+    """In a resumed full join: up to where the asker has the list of live dots."""
 
 
 class PartAnswer(PeerMessage, frozen=True, kw_only=True, tag="PartAnswer"):

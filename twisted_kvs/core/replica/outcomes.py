@@ -135,5 +135,7 @@ class Stage:
     relists: bool = False
     """Whether a full join was just resumed from a new snapshot, so that the sender
     lists its live dots anew."""
+    folded: bool = False
+    """``Delta.folded`` of the snapshot with which the fence began."""
     cuts: VersionVector = field(default_factory=dict)
     """The sender's cuts; the stage is applied only if this node has the same (R28)."""

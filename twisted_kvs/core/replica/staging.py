@@ -73,12 +73,16 @@ class Staging:
             fence=Fence(delta.claim) if delta.full else None,
             executed=delta.executed,
             cuts=delta.cuts,
+            folded=delta.folded,
         )
 
     def resume(self, stage: Stage, delta: Delta) -> None:
         """
         Continue an interrupted stage from a later snapshot of the sender, which leaves
         out ``stage.staged``.
+
+        A full join keeps its fence and goes on with the list, if the rest is an
+        ordinary delta for a node that has finished that full join.
 
         :raises BadPeerMessage: if the delta could hide deletes, or the sender's vector
             or floor has gone back.  The caller must then ``drop`` the stage.
@@ -91,8 +95,15 @@ class Staging:
         stage.claim, stage.floor = delta.claim, delta.floor
         stage.lamport, stage.executed = delta.lamport, delta.executed
         stage.cuts = delta.cuts
-        stage.fence = Fence(delta.claim) if delta.full else None
-        stage.last, stage.relists = None, True
+        stage.last, fence = None, stage.fence
+        if not (
+            fence
+            and delta.full
+            and stage.folded
+            and leq(delta.floor, join(fence.claim, stage.base))
+        ):
+            stage.fence = Fence(delta.claim) if delta.full else None
+            stage.relists, stage.folded = True, delta.folded
 
     def add(
         self, stage: Stage, versions: list[Version], live: LiveDots | None = None
