@@ -487,6 +487,9 @@ class LongAbsenceTests(CuttableCase, WorstCase):
         self.work(TURNS // 2)
         if not overflows:
             self.assert_nothing_evicted(self.mortal)
+        # Counters that a dying replica may have renewed wait for it, however short its
+        # absence is.  The first kill has left none, so this one must not either.
+        time.sleep(SHORT_S + FREED_S)
         self.kill(self.mortal)
         self.settle("east", self.survivor, without=self.mortal)
         self.work(TURNS - TURNS // 2)
