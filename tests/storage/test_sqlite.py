@@ -9,8 +9,9 @@ import shutil
 import sqlite3
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import replace
+from itertools import count
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -21,11 +22,13 @@ from zope.interface import implementer
 
 from twisted_kvs.core.causality import Name, make_actor
 from twisted_kvs.core.errors import DiskFull
+from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.storage.api import START, SnapshotLost, Storage
 from twisted_kvs.storage.file_space import WAL_BYTES_MAX
 from twisted_kvs.storage.queries import SMALL_VALUE_BYTES
+from twisted_kvs.storage.schema import connect, follow_protocol
 from twisted_kvs.storage.sqlite import SqliteStorage
 from twisted_kvs.storage.thread import CallersThread, CallRunner, StoreThread
 
@@ -40,6 +43,7 @@ from .commits import (
     hash_of,
     listed,
     run_of,
+    tombstone,
     version,
     without_membership,
 )
@@ -153,6 +157,46 @@ class DiskTests(SqliteCase):
         self.restart()
         self.assertEqual(self.rows(), 2501)
         self.assertEqual(len(self.visible()), 2501)
+
+
+class JumpTests(SqliteCase):
+    """A listing that leaves out the deleted keys."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.close()
+        with closing(connect(self.path / "kvs.sqlite")) as connection:
+            follow_protocol(connection, PROTOCOL_VERSION)
+        self.storage = self.in_directory(CallersThread())
+        self.storage.open()
+
+    def searched(self) -> int:
+        """List the live keys; return how many steps SQLite takes for it."""
+        steps = count()
+        self.storage._reader.set_progress_handler(lambda: next(steps) < 0, 1)
+        list(self.storage.listed("", deleted=False))
+        return next(steps)
+
+    def test_no_search_for_the_siblings_of_each_key(self) -> None:
+        """Each would read another page of the index, among many tombstones."""
+        self.put(*run_of(A, range(1, 200)))
+        self.restart()
+        marked = self.searched()
+        self.storage.rest()
+        self.assertLess(self.searched(), 0.8 * marked)
+
+    def test_tombstone_beside_a_value(self) -> None:
+        """It is found after a commit, after a stage, and after a restart."""
+        self.put(version(A, 1, "a"), version(A, 2, "b"))
+        self.storage.rest()
+        self.put(tombstone(B, 1, "a"))
+        self.stage(1, tombstone(B, 2, "b"))
+        self.finish(self.commits.validate(1, {B: 2}))
+        for _ in range(2):
+            found = self.storage.listed("", deleted=False)
+            self.assertEqual([len(siblings) for _, siblings in found], [2, 2])
+            self.restart()
+            self.storage.rest()
 
 
 class ActorTests(SqliteCase):

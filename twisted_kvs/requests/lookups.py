@@ -232,7 +232,7 @@ class Lookups:
                     replica.recent_reads.note(key, wall_us)
         else:
             page = find_page(replica.antichains, selection, wall_us=wall_us)
-        upto = replica.durable.clock if page.has_jumped else page.upto
+        upto = replica.durable.clock if page.upto is None else page.upto
         vector = join(request.payload.vector, upto)
         fresh = not replica.lacks("", vector)
         seen = replica.seen((), Payload(vector, request.payload.lamport))

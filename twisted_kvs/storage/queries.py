@@ -11,6 +11,7 @@ from twisted_kvs.core.values import UNREAD
 
 from .fresh import select_stored
 from .liveness import ANY_LIVENESS, IS_DEAD, IS_LIVE
+from .marks import IS_MARKED
 from .pieces import LENGTH
 
 CHANGED = (
@@ -46,7 +47,8 @@ _HAS_DEAD = select_stored("1", f"{IS_DEAD} = 1 AND key = own.key")
 
 def _from_key(*, values: bool, deleted: bool) -> str:
     """Return the query for ``listed``; its last column says if siblings are missing."""
-    columns = f"{_COLUMNS}, key, " + ("0" if deleted else f"EXISTS ({_HAS_DEAD})")
+    lacks = f"CASE WHEN {IS_MARKED} THEN EXISTS ({_HAS_DEAD}) ELSE 0 END"
+    columns = f"{_COLUMNS}, key, " + ("0" if deleted else lacks)
     if not values:
         # SQLite finds the length of a value without reading it.
         unread = f" CASE length(value) WHEN 0 THEN x'' ELSE x'{UNREAD.hex()}' END,"

@@ -109,6 +109,7 @@ REINDEXED_BYTES_MAX = 64 * 2**20
 """A store of up to this size gets the index of format 7 in the commit that raises its
 format.  Writes would wait too long in a larger one, so it does at its next start."""
 
+_BY_LIVENESS = f"CREATE INDEX version_key ON version ({IS_DEAD}, key)"
 _ALONE = "mode=rw&vfs=unix-excl"
 
 
@@ -263,11 +264,15 @@ def follow_protocol(connection: sqlite3.Connection, version: int) -> None:
 
 def _index_by_liveness(connection: sqlite3.Connection) -> None:
     """Replace the index of keys by that of format 7, unless that is done."""
-    create = f"CREATE INDEX version_key ON version ({IS_DEAD}, key)"
-    query = "SELECT 1 FROM sqlite_master WHERE sql = ?"
-    if not connection.execute(query, (create,)).fetchall():
+    if not is_indexed_by_liveness(connection):
         connection.execute("DROP INDEX version_key")
-        connection.execute(create)
+        connection.execute(_BY_LIVENESS)
+
+
+def is_indexed_by_liveness(connection: sqlite3.Connection) -> bool:
+    """Whether the index of keys is that of format 7."""
+    query = "SELECT 1 FROM sqlite_master WHERE sql = ?"
+    return bool(connection.execute(query, (_BY_LIVENESS,)).fetchall())
 
 
 class _StateOfFormat2(msgspec.Struct):

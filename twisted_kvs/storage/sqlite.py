@@ -190,7 +190,7 @@ class SqliteStorage(Storage):
                 raise explain(error, path) or unknown from error
             raise
         self._broken = None
-        self._first_stage = self._writer.first_stage
+        self._first_stage, self._marks = self._writer.first_stage, self._writer.marks
         self._known: tuple[bytes, Record] | None = None
         # By stage, the live lists of unfinished full joins: the writer's, and that of a
         # stage which the commit in progress makes valid.
@@ -317,13 +317,14 @@ class SqliteStorage(Storage):
     def listed(
         self, first: str, *, values: bool = True, deleted: bool = True
     ) -> Iterator[tuple[str, Antichain]]:
-        found = self._stream(FROM_KEY[values, deleted], first)
+        marks = () if deleted else (self._marks.table,)
+        found = self._stream(FROM_KEY[values, deleted], first, *marks)
         for (key, is_partial), rows in groupby(found, itemgetter(7, 8)):
             yield key, self.versions(key) if is_partial else self._visible(key, rows)
 
-    def _stream(self, query: str, first: str) -> Iterator[Any]:
+    def _stream(self, query: str, *parameters: object) -> Iterator[Any]:
         try:
-            with closing(self._reader.execute(query, (first,))) as rows:
+            with closing(self._reader.execute(query, parameters)) as rows:
                 yield from rows
         except sqlite3.DatabaseError as error:
             if is_damage(error):

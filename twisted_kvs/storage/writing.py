@@ -49,6 +49,7 @@ from .fresh import (
     store_small,
 )
 from .listed import drop_listed, listed_stages, read_fence, store_listed
+from .marks import KeyMarks
 from .pieces import PieceWriter, row_label
 from .readable import ReadableRows, lone_bytes
 from .scans import stored_stages
@@ -125,6 +126,7 @@ class CommitWriter:
         # The record takes one more row, and empty rows may follow.
         self._small_rows = min(SMALL_ROWS, parameters_max // ARRIVAL_COLUMNS - 10)
         prepare_arrivals(connection)
+        self.marks = KeyMarks(connection)
 
     def apply(self, commit: Commit) -> Record:
         """
@@ -264,7 +266,7 @@ class CommitWriter:
     def _apply_small(self, commit: Commit) -> Record:
         """Put a small commit in the write buffer's tables, mostly in one statement."""
         tally, state = self._tally, commit.state
-        rows = self._pack(commit.insert, 0)
+        rows = self._pack(commit.insert, 0, lone=commit.lone)
         self._count_readable(commit, rows)
         removed = self._count_removed(commit)
         self._count_added(rows, 0)
@@ -354,6 +356,8 @@ class CommitWriter:
         )
 
     def _move_fresh(self) -> None:
+        if not self._tally.filling:
+            self.marks.renew(self._tally.usage.tombstones)
         if self._fresh:
             move_fresh(self._connection)
             self.space.count(2 * self._scattered(self._fresh), removed=self._fresh)
@@ -366,7 +370,7 @@ class CommitWriter:
     def _change(self, commit: Commit) -> None:
         if self._tally.active_fences:
             assert not any(self._tally.claims(v.dot) for v in commit.insert)
-        rows = self._pack(commit.insert, 0)
+        rows = self._pack(commit.insert, 0, lone=commit.lone)
         self._count_readable(commit, rows)
         # To hash short values takes less time than to look up their rows.
         are_short = all(len(v.value or b"") <= _HASHED_BYTES for v in commit.removed)
@@ -384,7 +388,7 @@ class CommitWriter:
 
     def _stage(self, part: StagePart) -> None:
         stage = self.first_stage + part.stage
-        rows = self._pack(part.versions, stage)
+        rows = self._pack(part.versions, stage, lone=False)
         known = set()
         taken = []
         for present in self._present([row[0] for row in rows]):
@@ -556,10 +560,14 @@ class CommitWriter:
 
     # Rows.
 
-    def _pack(self, versions: Sequence[Version], stage: int) -> list[AllColumns]:
+    def _pack(
+        self, versions: Sequence[Version], stage: int, *, lone: bool
+    ) -> list[AllColumns]:
         if has_eviction(versions):
             self._unsettled.note_evictions()
         packed = [self._actors.pack(version, stage) for version in versions]
+        if not lone:
+            self.marks.mark(packed)
         # A version may be there twice; keep one row per dot.
         return list({row[0]: row for row in packed}.values())
 

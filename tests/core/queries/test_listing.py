@@ -109,7 +109,7 @@ class ListingTests(SynchronousTestCase):
     def test_payload_covers_deleted_keys(self) -> None:
         """What a page depends on includes the deletions that it has passed."""
         page = find_page(siblings_of({"a": b"1", "b": DELETED}), Selection())
-        self.assertTrue(covers(page.upto, (ACTORS[0], 2)))
+        self.assertTrue(covers(page.upto or {}, (ACTORS[0], 2)))
 
     def test_large_value_comes_alone(self) -> None:
         """A page has at most 1 MiB, but at least one key."""

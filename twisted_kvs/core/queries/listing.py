@@ -49,12 +49,10 @@ class KeyPage(NamedTuple):
     folders: list[str]
     next: str | None
     """The cursor for the next page (``Selection.after``); None on the last page."""
-    upto: VersionVector
+    upto: VersionVector | None
     """For the client's causal payload: covers every version examined and its past, also
-    tombstones and losing siblings."""
-    has_jumped: bool = False
-    """Whether deleted keys were not examined, so that ``upto`` may lack their
-    deletes."""
+    tombstones and losing siblings.  None if the page has jumped over deleted keys: only
+    the causal clock covers their deletes."""
 
 
 def read_keys(antichains: PendingSiblings, selection: Selection) -> KeyPage:
@@ -103,6 +101,11 @@ def find_page(
     listed = antichains.lister(values=selection.values)
     room, read, last, deleted = bytes_max, 0, selection.after, ""
     unseen = 0
+
+    def page(following: str | None) -> KeyPage:
+        upto = join_upto(examined) if unseen < DELETED_MAX else None
+        return KeyPage(keys, folders, following, upto)
+
     first: str | None = outside(_start(selection))
     while first is not None:
         found = listed(first)
@@ -123,8 +126,7 @@ def find_page(
                 or (shown and size > room)
                 or (last != selection.after and enough)
             ):
-                upto = join_upto(examined)
-                return KeyPage(keys, folders, last, upto, unseen >= DELETED_MAX)
+                return page(last)
             examined.append(siblings)
             read += value_bytes
             if visible(siblings, wall_us=wall_us) is None:
@@ -144,7 +146,7 @@ def find_page(
                 break
             keys.append((key, siblings))
             last = key
-    return KeyPage(keys, folders, None, join_upto(examined), unseen >= DELETED_MAX)
+    return page(None)
 
 
 def _start(selection: Selection) -> str:
