@@ -121,6 +121,18 @@ class AbsenceTests(CappedCase):
         page = self.ask("SCAN", 0, "MATCH", "k*", "COUNT", 100)
         self.assertEqual(page, [b"0", [key.encode() for key in kept]])
 
+    def test_seals_do_not_hurry_other_replicas(self) -> None:
+        """After a heal, their passes leave the event loop to clients."""
+        keys = [f"k{number}" for number in range(500)]
+        self.ask("MSET", *[word for key in keys for word in (key, "v")])
+        self.ask("DEL", *keys)
+        self.cluster.advance(1)
+        passes = self.node(1).compactor._passes
+        before = passes._count_writes()
+        self.heal()
+        self.assertGreaterEqual(self.node(0).compactor.seals, len(keys))
+        self.assertLess(passes._count_writes() - before, len(keys) // 10)
+
     def test_fields_that_come_and_go(self) -> None:
         """A hash keeps nothing of the counts that its writer has removed."""
         self.ask("HINCRBY", "open", "all", 1)

@@ -19,7 +19,7 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import VersionVector, leq
-from twisted_kvs.core.replica.state import Pasts
+from twisted_kvs.core.replica.state import Commit, Pasts
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.storage.api import START, Cursor, Expiry
 
@@ -87,6 +87,14 @@ class CompactionPasses:
         """Pasts dropped, plus keys whose seal was written or dropped; for the
         metrics."""
         self.seals = 0
+        self._received_seals = 0
+
+    def committed(self, commit: Commit) -> None:
+        """Count the seals of other nodes in a durable commit."""
+        if len(commit.insert) > len(commit.minted):
+            own = {one.actor for one in commit.minted}
+            seals = [v for v in commit.insert if v.is_seal and v.actor not in own]
+            self._received_seals += len(seals)
 
     @property
     def able(self) -> bool:
@@ -229,8 +237,11 @@ class CompactionPasses:
             yield list(dict.fromkeys(key for _, key in found))
 
     def _count_writes(self) -> int:
-        """Return how many writes this node has applied, without its own seals."""
-        return sum(self._replica_set.replica.applied.vv.values()) - self.seals
+        """Return how many writes this node has applied, without most seals."""
+        writes = sum(self._replica_set.replica.applied.vv.values())
+        # A seal adds no key.  After a heal there are many, and clients would wait while
+        # the pass hurries over the tombstones that are not sealed yet.
+        return writes - self.seals - self._received_seals
 
     @property
     def _is_behind(self) -> bool:

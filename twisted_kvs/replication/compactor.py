@@ -36,6 +36,7 @@ from twisted_kvs.core.gc.retired_actors import may_retire
 from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.names import name_order
 from twisted_kvs.core.replica.crdt_editor import Forgettable, process_of, writer_of
+from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.storage.api import START, Expiry
 
 from .absences import AbsenceCompaction
@@ -147,6 +148,12 @@ class Compactor:
             for actor, (counter, since) in sorted(self._missing.items())
             if now - since >= seconds
         }
+
+    def committed(self, commit: Commit) -> None:
+        """Note the changes of a durable commit."""
+        self.rows.committed(commit)
+        self.absences.committed(commit)
+        self._passes.committed(commit)
 
     def beat(self) -> None:
         """
