@@ -97,6 +97,11 @@ class SessionTests(ClusterCase):
         """A node that is receiving a delta in parts takes no second such."""
         self.assertIsNone(self.pull(one_part=True))
 
+    def test_a_withheld_delta_is_not_read(self) -> None:
+        """A peer that is far behind asks for one part in every exchange."""
+        self.patch(self.node(0).sender, "_list", lambda *_: self.fail("was read"))
+        self.assertIsNone(self.pull(one_part=True))
+
     def test_deltas_in_parts_are_few_at_a_time(self) -> None:
         """Each holds the store's past: beyond the limit, others wait."""
         sessions = [self.pull(), self.pull(by=parse_name("10.0.0.201:8080"))]

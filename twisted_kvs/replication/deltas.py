@@ -130,6 +130,8 @@ class DeltaSender:
             base = asker if whole else restrict(asker, sorted(frontier.vv))
             full = not leq(frontier.floor, base)
             known = join(base, staged)
+            if one_part and (full or self._are_many(snapshot, known)):
+                return None
             versions, cursor = self._list(snapshot, known, START, scale)
             if cursor is None and not full:
                 return self._delta(base, frontier, versions)
@@ -155,6 +157,18 @@ class DeltaSender:
         delta = self._delta(base, frontier, versions)
         folded = not snapshot.result.unfolded
         return replace(delta, session=self._numbers, full=full, folded=folded)
+
+    def _are_many(self, snapshot: Snapshot, known: VersionVector) -> bool:
+        """
+        Whether a peer lacks more versions than fit into a part, by their dots alone.
+
+        Else each exchange with a peer that is far behind would read a part in vain.
+        """
+        limit = self._runtime.settings.delta_part_versions_max
+        gaps = [max(n - known.get(a, 0), 0) for a, n in snapshot.state.vv.items()]
+        if sum(gaps) <= limit:
+            return False
+        return snapshot.live(START, dots_max=limit, listed=known)[1] is not None
 
     def _has_place(self, peer: Name) -> bool:
         """
