@@ -39,18 +39,6 @@ MERGES = (
     ),
     _broken(
         "R32",
-        "a join brings back a member that was never counted",
-        "if not their or one_saw(their):",
-        "if not their:",
-    ),
-    _broken(
-        "R32",
-        "a removal wins against a member that was never counted",
-        "if own and other_saw(own):",
-        "if own:",
-    ),
-    _broken(
-        "R32",
         "a removal takes concurrent increments with it",
         "latest.began, latest.last, latest.total, spent.spent_at,",
         "spent.began, spent.last, spent.total, spent.spent_at,",
@@ -58,7 +46,7 @@ MERGES = (
     _broken(
         "R32",
         "the join drops times to live",
-        "    _join_lifetimes(joined, states)\n",
+        "    _join_lifetimes(joined, kept, states)\n",
         "",
     ),
     _broken(

@@ -40,14 +40,14 @@ QUEUES = (
     _broken(
         "R42",
         "the sweeper seals rows that are in use",
-        "is_named = overlaps(runs, numbers :=",
-        "is_named = overlaps([], numbers :=",
+        "is_named = overlaps(runs, numbers)",
+        "is_named = overlaps([], numbers)",
     ),
     _broken(
         "R42",
         "the sweeper does not visit a deleted list",
-        "self._note(rows_of(version.key), vv)",
-        "pass",
+        "is_sequence:\n                    self._note(rows_of(version.key), vv)",
+        "is_sequence:",
     ),
     Mutation(
         "R42",

@@ -25,6 +25,7 @@ from pathlib import Path
 from tests.simulation.broken_crdts import MERGES
 from tests.simulation.broken_evictions import ABSENCES, EVICTIONS
 from tests.simulation.broken_groups import GROUPS
+from tests.simulation.broken_pages import PAGES
 from tests.simulation.broken_preloads import PRELOADS
 from tests.simulation.broken_pushes import PACING
 from tests.simulation.broken_queues import QUEUES
@@ -45,6 +46,7 @@ MUTATIONS = (
     *READS,
     *STEPS,
     *MERGES,
+    *PAGES,
     *GROUPS,
     *SITES,
     *SITE_LINKS,

@@ -39,6 +39,7 @@ _SHORT_SETTINGS = (
     *("ordinary", "spread"),
 )
 _POLICIES = (*["allkeys-lru"] * 3, "allkeys-random", "volatile-lru", "volatile-ttl")
+_PAGE_ITEMS = (0, 0, 0, 1, 1, 2)
 _LAYOUTS = (*["aabb"] * 3, "abc", "abc", "aaabb", "abab", "aab", "abb", "abb", "ab")
 _ROUND_TRIPS_MS = (0, 20, 80, 80, 140, 250, 300)
 
@@ -82,6 +83,7 @@ def draw(
         keys=rng.choice((1, 1, 2, 3)),
         settings=settings,
         policy=rng.choice(_POLICIES) if EVICTIONS in chosen else "",
+        page_items=rng.choice(_PAGE_ITEMS),
         sites=sites,
         older="updates" in faults,
         faults=tuple(faults) if is_long else (),

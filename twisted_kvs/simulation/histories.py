@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from twisted.logger import ILogObserver, LogEvent, LogLevel, globalLogPublisher
 from zope.interface import implementer
 
-from twisted_kvs.core.settings import Settings
+from twisted_kvs.core.settings import PageSize, Settings
 
 from .fault_kinds import Op
 from .modes import GROUPS, MERGING, PLAIN
@@ -40,6 +40,8 @@ _ALWAYS_AGAIN: tuple[Op, ...] = (
     ("write_at_same_time", 0, 0, 0),
 )
 """These stand in for the requests of scenarios, which are not repeated."""
+SUMMARIZED = 2
+"""With small pages, a step reads this many for a summary; so most need their node."""
 ORDINARY = Settings(lost_after_s=3.0)
 SMALL = Settings(
     delta_part_versions_max=1,
@@ -102,6 +104,8 @@ class Plan:
     """A name in ``SETTINGS``."""
     policy: str = ""
     """The eviction policy; empty if the nodes have no cap."""
+    page_items: int = 0
+    """The items of a page (R47); 0: as usual, so that all values stay whole."""
     sites: Sites | None = None
     older: bool = False
     """Whether the nodes start with the last release."""
@@ -130,6 +134,7 @@ class Plan:
         """Describe the cluster in one line, and then each operation."""
         head = [f"{self.nodes} nodes", f"K={self.k}", f"{self.keys} keys"]
         head += self.settings, self.policy, str(self.sites or "")
+        head.append(f"pages of {self.page_items}" if self.page_items else "")
         head += "of the last release" * self.older, f"seed {self.seed}"
         return [", ".join(filter(None, head)), *(f"  {spell(o)}" for o in self.history)]
 
@@ -147,6 +152,9 @@ def run(plan: Plan, observe: Callable[[str], None] | None = None) -> Simulation:
         settings = replace(
             settings, data_bytes_max=CAP_BYTES, eviction_policy=plan.policy
         )
+    if plan.page_items:
+        size = PageSize(items=plan.page_items, summarized=SUMMARIZED)
+        settings = replace(settings, page_size=size)
     with _no_failures():
         simulation = Simulation(
             settings,

@@ -155,6 +155,8 @@ MERGING = Mode(
     scenarios=(
         form("change_on_both_sides", NODE, DRAW, needs="partition", weight=5),
         form("empty_from_both_sides", NODE, needs="partition", weight=5),
+        form("grow_on_both_sides", NODE, DRAW, needs="partition", weight=5),
+        form("change_before_pages_arrive", NODE, DRAW, needs="partition", weight=5),
         form("count_during_delete", NODE, KEY, needs="partition", weight=5),
         form("fold_in_partition", NODE, KEY, needs="partition restart", weight=5),
         form("count_at_isolated_proxy", NODE, KEY, needs="isolated-proxy", weight=5),

@@ -63,6 +63,7 @@ def _simpler(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
     yield lambda now: replace(now, settings="ordinary")
     yield lambda now: replace(now, keys=1)
     yield lambda now: replace(now, older=False)
+    yield lambda now: replace(now, page_items=0)
     for nodes in range(2, plan.nodes):
         yield partial(_smaller, nodes=nodes)
     forms = every_form((*FAULTS, DESTRUCTIVE))

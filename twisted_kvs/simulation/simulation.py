@@ -38,6 +38,7 @@ from .model.oracle import Write
 from .scenarios.absences import AbsenceScenarios
 from .scenarios.crdt_compaction import CrdtScenarios
 from .scenarios.evictions import CACHE_KEYS, EvictionScenarios
+from .scenarios.pages import PageScenarios
 from .scenarios.releases import ReleaseScenarios
 from .scenarios.replication import Scenarios
 from .scenarios.returned_writes import ReturnScenarios
@@ -116,6 +117,12 @@ class Simulation:
         )
         self.crdt_clients = CrdtClients(testbed, self.clients, self.redis_races)
         self.crdt_scenarios = CrdtScenarios(testbed, self.injector, self.crdt_clients)
+        self.page_scenarios = PageScenarios(
+            testbed,
+            self.injector,
+            self.clients,
+            others=(self.crdt_clients, self.evictions),
+        )
         self.group_splits = GroupSplits(testbed, self.clients, self.injector)
         self.moves = Moves(testbed, self.clients, self.injector)
         self.quiet_periods = QuietPeriods(testbed, self.injector)
@@ -479,7 +486,9 @@ class Simulation:
 
     def _rest(self) -> None:
         """Check that an idle cluster compacts its deletes, and shows the same."""
+        self._await_sweep()
         merged = self.crdt_clients.conclude()
+        self._await_sweep()
         if not (merged or self.events["deleted"] or self.events["sealed"]):
             return
         interval_s = self.cluster.settings.compact_interval_s
@@ -499,6 +508,16 @@ class Simulation:
             # Not as of now: a value that has just expired gets a new seal.
             assert left is None, f"not compacted: {left}"
         self.events["rested"] += 1
+
+    def _await_sweep(self) -> None:
+        """Check that the replicas sweep the pages and heads that show nothing (R47)."""
+        unswept, settings = self.monitor.pages.unswept, self.cluster.settings
+        for _ in range(REST_BEATS):
+            if not unswept():
+                return
+            self.cluster.advance(2 * settings.compact_interval_s + 0.6)
+        with checking("pages"):
+            assert not unswept(), f"not swept: {unswept()}"
 
     def _serve_again(self, operations: Iterable[Op]) -> None:
         """Let the excuses run out, and then run more operations of clients."""

@@ -13,7 +13,7 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.errors import Overloaded, Removed, SlowDisk, Unanswered
 from twisted_kvs.core.replica.executed import ExecutedRequests
 from twisted_kvs.core.replica.replica import Replica
-from twisted_kvs.core.settings import Settings
+from twisted_kvs.core.settings import PageSize, Settings
 from twisted_kvs.replication.compactor import Compactor
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.routing.router import Router
@@ -239,8 +239,10 @@ class CountTests(ExcuseCase):
                 ("split_one", 0, 2),
             ]
         )
-        far = Simulation(nodes=2, sites=Sites("ab", 80))
+        settings = Settings(page_size=PageSize(items=1))
+        far = Simulation(settings, nodes=2, sites=Sites("ab", 80))
         far.step(("renew", 0))
+        far.step(("empty_from_both_sides", 0))
         counts = simulation.testbed.verdicts.counts + far.testbed.verdicts.counts
         counted = {name.partition(":")[0] for name, _ in counts}
         # A logged error fails the run, whatever has happened.

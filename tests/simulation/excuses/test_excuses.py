@@ -10,7 +10,6 @@ from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Moment, Runtime
 from twisted_kvs.core.crdt import join
-from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.gc import compaction
 from twisted_kvs.core.replica import replica
 from twisted_kvs.core.replica.replica import Replica
@@ -203,13 +202,9 @@ class OutdatedValueTests(ExcuseCase):
         self.cluster.advance(4)
         for node in (0, 1):
             self.ask(node, "HSET key name number", HASH)
-        self.patch(join, "_join_tags", _keep_the_other)
+        self.patch(join, "_join_cells", lambda own, theirs, *_, lead: theirs)
         with self.caught("merging", "shows w1,"):
             self.injector.heal()
-
-
-def _keep_the_other(joined: State, names: object, one: State, other: State) -> None:
-    joined.items, joined.marks = other.items, other.marks
 
 
 class DestructionTests(ClusterCase):

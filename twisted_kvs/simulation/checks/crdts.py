@@ -6,12 +6,14 @@ node's version vector covers, and have the TTL that ``model/crdt_ttl.py`` allows
 ``CrdtChecks.bounds`` has the exceptions, each for single effects;
 ``docs/guide/guarantees.md`` names each of them.
 
+A value in pages (R47) has the same model.  Where it may differ from a whole value, the
+docstring of the excuse says "in pages".
+
 An *entry* is the ``ModelVersion`` of one version.
 """
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from twisted_kvs.core.causality import (
@@ -21,10 +23,12 @@ from twisted_kvs.core.causality import (
     actor_name,
     both_actors,
 )
+from twisted_kvs.core.crdt.contents import is_paged
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import Antichain, Version, visible
-from twisted_kvs.simulation.excuses.events import Event, Verdicts
+from twisted_kvs.simulation.excuses.events import Event
+from twisted_kvs.simulation.model.collection_replies import demand_replies
 from twisted_kvs.simulation.model.crdt_spec import (
     NO_TTL,
     TIE_US,
@@ -36,6 +40,7 @@ from twisted_kvs.simulation.model.crdt_spec import (
     is_plain,
     not_evicted,
     numbers_of,
+    replaced_cells,
 )
 from twisted_kvs.simulation.model.crdt_ttl import (
     Before,
@@ -47,15 +52,18 @@ from twisted_kvs.simulation.model.crdt_ttl import (
 )
 from twisted_kvs.simulation.model.linearizability import Words
 from twisted_kvs.simulation.model.oracle import (
-    Oracle,
     Write,
     after,
     covered,
     joined,
 )
 from twisted_kvs.simulation.violation import checking
-from twisted_kvs.simulation.world.cluster import Process, SimulatedCluster
+from twisted_kvs.simulation.world.cluster import Process
 from twisted_kvs.simulation.world.redis_calls import renews
+
+from .facts import Facts
+from .invariants import ReadKey
+from .pages import PageChecks, is_in, paging_of, trees_in, versions_of
 
 KEYS = COUNTER, HASH, SET, ZSET = "m.counter", "m.hash", "m.set", "m.zset"
 """One key of each type, which is compared with the model."""
@@ -68,18 +76,12 @@ RACED_SETS = "m.s0", "m.s1"
 class CrdtChecks:
     """Checks that each CRDT at each node shows what the executed commands add up to."""
 
-    def __init__(
-        self,
-        cluster: SimulatedCluster,
-        oracle: Oracle,
-        events: Counter[str],
-        verdicts: Verdicts,
-    ) -> None:
-        self._cluster, self._oracle, self._events = cluster, oracle, events
-        self._verdicts = verdicts
+    def __init__(self, facts: Facts, pages: PageChecks) -> None:
+        self._cluster, self._oracle = facts.cluster, facts.oracle
+        self._events, self._verdicts, self._pages = facts.events, facts.verdicts, pages
         self._excused: dict[Effect, Event] = {}
         """The event that first allowed each effect to be missing, or to come back."""
-        oracle.merging.update(KEYS, RACED_KEYS, RACED_SETS)
+        facts.oracle.merging.update(KEYS, RACED_KEYS, RACED_SETS)
         self._entries: dict[Dot, ModelVersion] = {}
         self._stable: dict[Process, VersionVector] = {}
         self._settled: set[ModelVersion] = set()
@@ -94,13 +96,20 @@ class CrdtChecks:
         as often as its reply allows."""
 
     def made(
-        self, process: Process, dot: Dot, siblings: Antichain, run: list[Words]
+        self,
+        process: Process,
+        dot: Dot,
+        siblings: Antichain,
+        run: list[Words],
+        *,
+        by_redis: bool = False,
     ) -> None:
         """
         Model a new version, and check its timestamp and TTL.
 
         :param siblings: the versions that the key had before.
         :param run: the commands that have made the version.
+        :param by_redis: False if they stand for another kind of write.
         """
         write = self._oracle.writes[dot]
         now, stamps = self._cluster.wall_us(process.name), [old.ts for old in siblings]
@@ -121,12 +130,22 @@ class CrdtChecks:
         replica, had = process.node.replica, set(entry.added)
         known = self._known(write.key, replica.applied.vv, but=write)
         bounds = self.bounds(known, siblings)
-        entry.unsure |= (had & bounds.may) - bounds.must
+        entry.added |= self._revived(known, siblings)[1] & bounds.may
+        entry.unsure |= (entry.added & bounds.may) - bounds.must
+        lacked, paging = self._lacked(known, siblings), paging_of(visible(siblings))
+        # A command cannot replace what is in a page that its node lacks.
+        entry.unsure |= {
+            e for e in lacked if e.cell in replaced_cells(run)
+        } & entry.live
+        bounds = Bounds(bounds.must - lacked, bounds.may | lacked)
         ttls = self._demand_ttl(siblings, known, bounds)
         if has_expired(ttls, now):
             entry.remove()
-            bounds = Bounds(set(), set())
+            entry.uncounted |= entry.added if paging else set()
+            bounds, paging = Bounds(set(), set()), None
         for words in run:
+            if paging and words[0] == "DEL":
+                entry.uncounted |= lacked if by_redis else entry.added
             entry.run(words)
             self.executions.setdefault(words, []).append((process, write))
         if ends_whole(run):
@@ -140,9 +159,29 @@ class CrdtChecks:
             # A plain value does not record whether it ever had a TTL.
             ttls = {ttl if ttl.expires else NO_TTL for ttl in ttls}
         entry.ttls_seen = entry.ttls_seen.union(*[one.ttls_seen for one in joined])
-        self._take_ttl(entry, ttls_after(run, Before(ttls, bounds), write, now))
+        keeps_head = not replica.has_all() or bool(paging and paging.is_partial)
+        before = Before(ttls, bounds, keeps_head and is_paged(write.value))
+        self._take_ttl(entry, ttls_after(run, before, write, now))
         self._add(entry)
         self._events["merged"] += len(siblings) > 1
+
+    def answered(
+        self,
+        process: Process,
+        key: str,
+        read: ReadKey,
+        answered: Sequence[tuple[Words, object]],
+    ) -> None:
+        """Check the replies to commands against what ``read`` showed before them."""
+        siblings, vv = read(key), process.node.replica.applied.vv
+        shown = visible(siblings, wall_us=self._cluster.wall_us(process.name))
+        before = numbers_of(self._pages.whole(shown, read))
+        # The key exists, although the node may see none of its items.
+        is_open = not before and self._lacked(self._known(key, vv), siblings)
+        if self._verdicts.judges(
+            "merging: replies", Event.PARTITION if is_open else None
+        ):
+            demand_replies(before, answered)
 
     def evicted(self, dot: Dot) -> None:
         """Model an eviction: it has seen no effect, and so removes none (R45)."""
@@ -151,7 +190,7 @@ class CrdtChecks:
     def _take_ttl(self, entry: ModelVersion, allowed: set[Ttl]) -> None:
         """Check that a new version has an allowed TTL, and record those that match."""
         write = entry.write
-        if write.value is None or not numbers_of(write.value):
+        if write.value is None or write.expires == EMPTIED:
             return
         entry.ttls = {ttl for ttl in allowed if ttl.expires == write.expires}
         assert entry.ttls, f"{write} must have a TTL of {allowed}"
@@ -186,7 +225,24 @@ class CrdtChecks:
     ) -> set[Ttl]:
         joins = known if len(siblings) > 1 else ()
         ignored = {one.write for one in joins if self._may_be_ignored(one, known)}
-        return allowed_ttls([self._entry(v.dot) for v in siblings], bounds, ignored)
+        entries = [self._entry(v.dot) for v in siblings]
+        return allowed_ttls(entries, bounds, ignored, self._lingering(entries))
+
+    def _lingering(self, siblings: Sequence[ModelVersion]) -> list[ModelVersion]:
+        """
+        Return the siblings whose TTL may hold although all their items were replaced or
+        removed one by one: a join in pages does not read them.
+        """
+        writes = [one.write for one in siblings]
+        if len(writes) < 2 or not trees_in(writes):
+            return []
+        kept = trees_in([visible(versions_of(writes))])
+        return [
+            one
+            for one in siblings
+            if kept & trees_in([one.write])
+            or (kept and one.write.expires != EMPTIED and not is_paged(one.write.value))
+        ]
 
     def _excuse(self, effects: set[Effect], event: Event) -> set[Effect]:
         """Record why these effects may be missing or come back; return them."""
@@ -208,6 +264,9 @@ class CrdtChecks:
                 writers.update(["plain", write.expires])
             elif write.ts >= 0:
                 writers.add(both_actors(write.actor))
+                # A process that may lack pages has a second writer (R47).
+                if (paging := paging_of(write)) and paging.is_partial:
+                    writers.add((both_actors(write.actor), "second"))
         return len(writers) > self._cluster.settings.writers_kept
 
     def _add(self, entry: ModelVersion) -> None:
@@ -262,12 +321,15 @@ class CrdtChecks:
         named = self._known(known[0].write.key, past) if known else []
         missing = [other for other in named if other not in known]
         evictions = [one for one in (*known, *missing) if one.is_eviction]
+        gone, revived = self._revived(known, siblings)
         known, missing = not_evicted(known, evictions), not_evicted(missing, evictions)
         live, removed, unsure = set[Effect](), set[Effect](), set[Effect]()
         for entry in known:
             live |= entry.added
             removed |= entry.removed
             unsure |= entry.unsure
+        unsure |= self._excuse(gone | (revived - live), Event.PARTITION)
+        live |= revived
         for other in missing:
             unsure |= self._excuse(other.removed | other.unsure, Event.PARTITION)
         for event, (lost, back) in (
@@ -277,7 +339,57 @@ class CrdtChecks:
         ):
             unsure |= self._excuse(lost | back, event)
             removed -= back
-        return Bounds(live - removed - unsure, live - removed)
+        back = self._excuse(self._recounted(known, live - removed), Event.PARTITION)
+        return Bounds(live - removed - unsure, (live - removed) | back)
+
+    def _recounted(
+        self, known: Sequence[ModelVersion], live: set[Effect]
+    ) -> set[Effect]:
+        """
+        Return the increments in pages that may count again: their removal has kept no
+        totals, and their process has gone on with the cell unaware of it.
+        """
+        left = {e for entry in known for e in entry.uncounted if e.counts} - live
+        back, going_on = set[Effect](), [e for e in live if e.counts]
+        while left and going_on:
+            later = going_on.pop()
+            actors = both_actors(later.origin.actor)
+            if (entry := self._entries.get(later.origin.dot)) is not None:
+                found = {e for e in left & entry.live if e.cell == later.cell}
+                found = {e for e in found if e.origin.actor in actors}
+                back, left, going_on = back | found, left - found, [*going_on, *found]
+        return back
+
+    def _revived(
+        self, known: Sequence[ModelVersion], siblings: Sequence[Version | Write]
+    ) -> tuple[set[Effect], set[Effect]]:
+        """
+        Return what evicted versions have removed and added in pages that a concurrent
+        write has brought back: an eviction replaces only the head.
+        """
+        gone, added = set[Effect](), set[Effect]()
+        evictions = [one for one in known if one.is_eviction]
+        if trees := trees_in(siblings) if evictions else None:
+            for one in set(known).difference(not_evicted(known, evictions)):
+                if any(
+                    tree in trees for tree, _ in self._pages.written_with(one.write)
+                ):
+                    gone, added = gone | one.removed | one.unsure, added | one.added
+        return gone, added
+
+    def _lacked(
+        self, known: Sequence[ModelVersion], siblings: Sequence[Version | Write]
+    ) -> set[Effect]:
+        """
+        Return the effects of the cells in pages that a node lacks, although it has a
+        later head.  Until those arrive, each of the effects may count or not.
+        """
+        heads = [self._entry(one.dot) for one in siblings if is_paged(one.value)]
+        missing = {source for one in heads for source in one.sources}.difference(known)
+        places = [p for one in missing for p in self._pages.written_with(one.write)]
+        effects = {e for one in (*known, *missing) if places for e in one.added}
+        lacked = {effect for effect in effects if is_in(effect.cell, places)}
+        return self._excuse(lacked, Event.PARTITION)
 
     def _ended(self, siblings: Sequence[Version | Write]) -> set[Effect]:
         """Return the effects of each sibling that had expired when another was made."""
@@ -382,15 +494,24 @@ class CrdtChecks:
     def _judge(self, replica: Replica, key: str) -> None:
         state, siblings = replica.applied, replica.antichains.applied(key)
         known = self._known(key, state.vv)
-        seen = (*[v.dot for v in siblings], *known)
+        read = replica.antichains.applied
+        seen = (*[v.dot for v in siblings], *known, *self._pages.dots(key, read))
         if not known or seen in self._judged:
             return
         self._judged.add(seen)
         shown, bounds = visible(siblings), self.bounds(known, siblings)
+        lacked = self._lacked(known, siblings)
+        bounds = Bounds(bounds.must - lacked, bounds.may | lacked)
+        self._events["head without its pages"] += bool(lacked)
         # The bounds hold also if they leave some effects open.
         self._verdicts.judges("merging", self._excuse_of(bounds))
         try:
-            bounds.demand(numbers_of(shown.value if shown else None))
+            bounds.demand(numbers := numbers_of(self._pages.whole(shown, read)))
+            if (paging := paging_of(shown)) and not lacked:
+                assert numbers or paging.may_be_empty, "it exists without items"
+                assert paging.is_rough or paging.count == len(numbers), (
+                    f"its head counts {paging.count} of {numbers}"
+                )
             self._demand_ttl(siblings, known, bounds)
         except AssertionError as error:
             raise AssertionError(f"{key} at {replica.name}: {error}") from None

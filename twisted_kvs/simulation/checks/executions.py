@@ -12,11 +12,12 @@ from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.rows import is_internal
 from twisted_kvs.core.versions import Antichain, Version
 from twisted_kvs.requests.write.batch import Accepted, OpenBatch
+from twisted_kvs.simulation.model.collection_replies import READS
 from twisted_kvs.simulation.model.linearizability import Words
 from twisted_kvs.simulation.violation import Violation, checking
 from twisted_kvs.simulation.world.cluster import Process, SimulatedCluster
 
-from .crdts import KEYS, RACED_KEYS, CrdtChecks
+from .crdts import HASH, KEYS, RACED_KEYS, SET, ZSET, CrdtChecks
 from .invariants import minted
 from .renewals import RenewalChecks
 
@@ -55,36 +56,55 @@ class Executions:
             for version in process.node.replica.uncommitted():
                 self._mint(version)
             for key, accepted in written if self._is_strict() else ():
-                self._check(process, key, before[key], _commands(accepted, key))
+                self._check(process, key, before, accepted)
         except Violation as violation:
             # Not raised here: the node would answer its client with it.
             self._cluster.deaths.append(violation)
 
     def _check(
-        self, process: Process, key: str, before: Antichain, run: list[Words]
+        self,
+        process: Process,
+        key: str,
+        replaced: Mapping[str, Antichain],
+        accepted: Accepted,
     ) -> None:
-        siblings = process.node.replica.antichains.applied(key)
+        applied, by_redis = (
+            process.node.replica.antichains.applied,
+            bool(accepted.replies),
+        )
+        before, siblings, answered = (
+            replaced[key],
+            applied(key),
+            _commands(accepted, key),
+        )
+        run = [words for words, _ in answered if words[0] not in READS]
         [write] = [minted(v) for v in siblings if all(v.dot != o.dot for o in before)]
         with checking("renewals"):
             now = self._cluster.wall_us(process.name)
             self._renewals.executed(write, run, siblings, wall_us=now)
         if key in KEYS or key in RACED_KEYS:
             with checking("merging"):
-                self._merges.made(process, write.dot, before, run)
+                self._merges.made(process, write.dot, before, run, by_redis=by_redis)
+        if key in {HASH, SET, ZSET} and by_redis:
+            with checking("merging"):
+                self._merges.answered(
+                    process, key, lambda k: replaced.get(k, applied(k)), answered
+                )
 
 
-def _commands(accepted: Accepted, key: str) -> list[Words]:
+def _commands(accepted: Accepted, key: str) -> list[tuple[Words, object]]:
     """
-    Return the commands of a request that name a key and ran without an error.  An HTTP
-    write counts as SET or DEL.
+    Return the commands of a request that name a key and ran without an error, with
+    their replies.  An HTTP write counts as SET or DEL.
     """
     request = accepted.request
     if accepted.replies is None:
         value = next(write.value for write in request.writes if write.key == key)
-        return [("SET", key, value.strip(b'"').decode()) if value else ("DEL", key)]
+        run = ("SET", key, value.strip(b'"').decode()) if value else ("DEL", key)
+        return [(run, None)]
     outcomes = map(unpack_reply, accepted.replies)
     return [
-        (name.decode().upper(), *[word.decode("latin-1") for word in words])
+        ((name.decode().upper(), *[word.decode("latin-1") for word in words]), reply)
         for step, outcome in zip(request.options.steps, outcomes, strict=False)
         if isinstance(outcome, list)
         for (name, words, *_), reply in zip(step.commands, outcome, strict=False)

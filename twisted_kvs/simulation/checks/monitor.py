@@ -53,6 +53,7 @@ from .hidden_siblings import check_hidden, is_hidden
 from .idempotency import IdempotencyChecks
 from .invariants import Invariants, minted
 from .job_log import JobLog
+from .pages import PageChecks
 from .refusals import RefusalChecks
 from .renewals import RenewalChecks
 from .seed_joins import SeedJoinChecks
@@ -75,6 +76,7 @@ CHECKERS = (
     "renewals",
     "eviction",
     "merging",
+    "pages",
     "messages",
     "feed",
     "answers",
@@ -120,7 +122,8 @@ class Monitor:
             verdicts=self.verdicts,
         )
         self.lost_graves = LostGraves(self.oracle, cluster.settings.graves_min)
-        self.merges = CrdtChecks(cluster, self.oracle, events, self.verdicts)
+        self.pages = PageChecks(facts)
+        self.merges = CrdtChecks(facts, self.pages)
         self.stability = StabilityChecks(facts, self._exists, merges=self.merges)
         self.evictions = EvictionChecks(facts, self.note, merges=self.merges)
         self.jobs = JobLog()
@@ -138,7 +141,7 @@ class Monitor:
         self.renewals = RenewalChecks(self.oracle, events, self.verdicts)
         self.repeats = IdempotencyChecks(facts)
         self.unseen = UnseenChecks(self.oracle, events)
-        self.reads = ReadChecks(facts, self.on_disk)
+        self.reads = ReadChecks(facts, self.on_disk, self.pages)
         self.conditional_writes = ConditionalWriteChecks(facts, self._exists)
         self.conditions: dict[bytes, tuple[str, ...]] = {}
         """The ETags that each conditional write expects, by its unique value."""
@@ -211,6 +214,7 @@ class Monitor:
                 self.verdicts.count("membership")
             self.seed_joins.minted(process.name)
             self.destruction.minted(process, version)
+            self.pages.minted(process, version)
             if self.is_strict and not is_internal(version.key):
                 self.unseen.minted(process.node, version)
                 self.repeats.minted(process, version)
@@ -319,6 +323,7 @@ class Monitor:
             self.separation.check(process)
             if self.cluster.groups:
                 self.verdicts.count("groups")
+        self.pages.look(changed)
         if self.is_strict:
             self._look_strictly(changed)
         self._steps += 1

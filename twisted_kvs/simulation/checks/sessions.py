@@ -16,7 +16,7 @@ from twisted_kvs.core.messages.requests import Operation, RequestOptions
 from twisted_kvs.core.messages.requests import Write as RequestedWrite
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, before
 from twisted_kvs.core.rows import is_internal
-from twisted_kvs.core.versions import Version, visible
+from twisted_kvs.core.versions import visible
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.excuses.events import Cause, Event
 from twisted_kvs.simulation.model.oracle import Write, covered, joined
@@ -26,7 +26,9 @@ from twisted_kvs.web.api import Answer
 from twisted_kvs.web.kinds import show
 
 from .facts import Facts
+from .pages import PageChecks, versions_of
 
+_json = msgspec.json.decode
 Fields: TypeAlias = dict[str, msgspec.Raw]
 """The JSON fields of one key in an answer; empty if the key has no value."""
 
@@ -89,11 +91,13 @@ class Asking:
 class ReadChecks:
     """Checks that reads and lists keep the session guarantees and staleness limits."""
 
-    def __init__(self, facts: Facts, on_disk: Callable[[Dot], bool]) -> None:
+    def __init__(
+        self, facts: Facts, on_disk: Callable[[Dot], bool], pages: PageChecks
+    ) -> None:
         self._cluster, self._oracle = facts.cluster, facts.oracle
         self._events = facts.events
         self._timeline, self._verdicts = facts.timeline, facts.verdicts
-        self._on_disk = on_disk
+        self._on_disk, self._pages = on_disk, pages
         self.values: dict[bytes, list[Dot]] = {}
         """The writes of each value; several after a retry or a renewal."""
         self.tokens: dict[Dot, Payload] = {}
@@ -279,25 +283,25 @@ class ReadChecks:
         if stale:
             return {}
         live = self._oracle.live(key, named)
-        if not self._is_join(fields, live):
+        if not self._is_join(fields, live, named):
             shown = bytes(fields["value"]).decode() if fields else "no value"
             raise Violation("sessions", f"{key} shows {shown}, not that of {live}")
         self._events["join listed"] += len(live) > 1
         return self._oracle.upto(write.dot for write in live) if fields else {}
 
-    def _is_join(self, fields: Fields, live: Sequence[Write]) -> bool:
+    def _is_join(
+        self, fields: Fields, live: Sequence[Write], named: VersionVector
+    ) -> bool:
         """
         Return whether ``fields`` show the join of ``live``.  No value also fits if the
         CRDT has expired by any node's clock.
         """
-        siblings = tuple(
-            Version(*w.dot, w.key, w.value, w.ts, dict(w.past), w.expires, w.evicted)
-            for w in live
-        )
-        if not fields:
-            return visible(siblings, wall_us=self._oracle.latest_us()) is None
-        won = visible(siblings)
-        return bool(won and show(won.value or b"").value == bytes(fields["value"]))
+        wall_us = 0 if fields else self._oracle.latest_us()
+        won = visible(versions_of(live), wall_us=wall_us)
+        value = self._pages.whole(won, self._pages.at(named))
+        if not (fields and value):
+            return not (fields or value)
+        return bool(_json(show(value).value) == _json(fields["value"]))
 
     def _writes(self, fields: Fields, payload: Payload) -> list[Dot]:
         """Return the dots of the writes from which a plain value may come."""

@@ -86,6 +86,10 @@ class ModelVersion:
     undone: set[Effect] = field(default_factory=set)
     """Removed effects that may come back: a SET or DEL replaced the versions that
     removed them, at a node that had not received those."""
+    uncounted: set[Effect] = field(default_factory=set)
+    """The increments that were removed from pages without their totals (R47)."""
+    sources: set[ModelVersion] = field(default_factory=set, repr=False)
+    """The versions that it was made from, directly or not."""
     is_eviction: bool = False
     missed: set[ModelVersion] = field(default_factory=set)
     """The versions that became stable at a node that lacked this one.  That node may
@@ -104,6 +108,7 @@ class ModelVersion:
         self.removed |= other.removed
         self.unsure |= other.unsure
         self.undone |= other.undone
+        self.sources |= {other, *other.sources}
 
     def remove(self, cell: str | None = None) -> None:
         """Remove the certainly seen effects of one cell; with None, of all."""
@@ -116,8 +121,7 @@ class ModelVersion:
         if name not in _COUNTS:
             self.remove(None if name in _WHOLE else cell)
         if name not in _REMOVES:
-            number = 0 if name == "SADD" else int(words[2 if name[0] == "Z" else -1])
-            counts = name in _COUNTS
+            number, counts = number_in(words), name in _COUNTS
             self.added.add(Effect(cell, number, counts, self.write, self.latest_us))
 
 
@@ -187,6 +191,16 @@ def cell_of(words: Words) -> str:
     if words[0] in {*_WHOLE, "INCRBY", "PEXPIRE"}:
         return ""
     return words[-1 if words[0] in {"ZADD", "ZINCRBY"} else 2]
+
+
+def number_in(words: Words) -> int:
+    """Return the number that a command writes or adds."""
+    return 0 if words[0] == "SADD" else int(words[2 if words[0][0] == "Z" else -1])
+
+
+def replaced_cells(run: Iterable[Words]) -> set[str]:
+    """Return the cells that commands set or remove."""
+    return {cell_of(words) for words in run if words[0] not in _COUNTS}
 
 
 def only_removes(words: Words) -> bool:

@@ -43,19 +43,23 @@ def joined_siblings(siblings: Sequence[ModelVersion]) -> list[ModelVersion]:
 
 
 def allowed_ttls(
-    siblings: Sequence[ModelVersion], bounds: Bounds, ignored: Collection[Write] = ()
+    siblings: Sequence[ModelVersion],
+    bounds: Bounds,
+    ignored: Collection[Write] = (),
+    lingering: Collection[ModelVersion] = (),
 ) -> set[Ttl]:
     """
     Return the TTLs that a CRDT with these siblings may have; several only after a
     fault.
 
     :param ignored: writes that a merge may ignore as too old (R34).
+    :param lingering: siblings that may have a say without any item left (R47).
     """
     joined = joined_siblings(siblings)
     if len(joined) < 2:
         return set(joined[0].ttls) if joined else {NO_TTL}
     cells = {effect.cell for effect in bounds.may}
-    may_count = [one for one in joined if cells & _cells(one)]
+    may_count = [one for one in joined if cells & _cells(one) or one in lingering]
     must_count = [one for one in may_count if _is_left(one, bounds)]
     found = {
         ttl
@@ -141,20 +145,22 @@ class Before(NamedTuple):
 
     ttls: set[Ttl]
     bounds: Bounds
+    keeps_head: bool = False
+    """Whether the node may lack pages, and so keeps a head without items (R47)."""
 
 
 def ttls_after(
     run: Sequence[Words], before: Before, write: Write, wall_us: int
 ) -> set[Ttl]:
     """Return the allowed TTLs after the commands ``run``, which made ``write``."""
-    ttls = before.ttls
+    ttls, lingers = before.ttls, before.keeps_head
     must, may = ({effect.cell for effect in some} for some in before.bounds)
     for words in run:
         name, cell = words[0], cell_of(words)
         if name == "PEXPIRE":
             ttls = {Ttl(wall_us + 1000 * int(words[2]), write.dot, write)}
         elif name == "DEL":
-            must, may = set(), set()
+            must, may, lingers = set(), set(), False
         elif only_removes(words):
             must, may = must - {cell}, may - {cell}
         else:
@@ -162,6 +168,6 @@ def ttls_after(
                 ttls = {Ttl(0, write.dot, write)}
             elif not must:
                 # A value that begins anew has no TTL.
-                ttls = {NO_TTL} | (ttls if may else set())
+                ttls = {NO_TTL} | (ttls if may or lingers else set())
             must, may = must | {cell}, may | {cell}
     return ttls

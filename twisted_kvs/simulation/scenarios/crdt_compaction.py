@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted_kvs.simulation.checks.crdts import SET
 from twisted_kvs.simulation.faults.injector import FaultInjector
 from twisted_kvs.simulation.testbed import Testbed, operation
-from twisted_kvs.simulation.workloads.crdt_clients import CrdtClients
+from twisted_kvs.simulation.workloads.crdt_clients import NAMES, CrdtClients
 
 from .replication import COMPACTED_S, HEARD_S, REPORTED_S
 
@@ -43,13 +43,13 @@ class CrdtScenarios:
 
     @operation
     def empty_from_both_sides(self, node: int) -> None:
-        """Each side of a partition removes the member of a set that the other keeps."""
-        for name in "xy":
-            self._crdt_clients.ask(node, f"SADD key {name}", SET)
+        """Each side of a partition removes the members that the other one keeps."""
+        names = NAMES if self._crdt_clients.has_pages else NAMES[:2]
+        self._crdt_clients.add_all(node, SET, names)
         self._advance(HEARD_S)
         self._cut_off(node)
-        for offset, name in enumerate("xy"):
-            self._crdt_clients.ask(node + offset, f"SREM key {name}", SET)
+        for offset in range(2):
+            self._crdt_clients.remove_all(node + offset, SET, names[offset::2])
         self._injector.heal()
 
     @operation

@@ -25,6 +25,7 @@ from twisted.internet.defer import maybeDeferred
 
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.requests import Operation, Write
+from twisted_kvs.core.settings import DEFAULT_PAGE_SIZE
 from twisted_kvs.core.versions import visible
 from twisted_kvs.simulation.checks.crdts import COUNTER, HASH, KEYS, SET, ZSET
 from twisted_kvs.simulation.checks.monitor import ANSWER_S, SLACK_S
@@ -34,6 +35,11 @@ from twisted_kvs.simulation.excuses.reply_limits import (
     BUSY_S,
     count_reply,
     reply_limit_s,
+)
+from twisted_kvs.simulation.model.collection_replies import (
+    READS,
+    demand_replies,
+    listed,
 )
 from twisted_kvs.simulation.model.crdt_spec import (
     INCREMENTS_MAX,
@@ -70,8 +76,18 @@ _READS = {
     SET: "SMEMBERS key",
     ZSET: "ZRANGE key 0 -1 WITHSCORES",
 }
-
-_READING = {"EXISTS", *(form.split()[0] for form in _READS.values())}
+_PROBES = {
+    HASH: ("HSCAN key 0 COUNT 1000", "HLEN key", "HGET key name", _READS[HASH]),
+    SET: ("SSCAN key 0 COUNT 1000", "SCARD key", "SISMEMBER key name", _READS[SET]),
+    ZSET: (
+        *("ZSCAN key 0 COUNT 1000", "ZCARD key", "ZRANK key name", "ZSCORE key name"),
+        _READS[ZSET],
+    ),
+}
+"""Reads of a collection that must agree; the first one returns all items."""
+_READING = {"EXISTS", "GET", *READS}
+NAMES = "xyabcdef"
+"""With small pages, the names of fields and members; else only the first two."""
 
 
 @dataclass(slots=True)
@@ -100,6 +116,9 @@ class CrdtClients:
         self._testbed, self._clients, self._redis_races = testbed, clients, redis_races
         self._cluster, self._monitor = testbed.cluster, testbed.monitor
         self.keys = Random(testbed.seed).sample(KEYS, len(clients.keys[: len(KEYS)]))
+        self.has_pages = self._cluster.settings.page_size != DEFAULT_PAGE_SIZE
+        if self.has_pages and self.keys == [COUNTER]:
+            self.keys = [Random(testbed.seed).choice(list(_PROBES))]
         self._idle: dict[Process, list[_Connection]] = {}
         self._busy: list[_Connection] = []
         self._powers: Counter[tuple[str, str]] = Counter()
@@ -117,7 +136,22 @@ class CrdtClients:
         for key in rng.choices(self.keys, k=rng.choice((1, 1, 2, 3))):
             forms = (*FORMS[key] * 3, "DEL key", "DEL key", "PEXPIRE key life")
             commands.append(self._fill(rng.choice(forms), key, rng))
+            if self.has_pages and key in _PROBES:
+                # Enough additions to need pages; or removals, and reads among them.
+                more = rng.choice((FORMS[key][:4], FORMS[key][:4], FORMS[key][4:]))
+                for form in rng.choices(more, k=rng.choice((0, 0, 1, 3, 6))):
+                    commands.append(self._fill(form, key, rng))
+                if rng.random() < 0.3:
+                    commands.append(self._fill(rng.choice(_PROBES[key]), key, rng))
         self._send(node, commands, together=rng.random() < 0.3)
+        if self.has_pages and rng.random() < 0.5:
+            self._probe(node + rng.randrange(2), rng)
+
+    def _probe(self, node: int, rng: Random) -> None:
+        """Send the reads of each collection as one transaction, and do not wait."""
+        for key in filter(_PROBES.get, self.keys):
+            reads = [self._fill(form, key, rng) for form in _PROBES[key]]
+            self._send(node, reads, together=True)
 
     @operation
     def change_crdts_at_all(self, draw: int) -> None:
@@ -176,13 +210,25 @@ class CrdtClients:
 
     def add(self, node: int, key: int, name: str = "x") -> object:
         """Increment a CRDT or add a member to it, and return the reply."""
-        form = FORMS[self.key(key)][0].replace("name", name)
-        return self.ask(node, form, self.key(key))
+        return self.ask(node, FORMS[self.key(key)][0], self.key(key), name)
 
-    def ask(self, node: int, form: str, key: str = "") -> object:
+    def add_all(self, node: int, key: str, names: str) -> None:
+        """Add to some cells of a CRDT in one pipeline, and wait for the replies."""
+        self._each(node, FORMS[key][0], key, names)
+
+    def remove_all(self, node: int, key: str, names: str) -> None:
+        """Remove some cells of a collection in the same way."""
+        self._each(node, FORMS[key][-1], key, names)
+
+    def _each(self, node: int, form: str, key: str, names: str) -> None:
+        self.finish()
+        self._send(node, [self._fill(form, key, name=name) for name in names])
+        self.finish()
+
+    def ask(self, node: int, form: str, key: str = "", name: str = "") -> object:
         """Send a command, and return its reply; None if the node does not run."""
         self.finish()
-        connection = self._send(node, [self._fill(form, key)])
+        connection = self._send(node, [self._fill(form, key, name=name)])
         self.finish()
         return connection and connection.reply
 
@@ -191,10 +237,13 @@ class CrdtClients:
         if self._busy:
             self._cluster.advance(2 * BUSY_S, until=lambda: not self._busy)
 
-    def _fill(self, form: str, key: str, rng: Random | None = None) -> Words:
+    def _fill(
+        self, form: str, key: str, rng: Random | None = None, name: str = ""
+    ) -> Words:
         """Fill in a form, with numbers that no other command has."""
         self._clients.serial += 1
-        name = rng.choice("xxy") if rng else form.partition("key ")[2].strip("power ")
+        if rng:
+            name = rng.choice("x" + (NAMES if self.has_pages else NAMES[:2]))
         words = {"key": key, "name": name, "number": self._clients.serial * WRITTEN}
         if "life" in form:
             words["life"] = self._clients.serial + (rng or Random(0)).choice(
@@ -236,6 +285,8 @@ class CrdtClients:
         one.since, one.reply = self._cluster.clock.seconds(), None
         one.began = one.since
         one.needs = reduce(or_, (self._needs(process, words) for words in commands))
+        if together and len({words[0] in _READING for words in commands}) > 1:
+            one.needs |= Requires.DECISION
         one.pauses = self._testbed.pauses.get(process.boot_id, 0)
         self._busy.append(one)
         one.line.write(b"".join([encode_command(*words) for words, _ in one.awaited]))
@@ -288,6 +339,11 @@ class CrdtClients:
         for words in self._replies.keys() & set(commands):
             self._replies[words] = one.reply
         self._testbed.events["merging command"] += len(commands)
+        if len(commands) > 1 and "SCAN" in commands[0][0] and type(one.reply) is list:
+            self._testbed.verdicts.count("merging: reads")
+            with checking("merging"):
+                items = dict(listed(commands[0][0], one.reply[0]))
+                demand_replies(items, zip(commands, one.reply, strict=True))
         if self._monitor.is_strict:
             self._monitor.renewals.answered(commands, one.reply)
         if commands or isinstance(one.reply, RefusedCommand):
@@ -347,24 +403,29 @@ class CrdtClients:
         nodes = [self._cluster.nodes[name] for name in self._testbed.names]
         antichains = next(n for n in nodes if n.members.is_replica).replica.antichains
         shown = visible(antichains.durable(key))
-        listed = dict(antichains.lister(values=False)("")).get(key, ())
-        assert bool(visible(listed)) == bool(shown), f"a list is wrong about {key}"
+        heads = dict(antichains.lister(values=False)("")).get(key, ())
+        wanted = numbers_of(self._monitor.pages.whole(shown, antichains.durable))
+        assert bool(visible(heads)) == bool(shown), f"a list is wrong about {key}"
         for node in range(len(nodes)):
-            found = _numbers(key, self.ask(node, _READS[key], key))
+            found = self._read(node, key)
             expired = shown and 0 < shown.expires <= self._monitor.oracle.latest_us()
-            wanted = numbers_of(shown.value if shown else None)
-            assert found == wanted or (expired and not found), (
-                f"{key}: {found} {wanted}"
+            is_part = not found or (node == 0 and found.items() <= wanted.items())
+            assert found == wanted or (expired and is_part), f"{key}: {found} {wanted}"
+
+    def _read(self, node: int, key: str) -> Numbers:
+        """Read a CRDT; the first node scans a collection, page by page."""
+        if key == COUNTER:
+            reply = self.ask(node, _READS[key], key)
+            assert isinstance(reply, bytes | None), f"{key}: {reply!r}"
+            return {} if reply is None else {"": number_of(reply)}
+        if node or not self.has_pages:
+            return dict(
+                listed(_READS[key].split()[0], self.ask(node, _READS[key], key))
             )
-
-
-def _numbers(key: str, reply: object) -> Numbers:
-    """Parse the reply to a read of a CRDT."""
-    if isinstance(reply, bytes):
-        return {"": number_of(reply)}
-    assert isinstance(reply, list | None), f"{key}: {reply!r}"
-    words = reply or []
-    if key == SET:
-        return {name.decode(): 0 for name in words}
-    pairs = zip(words[::2], words[1::2], strict=True)
-    return {name.decode(): number_of(text) for name, text in pairs}
+        name, cursor, cells = _PROBES[key][0].split()[0], "", list[tuple[str, int]]()
+        while cursor != "0":
+            scanned = self.ask(node, f"{name} key {cursor or 0} COUNT 1", key)
+            assert isinstance(scanned, list), f"{key}: {scanned!r}"
+            cursor, cells = scanned[0].decode(), cells + listed(name, scanned)
+        assert len(cells) == len(dict(cells)), f"a scan of {key} repeats: {cells}"
+        return dict(cells)

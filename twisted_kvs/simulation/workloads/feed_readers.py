@@ -66,7 +66,7 @@ class Readers:
         self._events, self._verdicts = testbed.events, testbed.verdicts
         self._timeline = testbed.timeline
         self._lost_graves = testbed.monitor.lost_graves
-        self._tell = tell
+        self._tell, self._pages = tell, testbed.monitor.pages
         self._readers = (
             Reader(0, examined_max=1),
             Reader(1, bytes_max=1),  # So each page has one key.
@@ -157,8 +157,8 @@ class Readers:
                 shown_dot = None if version is None else version.dot
                 self._oracle.demand_shown(key, received, shown_dot)
             reader.copy.pop(key, None)
-            if version is not None:
-                reader.copy[key] = version.value
+            if value := self._pages.whole(version, node.replica.antichains.durable):
+                reader.copy[key] = value
         self._events["feed pages"] += 1
         if page.live:
             self._events["feed live"] += 1
@@ -170,8 +170,9 @@ class Readers:
     def _shown(self, node: Node, prefix: str) -> dict[str, bytes | None]:
         keys = [key for key in self._oracle.by_key if key.startswith(prefix)]
         keys = [key for key in keys if not is_internal(key)]
-        found = [(key, visible(node.replica.antichains.durable(key))) for key in keys]
-        return {key: version.value for key, version in found if version is not None}
+        read = node.replica.antichains.durable
+        found = {key: self._pages.whole(visible(read(key)), read) for key in keys}
+        return {key: value for key, value in found.items() if value}
 
     def _demand_need(self, since: Checkpoint, node: Node) -> None:
         """Check that a reset was needed: the node cannot resume at the checkpoint."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from twisted_kvs.core.rows import RECEIPTS, ROWS
+from twisted_kvs.core.rows import RECEIPTS, ROWS, head_of
 from twisted_kvs.simulation.checks.monitor import PUSHES
 from twisted_kvs.simulation.checks.queues import SERVED_S, SERVED_TRIPS, QueueChecks
 from twisted_kvs.simulation.excuses.events import Cause
@@ -82,15 +82,16 @@ class QueueDrain:
 
     def _left(self, kinds: str, *, seals: bool) -> str | None:
         """
-        Describe an internal key that a replica still stores; None if there is none.
+        Describe an internal key of a queue that a replica stores; None if none does.
 
         :param kinds: the first characters of the keys: ``ROWS``, ``RECEIPTS`` or both.
         :param seals: whether the seal of such a key counts, too.
         """
         for process in self._replicas():
             for one in process.disk.content.records:
-                if one.version.key[0] in kinds and (seals or one.version.value):
-                    return f"{process.name} keeps {one.version.key!r}"
+                key, is_kept = one.version.key, seals or one.version.value
+                if key[0] in kinds and is_kept and head_of(key) in (*_LISTS, SCORED):
+                    return f"{process.name} keeps {key!r}"
         return None
 
     def _compare_replicas(self) -> None:

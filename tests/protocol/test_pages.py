@@ -1,0 +1,252 @@
+"""
+R47: collections in pages merge as whole values do.
+
+A page holds one item, so a value of three items has pages.  The last of three replicas
+is the one that is away.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+from tests.protocol.test_crdts import MergingCase
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.settings import PageSize
+from twisted_kvs.simulation.checks.pages import trees_in
+from twisted_kvs.web.answers import Answers
+
+MANY = [f"m{number}" for number in range(24)]
+SWEPT_S = 10.0
+
+
+class PagesCase(MergingCase):
+    """Three replicas with tiny pages, which compact often."""
+
+    def setUp(self, **tuned: object) -> None:
+        size = PageSize(items=1, summarized=2)
+        super().setUp(page_size=size, compact_interval_s=0.4, **tuned)
+
+    def add(self, at: int, *members: str) -> None:
+        self.assertIsInstance(self.ask(at, " ".join(("SADD k", *members))), int)
+
+    def heal(self) -> None:
+        self.injector.heal()
+        self.cluster.advance(3)
+
+    def trees(self) -> int:
+        return len(trees_in(self.node(0).replica.antichains.durable("k")))
+
+    def sweep_all(self) -> None:
+        """Restart the first node, which then examines all rows at once."""
+        self.cluster.advance(0.1)
+        self.injector.restart(0)
+        self.cluster.advance(3)
+
+    def assert_members(self, *members: str) -> None:
+        """Check the set at each node: as a whole, its size, and member by member."""
+        for at in range(3):
+            line = self.connect(at)
+            line.ask("READONLY")
+            listed = line.ask("SMEMBERS", "k")
+            assert isinstance(listed, list)
+            self.assertEqual(sorted(listed), sorted(map(str.encode, members)), at)
+        self.assert_everywhere("SCARD k", len(members))
+        self.assert_everywhere(" ".join(("SMISMEMBER k", *members)), [1] * len(members))
+
+
+class SweepTests(PagesCase):
+    """An empty page stays for as long as it records a removal."""
+
+    def test_a_member_is_away(self) -> None:
+        """Its change of the page does not bring the removed member back."""
+        self.add(0, "a", "b", "c")
+        self.cut_off()
+        self.ask(0, "SREM k a")
+        self.sweep_all()
+        self.add(2, *MANY)
+        self.heal()
+        self.assert_members("b", "c", *MANY)
+
+    def test_a_page_over_it_has_the_member(self) -> None:
+        """That is the root: the other side has only renewed the small value."""
+        self.add(0, "a", "b")
+        self.cut_off()
+        self.ask(2, "EXPIRE k 1000")
+        self.add(0, "c")
+        self.ask(0, "SREM k a")
+        self.heal()
+        self.cluster.advance(SWEPT_S)
+        self.assert_members("b", "c")
+
+
+class RootTests(PagesCase):
+    """One side deletes a value, while the other one changes its pages."""
+
+    def test_only_concurrent_increments_count(self) -> None:
+        """DEL records the totals that it has removed, as it does in a whole value."""
+        self.ask(2, "HSET k a 1 b 1 c 1")
+        self.ask(2, "HINCRBY k f 5")
+        self.cut_off()
+        self.ask(0, "DEL k")
+        self.ask(2, "HINCRBY k f 1")
+        self.heal()
+        self.assert_everywhere("HGETALL k", [b"f", b"1"])
+
+    def test_a_removed_increment_stays_removed(self) -> None:
+        """Also when the delete is pushed down, and ends in a page over its field."""
+        self.ask(2, "HINCRBY k f 5")
+        self.cut_off()
+        self.ask(0, "DEL k")
+        self.ask(2, "HSET k " + " 1 ".join(MANY) + " 1")
+        self.ask(2, "HINCRBY k f 1")
+        self.heal()
+        for name in MANY[:3]:
+            self.ask(2, f"HSET k {name} 2")
+            self.assertEqual(self.ask(2, "HGET k f"), b"1")
+
+
+class MissingPageTests(PagesCase):
+    """The last node gets a change of the second one, and lacks one of the first."""
+
+    def miss(self, *commands: str) -> None:
+        """Run commands at the first node, and push only a later change to the last."""
+        self.cluster.advance(0.1)
+        self.injector.cut(2, 0)
+        self.injector.cut_one_way(2, 1)
+        for command in commands:
+            self.ask(0, command)
+        self.cluster.advance(0.02)
+        self.add(1, "pushed")
+        self.cluster.advance(0.02)
+        self.assertFalse(self.node(2).replica.has_all())
+
+    def test_its_own_members_stay(self) -> None:
+        """The first node has moved them into the pages that the last one lacks."""
+        self.add(2, "a", "b")
+        self.miss("SADD k c")
+        self.add(2, *MANY)
+        self.heal()
+        self.assert_members("a", "b", "c", "pushed", *MANY)
+
+    def test_its_own_members_stay_when_its_tree_is_merged(self) -> None:
+        """The first node has moved them into the pages of an older tree."""
+        self.injector.partition(0b100)
+        self.add(0, "a", "b", "c")
+        self.add(2, "d", "e", "f")
+        self.heal()
+        self.miss(*["SADD k a"] * 4)
+        self.add(2, *MANY)
+        self.heal()
+        self.assert_members(*"abcdef", "pushed", *MANY)
+
+    def test_a_session_waits_for_the_pages(self) -> None:
+        """The head alone does not show what the client has seen."""
+        self.miss("SADD k " + " ".join(MANY))
+        client, stranger = self.client(), self.client()
+        stranger.get(self.names[2], "k")
+        self.assertTrue(stranger.stale)
+        seen = client.get(self.names[1], "k")
+        self.injector.heal()
+        self.assertEqual(client.get(self.names[2], "k"), seen)
+        self.assertFalse(client.stale)
+
+    def test_the_last_member_that_it_sees_is_not_the_last(self) -> None:
+        """Its removal leaves the members in the missing pages."""
+        self.miss("SADD k " + " ".join(MANY))
+        seen = [one for one in MANY if self.ask(2, f"SISMEMBER k {one}")]
+        self.ask(2, " ".join(("SREM k pushed", *seen)))
+        self.heal()
+        self.assert_members(*[one for one in MANY if one not in seen])
+
+
+class TwoTreesTests(PagesCase):
+    """The set outgrows its key twice; the last node knows only the younger tree."""
+
+    def setUp(self, **tuned: object) -> None:
+        super().setUp()
+        self.injector.partition(0b001)
+        self.add(0, "a", "b", "c")
+        self.add(1, "d", "e", "f")
+        self.cluster.advance(0.1)
+        self.injector.heal()
+        self.injector.partition(0b100)
+        self.cluster.advance(4)
+        for _ in range(5):
+            self.add(0, "a")
+
+    def test_its_ttl_holds(self) -> None:
+        """Although the others have moved all its pages into the older tree."""
+        self.ask(2, "EXPIRE k 1000")
+        self.heal()
+        self.assertNotEqual(self.ask(0, "TTL k"), -1)
+
+    def test_one_tree_is_left(self) -> None:
+        """A change forgets the younger tree when all members know that it is empty."""
+        self.assertEqual(self.trees(), 2)
+        for _ in range(2):
+            self.heal()
+            self.add(0, "a")
+        self.assertEqual(self.trees(), 1)
+        self.assert_members(*"abcdef")
+
+
+class EndedTreeTests(PagesCase):
+    """A tree that one side has split further and ended returns with an addition."""
+
+    def setUp(self, **tuned: object) -> None:
+        super().setUp(data_bytes_max=10**6, eviction_policy="allkeys-lru")
+        self.add(0, "a", "b", "c")
+        self.cut_off()
+        self.add(0, *MANY)
+        self.add(2, "late")
+
+    def test_after_a_delete(self) -> None:
+        """The deleted members do not return when the pages over theirs are swept."""
+        self.ask(0, "DEL k")
+        self.heal()
+        self.add(0, *"uvwxyz")
+        self.ask(0, "SREM k u v w x y z")
+        self.cluster.advance(SWEPT_S)
+        self.assert_members("late")
+
+    def test_after_an_eviction(self) -> None:
+        """The value returns with all that was written to its pages."""
+        self.assertTrue(self.node(0).evictor.evict({"k": inf}))
+        self.node(0).committer.kick()
+        self.sweep_all()
+        self.heal()
+        self.assert_members("a", "b", "c", "late", *MANY)
+        self.add(1, "new")
+        self.assert_members("a", "b", "c", "late", "new", *MANY)
+
+
+class SummaryTests(PagesCase):
+    """Summaries of tiny pages take several turns to build."""
+
+    def test_http_does_not_wait_to_learn_that_a_key_exists(self) -> None:
+        """A merge has made the summary outdated, but the first page has an item."""
+        self.add(0, *MANY[:8])
+        self.assert_members(*MANY[:8])
+        self.cut_off()
+        self.add(0, "a")
+        self.add(2, *MANY[8:])
+        self.heal()
+        answers = Answers(self.node(2))
+        self.assertEqual(self.cluster.wait(answers.get("k", EMPTY_PAYLOAD)).status, 200)
+
+
+class UpdateTests(PagesCase):
+    """The nodes begin with the last release."""
+
+    older = True
+
+    def test_values_stay_whole_until_all_members_know_pages(self) -> None:
+        """The first change after that moves them."""
+        for node in range(3):
+            self.add(0, *MANY)
+            self.assertEqual(self.trees(), 0)
+            self.injector.update(node)
+            self.cluster.advance(3)
+        self.add(0, "a")
+        self.assertEqual(self.trees(), 1)
+        self.assert_members("a", *MANY)

@@ -1,0 +1,111 @@
+"""Ways to break the rules for collections in pages (R47)."""
+
+from __future__ import annotations
+
+from tests.simulation.mutation import Mutation
+
+
+def _broken(says: str, old: str, new: str, test: str = "") -> Mutation:
+    test = test and f"tests.protocol.test_pages.{test}"
+    return Mutation("R47", says, ((old, new),), test=test, merging=True)
+
+
+PAGES = (
+    _broken(
+        "a change does not push down the pages that overlap",
+        "while not self.is_leaf(path):",
+        "while not (self.at(path) or self.is_leaf(path)):",
+    ),
+    _broken(
+        "the parts of a split page have seen nothing",
+        "History(seen=dict(old.seen), horizon=old.horizon)",
+        "History(horizon=old.horizon)",
+    ),
+    _broken(
+        "a join of heads drops the root",
+        'root=root.pack() if roots else b"",',
+        "",
+    ),
+    _broken(
+        "a summary is not told of a peer's page",
+        "self.summaries.touch(key)",
+        "pass",
+    ),
+    _broken(
+        "the sweeper leaves empty pages",
+        "self._sweep_page(key, head.pages, number, unused)",
+        "pass",
+    ),
+    _broken(
+        "the last removal empties a head whose pages are missing",
+        "if is_replaced or cast(PagedDraft, self._pages(key)).is_complete():",
+        "if key:",
+        "MissingPageTests.test_the_last_member_that_it_sees_is_not_the_last",
+    ),
+    _broken(
+        "a head counts as a version that shows all earlier writes of its key",
+        "for one in siblings if not has_rows(one.value)]",
+        "for one in siblings]",
+        "MissingPageTests.test_a_session_waits_for_the_pages",
+    ),
+    _broken(
+        "a node that lacks pages claims to have seen its own writes in them",
+        "writer = self._writer if is_complete else second",
+        "writer = self._writer",
+        "MissingPageTests.test_its_own_members_stay",
+    ),
+    _broken(
+        "the sweeper seals an empty page that is not stable",
+        "elif self._end_wait(key, key, EMPTY, number, gone) and over:",
+        "elif gone.append(key) or over:",
+        "SweepTests.test_a_member_is_away",
+    ),
+    _broken(
+        "the sweeper seals an empty page that hides an item of a page over it",
+        " or pages.join(over).items:",
+        ":",
+        "SweepTests.test_a_page_over_it_has_the_member",
+    ),
+    _broken(
+        "the sweeper seals the pages of an evicted value at once",
+        "elif not is_named and any(",
+        "elif not (is_named or numbers) or not is_named and any(",
+        "EndedTreeTests.test_after_an_eviction",
+    ),
+    _broken(
+        "a join takes the depth of the pages from the heads that still name them",
+        " if agree else DEPTH_MAX,",
+        ",",
+        "EndedTreeTests.test_after_an_eviction",
+    ),
+    _broken(
+        "DEL does not gather the totals of increments",
+        "draft.state.history.removed.update(removed or {})",
+        "",
+        "RootTests.test_only_concurrent_increments_count",
+    ),
+    _broken(
+        "a page over others drops its writer's removed shares",
+        "page.close(forgets=is_alone)",
+        "page.close()",
+        "RootTests.test_a_removed_increment_stays_removed",
+    ),
+    _broken(
+        "a tree is forgotten before all members know that it is empty",
+        "all(covers(editor.stable, d) for d in paging.moved)",
+        "covers",
+        "TwoTreesTests.test_its_ttl_holds",
+    ),
+    _broken(
+        "a search for any item waits for the summary",
+        "with suppress(NotReady):\n                return len(self) > 0",
+        "return len(self) > 0",
+        "SummaryTests.test_http_does_not_wait_to_learn_that_a_key_exists",
+    ),
+    _broken(
+        "values move into pages while a member runs the last release",
+        "self._protocol.version >= PAGES_PROTOCOL",
+        "True",
+        "UpdateTests.test_values_stay_whole_until_all_members_know_pages",
+    ),
+)

@@ -1,0 +1,217 @@
+"""
+Checks what needs no model about collections in pages (R47); ``crdts.py`` judges their
+items.
+
+* A lookup of a name finds what a walk through all pages finds.
+* A summary has the size and the order of its pages, in the applied and durable state.
+* No page is written while a member runs the last release.
+* A healed cluster sweeps the pages that show nothing, and the heads without items.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from copy import deepcopy
+from math import inf
+from typing import TypeAlias
+
+from twisted_kvs.core.causality import VersionVector
+from twisted_kvs.core.crdt.contents import Content, Items, is_paged, pack_content
+from twisted_kvs.core.crdt.heads import trees_of
+from twisted_kvs.core.crdt.ranking import Ranking
+from twisted_kvs.core.crdt.state import Paging, State
+from twisted_kvs.core.pages.paths import PAGE, parse_page_name, path_of
+from twisted_kvs.core.pages.tree import NotReady, PageTree, RowIndex
+from twisted_kvs.core.protocol import PAGES_PROTOCOL
+from twisted_kvs.core.rows import ROWS, head_of, rows_of
+from twisted_kvs.core.versions import Antichain, Version, visible
+from twisted_kvs.simulation.excuses.events import Cause
+from twisted_kvs.simulation.model.jobs import SCORED
+from twisted_kvs.simulation.model.oracle import Write
+from twisted_kvs.simulation.violation import checking
+from twisted_kvs.simulation.world.cluster import Process
+
+from .facts import Facts
+from .invariants import ReadKey
+
+_CHECKED = "m.", SCORED
+"""Begin the keys that are read after each step; other tests have large values."""
+Place: TypeAlias = tuple[bytes, str]
+"""The tree and the path of a page."""
+
+
+def versions_of(writes: Iterable[Write]) -> Antichain:
+    """Convert the oracle's records back into stored versions."""
+    return tuple(
+        Version(*w.dot, w.key, w.value, w.ts, dict(w.past), w.expires, w.evicted)
+        for w in writes
+    )
+
+
+def paging_of(version: Version | Write | None) -> Paging | None:
+    """Return what a head knows of its pages; None for any other version."""
+    if version is None or not is_paged(version.value):
+        return None
+    return State.of(version.value).history.paging
+
+
+def trees_in(versions: Iterable[Version | Write | None]) -> set[bytes]:
+    """Return the trees that the heads among some versions name."""
+    heads = [one.value for one in versions if one and is_paged(one.value)]
+    return {tree for value in heads for tree in trees_of(State.of(value).items)}
+
+
+def is_in(name: str, places: Iterable[Place]) -> bool:
+    """Return whether a name belongs into one of some pages."""
+    return path_of(name.encode()).startswith(tuple(path for _, path in places))
+
+
+def _items(pages: PageTree) -> Items:
+    return {n: one for _, page in pages.leaves() for n, one in page.items.items()}
+
+
+class PageChecks:
+    """Knows all pages that were written, and reads them at any node."""
+
+    def __init__(self, facts: Facts) -> None:
+        self._cluster, self._oracle = facts.cluster, facts.oracle
+        self._timeline, self._verdicts = facts.timeline, facts.verdicts
+        self._events = facts.events
+        self.rows: dict[str, dict[str, Place]] = {}
+        """For each key that has had pages: their rows."""
+        self._names: dict[str, set[bytes]] = {}
+        """For each checked key, all names that its pages have had."""
+        self._checked: dict[tuple[object, ...], object] = {}
+
+    def minted(self, process: Process, version: Version) -> None:
+        """Note a new version, and check that all members know pages if it is one."""
+        key = head_of(version.key)
+        name = version.key[len(rows_of(key)) :] if version.key[0] == ROWS else ""
+        if not (name.startswith(PAGE) and version.value):
+            return
+        self.rows.setdefault(key, {})[version.key] = parse_page_name(name)
+        if key.startswith(_CHECKED):
+            self._names.setdefault(key, set()).update(State.of(version.value[1:]).items)
+        self._events["page written"] += 1
+        for member in process.node.members.view.members:
+            if self._cluster.speaks.get(member, PAGES_PROTOCOL) < PAGES_PROTOCOL:
+                # The others may have agreed on the new version without this node.
+                causes, had = (
+                    (Cause.ROLLBACK, Cause.REMOVED),
+                    self._timeline.has_happened,
+                )
+                excuse = next((one for one in causes if had(one, member)), None)
+                with checking("versions"):
+                    assert not self._verdicts.judges("versions", excuse), (
+                        f"{process.name} writes a page, which {member} cannot read"
+                    )
+
+    def written_with(self, head: Write) -> list[Place]:
+        """Return the pages that the batch of a head has written or sealed."""
+        last = head.past.get(head.actor, 0)
+        return [
+            place
+            for row, place in self.rows.get(head.key, {}).items()
+            for one in self._oracle.by_key[row]
+            if one.actor == head.actor
+            and one.past.get(one.actor) == last >= max(one.counter, head.counter)
+        ]
+
+    def at(self, vector: VersionVector) -> ReadKey:
+        """Return a reader of the siblings that exactly the writes of a vector leave."""
+        return lambda key: versions_of(self._oracle.live(key, vector))
+
+    def _tree(self, head: Version, read: ReadKey) -> PageTree:
+        rows = RowIndex(pending=self.rows.get(head.key, {}).keys)
+        return PageTree(head.key, State.of(head.value), read, rows)
+
+    def whole(self, shown: Version | None, read: ReadKey) -> bytes | None:
+        """Return a value with its items in place of a head; None if it has none."""
+        if shown is None or not is_paged(shown.value):
+            return None if shown is None else shown.value
+        pages = self._tree(shown, read)
+        items = dict(sorted(_items(pages).items()))
+        return pack_content(Content(pages.head.kind, items)) if items else None
+
+    def dots(self, key: str, read: ReadKey) -> tuple[object, ...]:
+        """Return the dots of all pages of a key, which tell one state from another."""
+        return tuple(one.dot for row in self.rows.get(key, ()) for one in read(row))
+
+    def look(self, changed: Sequence[Process]) -> None:
+        """Check the lookups and summaries of the nodes that have changed."""
+        with checking("pages"):
+            for process in changed if self._names else ():
+                antichains = process.node.replica.antichains
+                for key in self._names:
+                    self._check(
+                        process, key, antichains.applied, antichains.applied_rows
+                    )
+                    self._check(
+                        process, key, antichains.durable, antichains.durable_rows
+                    )
+
+    def _check(self, process: Process, key: str, read: ReadKey, rows: RowIndex) -> None:
+        shown = visible(read(key))
+        if shown is None or not is_paged(shown.value):
+            return
+        state = shown.value, self.dots(key, read)
+        if self._checked.get((process, key, rows)) == state:
+            return
+        self._checked[process, key, rows] = state
+        self._verdicts.count("pages")
+        pages = self._tree(shown, read)
+        items = _items(pages)
+        self._events["several trees"] += len(pages.trees) > 1
+        self._events["pages overlap"] += not all(map(pages.is_leaf, pages.paths()))
+        for name in self._names[key]:
+            found = pages.page_of(name).items.get(name)
+            assert found == items.get(name), (
+                f"{process.name} finds {found!r} for {name!r} of {key}, among {items}"
+            )
+        kept = process.node.replica.antichains.summaries.find(key)
+        if kept and set(kept.shape[0]).intersection(pages.trees):
+            # A copy, and through the node's own index, as its next command would.
+            summary, pages = deepcopy(kept), PageTree(key, pages.head, read, rows)
+            try:
+                summary.follow(pages, rows.commit() if rows.commit else object())
+                summary.refresh(pages, inf)
+            except NotReady:
+                return
+            self._verdicts.count("pages: summaries")
+            assert summary.count == len(items), (
+                f"{process.name} counts {summary.count} of {key}: {items}"
+            )
+            if summary.ranking is not None:
+                right = Ranking.of(items, items.values())
+                assert list(summary.ranking.entries) == list(right.entries), (
+                    f"{process.name} has another order of {key} than {items}"
+                )
+
+    def unswept(self) -> str | None:
+        """Describe a page or head that a replica should sweep; None if none does."""
+        replicas = [p for p in self._cluster.processes if p.node.members.is_replica]
+        for process in replicas:
+            for key in self.rows.keys() - process.foreign:
+                if found := self._unswept(key, process.disk.versions):
+                    return f"{process.name} keeps {found} of {key}"
+        return None
+
+    def _unswept(self, key: str, read: Callable[[str], Antichain]) -> str | None:
+        shown = visible(read(key), wall_us=self._oracle.latest_us())
+        pages = self._tree(shown, read) if shown and is_paged(shown.value) else None
+        if pages and not _items(pages):
+            return "a head without items"
+        # A sibling that has lost keeps its pages, since it may count again.
+        named = trees_in(read(key)) if visible(read(key)) else set()
+        for row, (tree, path) in self.rows[key].items():
+            if not any(one.value for one in read(row)):
+                continue
+            if tree not in named:
+                return f"the page {path!r} of an ended tree"
+            if pages and pages.trees == [tree] and pages.is_leaf(path):
+                over = pages.over(path)
+                if not (
+                    pages.join(over).items or pages.join(pages.at(path) + over).items
+                ):
+                    return f"the empty page {path!r}"
+        return None

@@ -1,0 +1,77 @@
+"""The replies of one Redis to the commands for a hash, a set or a sorted set."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from twisted_kvs.commands.replies import Shaped
+
+from .crdt_spec import Numbers, cell_of, number_in, only_removes
+from .linearizability import Words
+
+_SCANS = frozenset({"HSCAN", "SSCAN", "ZSCAN"})
+_LISTINGS = frozenset({"HGETALL", "SMEMBERS", "ZRANGE", *_SCANS})
+_SIZES = frozenset({"HLEN", "SCARD", "ZCARD"})
+READS = frozenset({*_LISTINGS, *_SIZES, "HGET", "SISMEMBER", "ZSCORE", "ZRANK"})
+
+
+def listed(name: str, reply: object) -> list[tuple[str, int]]:
+    """Return the cells in the reply to a command that lists or scans them."""
+    if name in _SCANS:
+        assert isinstance(reply, list), f"{name}: {reply!r}"
+        reply = reply[1]
+    if isinstance(reply, dict):
+        reply = [word for pair in reply.items() for word in pair]
+    words = reply.items if isinstance(reply, Shaped) else reply
+    assert isinstance(words, list), f"{name}: {reply!r}"
+    if name[0] == "S":
+        return [(word.decode(), 0) for word in words]
+    pairs = zip(words[::2], words[1::2], strict=True)
+    return [(cell.decode(), int(number)) for cell, number in pairs]
+
+
+def demand_replies(before: Numbers, answered: Iterable[tuple[Words, object]]) -> None:
+    """
+    Check the replies to commands that have run in turn on one value.
+
+    :raises AssertionError: if Redis would have given another.
+    """
+    numbers = dict(before)
+    for words, reply in answered:
+        found: object
+        if words[0] in _LISTINGS:
+            cells = listed(words[0], reply)
+            found = cells if words[0] == "ZRANGE" else _ranked(cells)
+        else:
+            found = int(reply) if isinstance(reply, bytes | float) else reply
+        had, wanted = dict(numbers), _run(numbers, words)
+        assert found == wanted, f"{words} got {found}, not {wanted}, from {had}"
+
+
+def _ranked(cells: Iterable[tuple[str, int]]) -> list[tuple[str, int]]:
+    return sorted(cells, key=lambda cell: cell[::-1])
+
+
+def _run(numbers: dict[str, int], words: Words) -> object:
+    name = words[0]
+    if name in _LISTINGS:
+        return _ranked(numbers.items())
+    if name in _SIZES:
+        return len(numbers)
+    cell = cell_of(words)
+    had = cell in numbers if cell else bool(numbers)
+    if name in {"HGET", "ZSCORE"}:
+        return numbers.get(cell)
+    if name == "ZRANK":
+        return _ranked(numbers.items()).index((cell, numbers[cell])) if had else None
+    if name in {"HINCRBY", "ZINCRBY"}:
+        numbers[cell] = numbers.get(cell, 0) + number_in(words)
+        return numbers[cell]
+    if name in {"HSET", "SADD", "ZADD"}:
+        numbers[cell] = number_in(words)
+        return int(not had)
+    if name == "DEL":
+        numbers.clear()
+    elif only_removes(words):
+        numbers.pop(cell, None)
+    return int(had)

@@ -1,0 +1,80 @@
+"""Scenarios in which values outgrow their keys and pages on several sides (R47)."""
+
+from __future__ import annotations
+
+from random import Random
+
+from twisted_kvs.simulation.faults.injector import FaultInjector
+from twisted_kvs.simulation.testbed import Testbed, operation
+from twisted_kvs.simulation.workloads.clients import Clients
+from twisted_kvs.simulation.workloads.crdt_clients import NAMES, CrdtClients
+
+from .evictions import EvictionScenarios
+from .replication import HEARD_S
+
+
+class PageScenarios:
+    """Nodes split pages and begin trees without knowing of each other."""
+
+    def __init__(
+        self,
+        testbed: Testbed,
+        injector: FaultInjector,
+        clients: Clients,
+        *,
+        others: tuple[CrdtClients, EvictionScenarios],
+    ) -> None:
+        self._testbed, self._injector, self._clients = testbed, injector, clients
+        self._crdts, self._evictions = others
+
+    def _act(self, node: int, rng: Random) -> None:
+        """Add many cells, or few; first maybe end the value in one of the ways."""
+        clients, chance = self._crdts, rng.random()
+        key = clients.key(0)
+        if chance < 0.15:
+            clients.ask(node, "DEL key", key)
+        elif chance < 0.22:
+            clients.overwrite_crdt(node, 0)
+        elif chance < 0.32:
+            clients.ask(node, "PEXPIRE key life", key)
+        elif chance < 0.5:
+            clients.remove_all(node, key, "".join(rng.sample(NAMES, rng.randint(1, 8))))
+        if rng.random() < 0.75:
+            clients.add_all(node, key, "".join(rng.sample(NAMES, rng.randint(1, 6))))
+        if self._testbed.cluster.settings.evicts and rng.random() < 0.2:
+            self._evictions.evict_crdts(node)
+
+    @operation
+    def grow_on_both_sides(self, node: int, draw: int) -> None:
+        """Both sides of two partitions in a row fill, empty and delete one CRDT."""
+        rng, testbed = Random(draw), self._testbed
+        self._act(node, rng)
+        for first in node, node + rng.randrange(2):
+            testbed.cluster.advance(rng.choice((0.05, HEARD_S)))
+            self._injector.partition(1 << first % len(testbed.names))
+            for offset in rng.choices((0, 1), k=rng.randint(2, 4)):
+                self._act(first + offset, rng)
+            self._injector.heal()
+
+    @operation
+    def change_before_pages_arrive(self, node: int, draw: int) -> None:
+        """
+        A node changes a CRDT, and misses the next changes.  Then it gets the push of a
+        later change by a third node, and changes the CRDT before it can pull the rest.
+        """
+        rng, testbed, injector = Random(draw), self._testbed, self._injector
+        self._act(node, rng)
+        testbed.cluster.advance(0.1)
+        injector.partition(1 << node % len(testbed.names))
+        for _ in range(rng.randint(1, 2)):
+            self._act(node + 1, rng)
+        testbed.cluster.advance(0.1)
+        injector.heal()
+        injector.cut(node, node + 1)
+        # Requests still reach it, but it cannot ask.
+        injector.cut_one_way(node, node + 2)
+        self._clients.watch(draw, node, True)
+        for offset in 2, 0, 0:
+            self._act(node + offset, rng)
+            self._clients.readers.read()
+        injector.heal()
