@@ -205,6 +205,15 @@ class SizeTests(PagesCase):
         self.cluster.advance(10)
         self.assertEqual(self.rows(), 0)
 
+    def test_time_for_scripts(self) -> None:
+        """A script gets CPU time for each change of a page, and for its summary."""
+        self.ask("ZADD", "k", *[word for n in range(1000) for word in (n, n)])
+        granted: list[float] = []
+        self.patch(self.node(0).lua, "extend", granted.append)
+        script = "for i = 1, 100 do redis.call('ZPOPMIN', 'k') end return 1"
+        self.assertEqual(self.ask("EVAL", script, 0), 1)
+        self.assertGreater(sum(granted), 100 * 0.0005)
+
     def test_large_fields(self) -> None:
         """The limit for bytes is that of one field, also for a full read."""
         self.patch(meter, "BYTES_MAX", 10_000_000)

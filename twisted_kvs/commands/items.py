@@ -24,8 +24,6 @@ _COMPARED_PER_US = 400
 with each byte of a name."""
 _COMPILED_US = 10
 """The cost of compiling one byte of a pattern."""
-_DRAWN_SHARE = 30
-"""To draw one name from pages costs as much as to read this many."""
 PART_ITEMS, PART_BYTES, PART_LEAVES = 5000, 2**20, 500
 """A scan, or a part of a command, ends with the page that reaches one of these."""
 
@@ -125,7 +123,7 @@ def sample(
     Return ``count`` different random names, or all if there are fewer.  A negative
     count allows repetitions.
     """
-    if isinstance(items, PagedItems) and _DRAWN_SHARE * abs(count) < len(items):
+    if isinstance(items, PagedItems) and 2 * abs(count) < items.summary().leaves:
         if count < 0:
             return [items.draw() for _ in range(-count)]
         different: dict[bytes, None] = {}

@@ -26,6 +26,8 @@ from .store_view import SEALED, Edit, Held, StoreView
 
 READ_US, WRITE_US, _NAME_US = 30, 40, 3
 """The cost of reading a page, of encoding one, and of finding that of a name."""
+_CHANGE_US = 400
+"""The overhead of a command that changes pages, and of following it in a summary."""
 READ_BYTES_MAX = 128 * 2**20
 """Limit for the pages of a collection that one step reads; it bounds memory."""
 WRITTEN_MAX = 12_000
@@ -155,6 +157,7 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
             budget = 0 if self.key in summaries.wanted else budget
             summaries.use(self.key, view.wall_us)
         if summary.dirty:
+            self._meter.charge_overhead(_CHANGE_US * min(len(summary.dirty), budget))
             # A command would not get shorter if it ran in parts.
             divisible, spent_us = self._meter.keep_whole(), self._meter.command_us
             is_complete = summaries.refresh(self, summary, budget)
@@ -195,6 +198,12 @@ class PagedDraft(PagedItems):
     def shown(self) -> Mapping[bytes, bytes]:
         return self
 
+    def leaves(self, first: str = "", under: str = "") -> Iterator[tuple[str, State]]:
+        if first == under and first in self._owned:
+            # A script may need the summary after each change.
+            return iter([(first, self.at(first)[0])])
+        return super().leaves(first, under)
+
     def put(self, items: Items) -> int:
         """Set fields or members, as ``Draft.put`` does."""
         before = self.paging.count
@@ -222,6 +231,7 @@ class PagedDraft(PagedItems):
         adds: bool = True,
     ) -> bool:
         """Change the pages of some names; return whether any of them has items."""
+        self._meter.charge_overhead(_CHANGE_US)
         self._lower_root()
         paging, has_items, by_path = self.paging, False, dict[str, list[bytes]]()
         for name in names:
@@ -255,7 +265,7 @@ class PagedDraft(PagedItems):
             if len(self._changed) >= WRITTEN_MAX:
                 raise TooLarge(
                     "this changes too many fields or members of a large value at once; "
-                    "5,000 are safe for a transaction or script"
+                    "5,000 are safe, or a copy of 100,000 with 8 MiB together"
                 )
             self._changed.add(path)
             insort(self.unstored, path)

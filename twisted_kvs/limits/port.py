@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
 
 from .admission import PortState
 from .connection_limit import CountedConnection
@@ -18,6 +19,8 @@ SWEEP_S = 1.0
 SUSPENDED_S = SWEEP_S + 3.0
 """If the periodic check of connections has not run for this long, the process or its
 machine was suspended."""
+
+_log = Logger()
 
 
 class Port:
@@ -72,6 +75,13 @@ class Port:
         """
         now = self.reactor.seconds()
         if now - self._swept > SUSPENDED_S:
+            if self._open:
+                _log.warn(
+                    "this node has stood still for about {seconds:.0f} s, and closes "
+                    "{count} connections; it was suspended, or lacks processor time",
+                    seconds=now - self._swept,
+                    count=len(self._open),
+                )
             self._swept = now
             for connection in list(self._open):
                 connection.outlive_pause()

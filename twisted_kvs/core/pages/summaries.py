@@ -58,6 +58,11 @@ class Summary:
         self._recent = set(self._unsettled)
         """Those that have changed since the last step began; it may have failed."""
 
+    @property
+    def leaves(self) -> int:
+        """How many leaves have items."""
+        return len(self._leaves)
+
     def note(self, path: str) -> None:
         """Note that the items under a path have changed, for some viewer."""
         self.dirty.add(path)
