@@ -8,9 +8,13 @@ is the one that is away.
 from __future__ import annotations
 
 from math import inf
+from operator import attrgetter
+
+from twisted.internet.defer import maybeDeferred
 
 from tests.protocol.test_crdts import MergingCase
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.replica.eviction import evict
 from twisted_kvs.core.settings import PageSize
 from twisted_kvs.simulation.checks.pages import trees_in
 from twisted_kvs.web.answers import Answers
@@ -55,7 +59,7 @@ class PagesCase(MergingCase):
 
 
 class SweepTests(PagesCase):
-    """An empty page stays for as long as it records a removal."""
+    """A page stays only while it has an item, or records a removal."""
 
     def test_a_member_is_away(self) -> None:
         """Its change of the page does not bring the removed member back."""
@@ -66,6 +70,15 @@ class SweepTests(PagesCase):
         self.add(2, *MANY)
         self.heal()
         self.assert_members("b", "c", *MANY)
+
+    def test_pages_arrive_without_their_head(self) -> None:
+        """The replica that seals has never seen the value, which was deleted."""
+        self.injector.partition(0b001)
+        self.add(1, *MANY)
+        self.ask(1, "DEL k")
+        self.heal()
+        self.cluster.advance(SWEPT_S)
+        self.assertIsNone(self.simulation.monitor.pages.unswept())
 
     def test_a_page_over_it_has_the_member(self) -> None:
         """That is the root: the other side has only renewed the small value."""
@@ -180,6 +193,14 @@ class TwoTreesTests(PagesCase):
         self.heal()
         self.assertNotEqual(self.ask(0, "TTL k"), -1)
 
+    def test_an_eviction_tears_nothing(self) -> None:
+        """The last node's addition would bring back only the younger tree."""
+        self.add(2, "late")
+        evict(self.node(0).replica, self.node(0).replica.antichains.applied("k"), {})
+        self.node(0).committer.kick()
+        self.heal()
+        self.assert_everywhere("SMISMEMBER k d e f late", [1] * 4)
+
     def test_one_tree_is_left(self) -> None:
         """A change forgets the younger tree when all members know that it is empty."""
         self.assertEqual(self.trees(), 2)
@@ -228,11 +249,15 @@ class SummaryTests(PagesCase):
         self.add(0, *MANY[:8])
         self.assert_members(*MANY[:8])
         self.cut_off()
-        self.add(0, "a")
-        self.add(2, *MANY[8:])
-        self.heal()
-        answers = Answers(self.node(2))
-        self.assertEqual(self.cluster.wait(answers.get("k", EMPTY_PAYLOAD)).status, 200)
+        self.add(0, *MANY[8:])
+        self.add(2, "a")
+        self.injector.heal()
+        siblings = self.node(2).replica.antichains.durable
+        self.cluster.advance(3, until=lambda: len(siblings("k")) > 1)
+        self.injector.partition(0b100)
+        asking = maybeDeferred(Answers(self.node(2)).get, "k", EMPTY_PAYLOAD)
+        status = asking.addCallbacks(attrgetter("status"), attrgetter("value"))
+        self.assertEqual(self.cluster.wait(status), 200)
 
 
 class UpdateTests(PagesCase):

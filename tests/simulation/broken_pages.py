@@ -73,6 +73,18 @@ PAGES = (
         "EndedTreeTests.test_after_an_eviction",
     ),
     _broken(
+        "the sweeper overlooks pages that arrive after the end of their tree",
+        "not (is_page and self._is_named(row.key)):",
+        "not is_page:",
+        "SweepTests.test_pages_arrive_without_their_head",
+    ),
+    _broken(
+        "a value is evicted while its pages move between trees",
+        " if not _may_tear(replica, one)]",
+        "]",
+        "TwoTreesTests.test_an_eviction_tears_nothing",
+    ),
+    _broken(
         "a join takes the depth of the pages from the heads that still name them",
         " if agree else DEPTH_MAX,",
         ",",

@@ -150,7 +150,7 @@ class RowSweeper:
     def _row_changed(self, row: Version, sign: int, commit: Commit) -> None:
         prefix = rows_of(head_of(row.key))
         is_page = row.key[len(prefix)] == PAGE
-        if sign > 0 and not is_page:
+        if sign > 0 and not (is_page and self._is_named(row.key)):
             self._note(prefix, commit.state.vv)
         elif sign > 0 and (not commit.lone or is_empty_page(row.value or b"")):
             self._note(row.key, commit.state.vv)
@@ -160,6 +160,13 @@ class RowSweeper:
                 self._count(orphan, sign * value_bytes(row.key, len(row.value or b"")))
                 if orphan.size <= 0:
                     self._adopt(prefix, name)
+
+    def _is_named(self, page: str) -> bool:
+        """Return whether a head names a page's tree; that may have ended on its way."""
+        key = head_of(page)
+        tree, _ = parse_page_name(page[len(rows_of(key)) :])
+        values = [v.value for v in self._replica_set.replica.antichains.durable(key)]
+        return any(value and is_paged(value) and tree in value for value in values)
 
     def _note(self, prefix: str, vv: VersionVector) -> None:
         self._due[prefix] = self._due.get(prefix, (vv,))[0], prefix

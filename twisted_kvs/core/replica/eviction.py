@@ -15,6 +15,8 @@ from contextlib import suppress
 from typing import TypeAlias
 
 from twisted_kvs.core.causality import VersionVector, join, leq
+from twisted_kvs.core.crdt.contents import is_paged
+from twisted_kvs.core.crdt.heads import trees_of
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.values import EMPTIED, merges
@@ -41,12 +43,25 @@ def evict(
     """
     Evict keys, and return the new versions.
 
-    A key is left out if its eviction might replace a write that the replica lacks.
+    A key is left out if its eviction might replace a write that the replica lacks, or
+    tear its value.
 
     :param shown: the winners of different keys in the applied state.
     :param stable: the writes that every member has (R12).
     """
-    return _remove(replica, [_eviction(replica, one, stable) for one in shown])
+    whole = [one for one in shown if not _may_tear(replica, one)]
+    return _remove(replica, [_eviction(replica, one, stable) for one in whole])
+
+
+def _may_tear(replica: Replica, shown: Version) -> bool:
+    """
+    Return whether a concurrent write could bring back only one of the trees between
+    which the pages of a value are moving (R47).
+    """
+    with suppress(ValueDamaged):
+        trees = trees_of(State.of(shown.value).items) if is_paged(shown.value) else ()
+        return len(trees) > 1 and not replica.is_stable(shown.key)
+    return False
 
 
 def free_expired(

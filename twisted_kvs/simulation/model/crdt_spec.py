@@ -108,6 +108,7 @@ class ModelVersion:
         self.removed |= other.removed
         self.unsure |= other.unsure
         self.undone |= other.undone
+        self.uncounted |= other.uncounted
         self.sources |= {other, *other.sources}
 
     def remove(self, cell: str | None = None) -> None:
