@@ -157,6 +157,23 @@ class AbsenceTests(CappedCase):
             self.assertLess(len(version.value or b""), 1200)
 
 
+class SecondAbsenceTests(CappedCase):
+    """The replica that seals dies while another member is away."""
+
+    def test_expired_values_go_on_being_freed(self) -> None:
+        """Its successor reads all tombstones in vain, and does not rest after that."""
+        self.start_capped("noeviction", 3, compact_versions=5, compact_pause_s=0.1)
+        self.cut_off(2)
+        for number in range(200):
+            self.ask("SET", f"old{number}", 1, "EX", 1)
+        self.cluster.advance(16)
+        self.cluster.kill(self.names[0])
+        self.cluster.advance(12)
+        self.fill("new", 5, "EX", 1, at=1)
+        self.cluster.advance(6)
+        self.assertEqual(self.held("new", at=1), [])
+
+
 class ResumeTests(CappedCase):
     """R15: node 1 restarts while it reaches no other replica."""
 

@@ -53,6 +53,14 @@ REPAIRS = (
         ".test_an_empty_value_beside_a_tombstone",
     ),
     _undone(
+        "R46",
+        "expired values wait for the backoff after a wasted pass",
+        "if absence is None and now < self._backoff_ends:",
+        "if now < self._backoff_ends:",
+        test="protocol.test_absences.SecondAbsenceTests"
+        ".test_expired_values_go_on_being_freed",
+    ),
+    _undone(
         "R43",
         "a pop is undone while its confirmation is on the way",
         "known.add(key)",

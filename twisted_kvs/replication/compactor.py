@@ -69,7 +69,7 @@ class Compactor:
         self._members = members
         self._replica_set = replica_set
         self._standing = standing
-        self._next = self._next_retiring = 0.0
+        self._next = self._next_retiring = self._backoff_ends = 0.0
         self._running = False
         self.absences = AbsenceCompaction(runtime, members, replica_set)
         self._passes = CompactionPasses(runtime, replica_set, self.absences)
@@ -173,6 +173,9 @@ class Compactor:
         seals, passed_us, absences = self._seals(), self._passed_us(), self.absences
         blocking = set(self.blocked_by())
         absence = absences.find(blocking, self._stable_without(absences.dead))
+        # An absent member keeps the stable vector still, so no key is read again.
+        if absence is None and now < self._backoff_ends:
+            return
         last = self._replica_set.storage.expiring(
             Expiry(passed_us + 1, START), versions_max=1
         )
@@ -317,7 +320,7 @@ class Compactor:
         await passes.run(goal, passed_us=passed_us, kept_from_us=kept_us, valid=valid)
         if (passes.compacted - compacted) * USEFUL_SHARE < passes.examined - examined:
             # Most keys are blocked by something else; reading them again is useless.
-            self._next = max(self._next, runtime.now() + VAIN_REST * passes.took_s)
+            self._backoff_ends = runtime.now() + VAIN_REST * passes.took_s
 
     def _ended(self, result: Failure | None) -> None:
         self._running = False
