@@ -6,8 +6,16 @@ require 'Symfony/Component/Cache/autoload.php';
 use Symfony\Component\Cache\Adapter\{RedisAdapter, RedisTagAwareAdapter};
 
 $size = (int) getenv('SIZE');
-$redis = RedisAdapter::createConnection("redis://$address");
+// On a busy machine, one invalidation of this size can take longer than PHP's 60 s.
+$redis = RedisAdapter::createConnection("redis://$address?read_timeout=900");
 $cache = new RedisTagAwareAdapter($redis, 'shop', 86400);
+// Symfony returns only false, and logs the reason.
+$cache->setLogger(new class extends Psr\Log\AbstractLogger {
+    public function log($level, $message, array $context = []): void
+    {
+        echo "$message\n";
+    }
+});
 $batches = array_chunk(array_map(fn ($n) => "row$n", range(1, $size)), intdiv($size, 25));
 $is_hit = fn ($item) => $item->isHit();
 $hits = fn () => array_sum(array_map(fn ($keys) => count(array_filter([...$cache->getItems($keys)], $is_hit)), $batches));
