@@ -33,6 +33,19 @@ READ = """
 """
 TRIM = READ + "redis.call('ltrim', 'q', #ids, -1) "
 """As BullMQ does it."""
+SCAN = """
+    local cursor = '0'
+    repeat
+      local found = redis.call('SSCAN', 'tag', cursor, 'COUNT', 5000)
+      cursor = found[1]
+      for _, id in ipairs(found[2]) do pcall(redis.call, 'DEL', 'job:' .. id) end
+      if #found[2] > 0 then redis.call('SREM', 'tag', unpack(found[2])) end
+    until cursor == '0'
+    redis.call('SUNIONSTORE', 'rest', 'tag')
+    redis.call('DEL', 'tag')
+    return redis.call('SSCAN', 'rest', '0', 'COUNT', 5000)
+"""
+"""As Symfony invalidates a tag."""
 
 
 class ClearingTests(RedisCase):
@@ -81,6 +94,17 @@ class ClearingTests(RedisCase):
             self.line.ask("DEL", "q")
             self.line.ask("ZADD", "q", *[n // 2 for n in range(2 * JOBS)])
             self.assert_script(script, "None", "zrange", left=left)
+
+    def test_tags(self) -> None:
+        """All entries of a tag go, but only if the script removes them from its set."""
+        self.line.ask("SADD", "tag", *range(200))
+        self.patch(keyspace, "STEP_WRITES_MAX", 25)
+        for script in (
+            SCAN.replace("#found[2] > 0", "false"),
+            SCAN.replace("'rest', 'tag'", "'rest', 'tag', 'other'"),
+        ):
+            self.assert_script(script, "too many keys", left=JOBS + 2)
+        self.assert_script(SCAN, "[b'0', []]", left=1)
 
     def test_workers_and_producers(self) -> None:
         """Between two parts, the jobs in the queue are those that have their keys."""

@@ -4,7 +4,7 @@ Runs one part of a script that clears a queue which is too long for one step (R3
 Each *part* is an atomic run of the whole script, which sees only the first ``WINDOW``
 elements of each list or sorted set that it goes through.  So it removes some jobs with
 all their keys, as it would for a short queue, and workers and producers can run between
-two parts.
+two parts.  The set of a cache tag counts as a queue of its entries.
 
 Invariant: a part that has hidden elements writes only if it has done nothing but remove
 what it saw.  So it does not matter how often the script runs.
@@ -13,20 +13,22 @@ what it saw.  So it does not matter how often the script runs.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from twisted_kvs.commands.replies import Reply
 from twisted_kvs.core.errors import BadRequest
 
 WINDOW = 100
 """Libraries remove this many jobs in less than ``LONG_US``."""
-WALKS = frozenset(b"LPOP RPOP LRANGE ZRANGE".split())
+WALKS = frozenset(b"LPOP RPOP LRANGE ZRANGE SSCAN".split())
 """The commands with which a script goes through a queue."""
 REMOVALS = frozenset(
-    b"LPOP RPOP LTRIM DEL UNLINK HDEL SREM ZREM ZREMRANGEBYRANK".split()
+    b"LPOP RPOP LTRIM DEL UNLINK HDEL SREM ZREM ZREMRANGEBYRANK SUNIONSTORE".split()
 )
 """The only writes of a script that clears."""
-_UNREPEATABLE = frozenset(b"LPOP RPOP ZREMRANGEBYRANK SELECT KEYS SCAN".split())
+_UNREPEATABLE = frozenset(
+    b"LPOP RPOP ZREMRANGEBYRANK SUNIONSTORE SELECT KEYS SCAN".split()
+)
 """Pops with a count would remove more in each part.  The window cannot follow the
 others."""
 _LENGTHS = {b"LRANGE": b"LLEN", b"ZRANGE": b"ZCARD"}
@@ -48,6 +50,8 @@ class Window:
         """:param run: runs a command of the script."""
         self._run = run
         self._hidden: dict[bytes, _Hidden] = {}
+        self._sets: dict[bytes, list[bytes]] = {}
+        """For each set with hidden members, those that the script has seen."""
         self._read: set[bytes] = set()
         """The keys that the script has read whole, as far as it knows."""
         self._popped: dict[bytes, int] = {}
@@ -75,16 +79,46 @@ class Window:
                     self._emptied.add(key)
                     self._hide(b"LRANGE", key, 0)
                 return reply
-            case [b"DEL" | b"UNLINK", *keys] if keys and self._hidden:
+            case [b"SSCAN", key, b"0", b"COUNT", count] if count.isdigit():
+                return self._scan(key)
+            case [b"SUNIONSTORE", target, key] if self._is_emptied(key):
+                # Symfony moves aside the members that its script could not remove.
+                self._run([b"DEL", target])
+                return 0
+            case [b"DEL" | b"UNLINK", key] if self._is_emptied(key):
+                return 0
+            case [b"DEL" | b"UNLINK", *keys] if keys and (self._hidden or self._sets):
+                self._repeatable &= self._sets.keys().isdisjoint(keys)
                 self._repeatable &= self._inputs.isdisjoint(set(keys) - self._read)
                 return sum(map(self._delete, keys))
             case [b"LTRIM", key, *_]:
                 self._repeatable &= key in self._read
             case [name, *_] if name in _UNREPEATABLE:
                 self._repeatable = False
-            case [_, key, *_] if not self._hidden:
+            case [_, key, *_] if not (self._hidden or self._sets):
                 self._inputs.add(key)
         return self._run(words)
+
+    def _scan(self, key: bytes) -> Reply:
+        """Return the first members of a set as if they were all."""
+        cursor, members = b"0", list[bytes]()
+        while True:
+            reply = self._run([b"SSCAN", key, cursor, b"COUNT", b"%d" % WINDOW])
+            if not isinstance(reply, list):
+                return reply
+            cursor, members = cast("tuple[bytes, list[bytes]]", reply)
+            if members or cursor == b"0":
+                break
+        if cursor != b"0":
+            self._repeatable &= key not in self._sets
+            self._sets[key] = members
+        self._shown += len(members)
+        return [b"0", [*members]]
+
+    def _is_emptied(self, key: bytes) -> bool:
+        """Whether a key is a set that has only hidden members left."""
+        seen = self._sets.get(key, [])
+        return bool(seen) and self._run([b"SMISMEMBER", key, *seen]) == [0] * len(seen)
 
     def _delete(self, key: bytes) -> bool:
         """Delete a key, but keep the elements that the script has not seen."""
@@ -112,13 +146,14 @@ class Window:
 
         :raises BadRequest: if so, and all parts together may not act as one run.
         """
-        if not self._hidden:
+        if not (self._hidden or self._sets):
             return False
         if not (
             only_removes
             and self._repeatable
             and self._emptied == self._popped.keys()
-            and result in (None, self._shown)
+            and result in (None, self._shown, [b"0", []])
+            and all(map(self._is_emptied, self._sets))
             and all(map(self._has_cleared, self._hidden))
         ):
             raise BadRequest("the script does more than clear a queue")
