@@ -80,6 +80,17 @@ class SweepTests(PagesCase):
         self.cluster.advance(SWEPT_S)
         self.assertIsNone(self.simulation.monitor.pages.unswept())
 
+    def test_both_sides_remove_the_last_members(self) -> None:
+        """The sweeper empties the head, and accounts for the bytes of that write."""
+        self.add(0, *"abcd")
+        self.cut_off()
+        self.ask(0, "SREM k a b")
+        self.ask(2, "SREM k c d")
+        self.heal()
+        self.cluster.advance(SWEPT_S)
+        self.assert_everywhere("KEYS *", [])
+        self.assertEqual([n.committer.waiting_bytes for n in self.nodes()], [0] * 3)
+
     def test_a_page_over_it_has_the_member(self) -> None:
         """That is the root: the other side has only renewed the small value."""
         self.add(0, "a", "b")

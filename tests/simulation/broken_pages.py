@@ -85,6 +85,12 @@ PAGES = (
         "TwoTreesTests.test_an_eviction_tears_nothing",
     ),
     _broken(
+        "the sweeper reserves no bytes for the head that it empties",
+        "self._replica_set.committer.expect(empty_head(replica, key))",
+        "empty_head(replica, key)",
+        "SweepTests.test_both_sides_remove_the_last_members",
+    ),
+    _broken(
         "a join takes the depth of the pages from the heads that still name them",
         " if agree else DEPTH_MAX,",
         ",",

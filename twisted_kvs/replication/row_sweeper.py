@@ -351,7 +351,7 @@ class RowSweeper:
                 return
             is_named = not pages.paging.is_partial or replica.is_stable(key)
             if is_named and replica.has_all() and not pages.join(pages.over("")).items:
-                empty_head(replica, key)
+                self._replica_set.committer.expect(empty_head(replica, key))
 
     def _note_expiry(self, prefix: str, head: _Head | None, *, hurries: bool) -> bool:
         """Return whether a list has expired; else let ``hurry`` return when it does."""

@@ -98,12 +98,13 @@ def free_expired(
     return _remove(replica, removals)
 
 
-def empty_head(replica: Replica, key: str) -> None:
+def empty_head(replica: Replica, key: str) -> list[Version]:
     """Delete a collection whose pages are all gone; a concurrent addition stays."""
     siblings = replica.antichains.applied(key)
     if won := visible(siblings):
         emptied = replica.editor.replacing(siblings, None, 0, won.ts)
-        _remove(replica, [((key, *emptied), won.ts, ())])
+        return _remove(replica, [((key, *emptied), won.ts, ())])
+    return []
 
 
 def seal(replica: Replica, keys: list[str]) -> list[Version]:
