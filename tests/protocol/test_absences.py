@@ -174,6 +174,24 @@ class SecondAbsenceTests(CappedCase):
         self.assertEqual(self.held("new", at=1), [])
 
 
+class HealTests(CappedCase):
+    """The tombstones of an absence are sealed and dropped after it."""
+
+    def test_other_replicas_keep_up_with_the_seals(self) -> None:
+        """They have read the tombstones in vain, but do not rest once seals arrive."""
+        self.start_capped("noeviction", 2, compact_versions=5, compact_pause_s=0.1)
+        self.cut_off(1)
+        for number in range(200):
+            self.ask("SET", number, 1, "EX", 1)
+        self.cluster.advance(16)
+        late = self.patch(self.node(0).compactor, "beat", lambda: None)
+        self.cluster.network.heal()
+        self.cluster.advance(12)
+        late.restore()
+        self.cluster.advance(22)
+        self.assertEqual(self.figures(1)["tombstone_bytes"], 0)
+
+
 class ResumeTests(CappedCase):
     """R15: node 1 restarts while it reaches no other replica."""
 

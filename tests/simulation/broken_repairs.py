@@ -61,6 +61,14 @@ REPAIRS = (
         ".test_expired_values_go_on_being_freed",
     ),
     _undone(
+        "R12",
+        "seals wait for the backoff after a wasted pass",
+        "if self._passes.received_seals > self._backoff_seals:",
+        "if False:",
+        test="protocol.test_absences.HealTests"
+        ".test_other_replicas_keep_up_with_the_seals",
+    ),
+    _undone(
         "R43",
         "a pop is undone while its confirmation is on the way",
         "known.add(key)",

@@ -87,14 +87,14 @@ class CompactionPasses:
         """Pasts dropped, plus keys whose seal was written or dropped; for the
         metrics."""
         self.seals = 0
-        self._received_seals = 0
+        self.received_seals = 0
 
     def committed(self, commit: Commit) -> None:
         """Count the seals of other nodes in a durable commit."""
         if len(commit.insert) > len(commit.minted):
             own = {one.actor for one in commit.minted}
             seals = [v for v in commit.insert if v.is_seal and v.actor not in own]
-            self._received_seals += len(seals)
+            self.received_seals += len(seals)
 
     @property
     def able(self) -> bool:
@@ -241,7 +241,7 @@ class CompactionPasses:
         writes = sum(self._replica_set.replica.applied.vv.values())
         # A seal adds no key.  After a heal there are many, and clients would wait while
         # the pass hurries over the tombstones that are not sealed yet.
-        return writes - self.seals - self._received_seals
+        return writes - self.seals - self.received_seals
 
     @property
     def _is_behind(self) -> bool:

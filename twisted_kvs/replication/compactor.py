@@ -70,6 +70,8 @@ class Compactor:
         self._replica_set = replica_set
         self._standing = standing
         self._next = self._next_retiring = self._backoff_ends = 0.0
+        self._backoff_seals = 0
+        """The backoff ends early when this many seals of other nodes have arrived."""
         self._running = False
         self.absences = AbsenceCompaction(runtime, members, replica_set)
         self._passes = CompactionPasses(runtime, replica_set, self.absences)
@@ -173,6 +175,8 @@ class Compactor:
         seals, passed_us, absences = self._seals(), self._passed_us(), self.absences
         blocking = set(self.blocked_by())
         absence = absences.find(blocking, self._stable_without(absences.dead))
+        if self._passes.received_seals > self._backoff_seals:
+            self._backoff_ends = 0.0
         # An absent member keeps the stable vector still, so no key is read again.
         if absence is None and now < self._backoff_ends:
             return
@@ -307,6 +311,7 @@ class Compactor:
         runtime, passes = self._runtime, self._passes
         self.passes += 1
         examined, compacted = passes.examined, passes.compacted
+        received = passes.received_seals
         view, kept_us = self._members.view, self._kept_from_us()
 
         def valid() -> bool:
@@ -321,6 +326,8 @@ class Compactor:
         if (passes.compacted - compacted) * USEFUL_SHARE < passes.examined - examined:
             # Most keys are blocked by something else; reading them again is useless.
             self._backoff_ends = runtime.now() + VAIN_REST * passes.took_s
+            worth = (passes.examined - examined) // USEFUL_SHARE
+            self._backoff_seals = received + worth
 
     def _ended(self, result: Failure | None) -> None:
         self._running = False
