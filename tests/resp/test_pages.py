@@ -10,6 +10,8 @@ from tests.resp.redis_case import RedisCase
 from twisted_kvs.commands import items, meter, ranges
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.core.pages import summaries
+from twisted_kvs.core.crdt.state import State
+from twisted_kvs.core.pages.tree import PageTree
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import PageSize
 from twisted_kvs.requests.write import executor
@@ -316,6 +318,22 @@ class SummaryTests(PagesCase):
         self.assertIsInstance(self.ask("EVAL", failing, 1, "k", 5, "x"), RefusedCommand)
         self.assertEqual(self.ask("ZRANGE", "k", 0, 0), [b"299"])
         self.assertEqual(self.ask("ZCARD", "k"), 300)
+
+
+class OutdatedHeadTests(PagesCase):
+    """The head of a member that was away, after its eviction was forgotten."""
+
+    def test_deeper_pages(self) -> None:
+        """Members are found in pages that are deeper than the head knows."""
+        self.begin()
+        self.ask("SADD", "k", *range(40))
+        antichains = self.node(0).replica.antichains
+        head: Any = State.of(antichains.durable("k")[0].value)
+        head.history.paging.depth = 1
+        pages = PageTree("k", head, antichains.durable, antichains.durable_rows)
+        for name in [b"%d" % number for number in range(40)]:
+            self.assertIn(name, pages.page_of(name).items)
+        self.assertFalse(any(map(pages.is_leaf, "0123")))
 
 
 class OldValueTests(PagesCase):

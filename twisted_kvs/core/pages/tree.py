@@ -12,7 +12,7 @@ import heapq
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from functools import cached_property
-from itertools import groupby
+from itertools import chain, groupby
 from typing import NamedTuple
 
 from twisted_kvs.core.crdt.heads import trees_of
@@ -113,9 +113,10 @@ class PageTree:
 
     def page_of(self, name: bytes) -> State:
         """Return a page that shows the present state of a name."""
-        path = self._path(name)[: self.paging.depth]
-        while path and not self.at(path):
-            path = path[:-1]
+        full, depth = self._path(name), self.paging.depth
+        # A head that returns after a forgotten eviction (R46) has missed some splits.
+        depths = chain(range(depth, -1, -1), range(depth + 1, len(full) + 1))
+        path = next(filter(self.at, (full[:n] for n in depths)), "")
         if path not in self._joined:
             self._joined[path] = self.join(self.at(path) + self.over(path))
         return self._joined[path]
@@ -142,7 +143,7 @@ class PageTree:
                 yield path
 
     def is_leaf(self, path: str) -> bool:
-        is_deepest = len(path) >= self.paging.depth
+        is_deepest = len(path) >= self.paging.depth and bool(self.at(path))
         return is_deepest or not any(self.paths(path + DIGITS[0], path))
 
     def leaves(self, first: str = "", under: str = "") -> Iterator[tuple[str, State]]:
