@@ -9,8 +9,8 @@ from typing import Any, TypeAlias
 from tests.resp.redis_case import RedisCase
 from twisted_kvs.commands import items, meter, ranges
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
-from twisted_kvs.core.pages import summaries
 from twisted_kvs.core.crdt.state import State
+from twisted_kvs.core.pages import summaries
 from twisted_kvs.core.pages.tree import PageTree
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import PageSize
