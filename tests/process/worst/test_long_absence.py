@@ -223,6 +223,8 @@ class Application:
             self.line.run(login(key))
         self.line.run([step("SET", key, key, gives="OK") for key in self.hot])
         self.line.run([self._push() for _ in range(TURN_JOBS)])
+        # These may run on both sides: in the heal, a primary pops from its own copy.
+        self._excused.update(self._pops)
         self.line.run([self._come() for _ in range(TURN_VISITS)])
 
     def after_cut(self) -> None:
