@@ -105,12 +105,12 @@ class SourceTests(SynchronousTestCase):
         self.assertIn("have moved; import again", said)
 
     def test_huge_reply(self) -> None:
-        """It is not kept, and the next key follows."""
+        """It is not kept: the next key follows, and then the set is scanned."""
         self.patch(redis_connection, "REPLY_BYTES_MAX", 1000)
         huge = b"*2\r\n%b%b:-1\r\n" % (bulk(b"x" * 200_000), bulk(b"y"))
-        written, said = self.run_with(UNTIL_VALUES + huge + STRING)
-        self.assertEqual(written, 1)
-        self.assertIn("'a' in database 0: the value has more than", said)
+        scanned = b":2\r\n:-1\r\n*2\r\n%b*1\r\n%b" % (bulk(b"0"), bulk(b"y"))
+        written, said = self.run_with(UNTIL_VALUES + huge + STRING + scanned)
+        self.assertEqual((written, said), (2, ""))
 
     def test_other_servers(self) -> None:
         """The message says what the server is."""

@@ -82,7 +82,7 @@ class SizeTests(OneNodeCase):
             return self.ask("EXEC")
 
         self.assertEqual(transaction(20), [10_000] * 20)
-        self.assert_refused(transaction(1000), "100,000 are safe")
+        self.assert_refused(transaction(2000), "100,000 are safe")
 
 
 class NoticeTests(RedisCase):

@@ -128,7 +128,7 @@ class CommandTests(test_kinds.KindCase):
             ([["INCR"]], "wrong number of arguments"),
             ([["INCR", "update_view"]], "reserved"),
             ([["INCRBY", "n", "x"]], "commands[0]: value is not an integer"),
-            ([["SADD", "s", "x" * 2**22, "y"]], "the limit is 4194304"),
+            ([["SADD", "s", "x" * (2**22 + 1)]], "the limit is 4194304"),
             ([["SADD", "s", *range(WORDS_MAX)]], f"the limit is {WORDS_MAX}"),
             ([INCR] * (COMMANDS_MAX + 1), f"<= {COMMANDS_MAX}"),
             ({"commands": [INCR], "if_match": {"n": None}}, "Expected `str`"),
