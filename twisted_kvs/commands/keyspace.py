@@ -323,12 +323,12 @@ class Keyspace:
             return {}
         if found.type != kind.type:
             raise RedisError(WRONG_TYPE)
-        if kind.is_collection and (pages := self._pages_in_use(key)):
-            return pages
         if draft := self._drafts.get(key):
-            return draft.state.items
-        held = self._held(key)
+            return self._pages_in_use(key) or draft.state.items
+        held = self._stored(key)
         assert held is not None
+        if is_paged(held.value):
+            return cast(PagedItems, self._pages_in_use(key))
         if key in self._edits:
             return content_of(held.value).items
         if key not in self._decoded:
