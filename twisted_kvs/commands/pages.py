@@ -370,11 +370,8 @@ class PagedDraft(PagedItems):
         """
         if len(self.trees) == 1 or self.draft.only_renewed:
             return
-        prefix, paging, editor = (
-            self._prefixes[-1],
-            self.paging,
-            self._store_view.editor,
-        )
+        prefix, paging = self._prefixes[-1], self.paging
+        editor = self._store_view.editor
         listed = chain(self.unstored, self.stored_paths(prefix, ""))
         left = list(
             islice((p for p in listed if self._values(prefix + p)), _PROBED_MAX)
