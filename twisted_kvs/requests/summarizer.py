@@ -26,8 +26,10 @@ from twisted_kvs.replication.primary import PrimaryOrder
 
 _NOTED_MAX = 10_000
 """With more changed collections than this, the node searches all rows instead."""
-_WANTED_PAUSE_S, _AHEAD_PAUSE_S = 0.001, 0.01
+_WANTED_PAUSE_S, _AHEAD_PAUSE_S = 0.001, 0.003
 """The pauses between slices while commands wait, and while none does."""
+_SLICES = 8
+"""A slice reads this part of a step's pages: another client may wait for three."""
 _HEAD_LEAVES = 2
 """To find and read a head counts as so many leaves."""
 
@@ -76,7 +78,7 @@ class Summarizer:
 
     def _work(self) -> None:
         self._timer, wanted = None, self._summaries.wanted
-        left = self._size.summarized // 2
+        left = max(self._size.summarized // _SLICES, 1)
         if wanted:
             # In turns, so that a small one does not wait for a large one.
             del wanted[key := next(iter(wanted))]
