@@ -196,6 +196,13 @@ class SiteTests(ChartCase):
         [job] = pod(objects, "Job")["containers"]
         self.assertEqual(job["command"][-1], ".kvs.paris.example:8080")
 
+    def test_key_patterns(self) -> None:
+        """They reach the pods as lists with commas."""
+        patterns = "site.idKeys={bull:*:id}", "site.orderedKeys={bull:*,3/*}"
+        found = dict(variables(pod(self.render(*self.PARIS, *patterns))))
+        self.assertEqual(found["KVS_ID_KEYS"], "bull:*:id")
+        self.assertEqual(found["KVS_ORDERED_KEYS"], "bull:*,3/*")
+
     def test_further_site(self) -> None:
         """Its nodes join; they need the cluster's secret and an open network."""
         values = *self.PARIS, self.JOIN, "secret.generate=false"

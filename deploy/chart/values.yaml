@@ -32,6 +32,10 @@ site:
   join: []
   # The nodes of other sites, as peers of a network policy: ipBlock, namespaceSelector, podSelector.
   peers: []
+  # KVS_ID_KEYS and KVS_ORDERED_KEYS, the same at all sites: docs/guide/sites.md.  For BullMQ they
+  # are ["bull:*:id"] and ["bull:*"].
+  idKeys: []
+  orderedKeys: []
 
 # The secret with the entries "secrets" (signs the messages of nodes) and "auth" (signs access tokens).
 secret:

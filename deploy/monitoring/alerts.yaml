@@ -99,6 +99,21 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} and another member have different caps or eviction policies"
           see: docs/operations/eviction.md#set-a-cap
+      - alert: KvsKeyPatternsDiffer
+        expr: max without (group) (kvs_key_pattern_mismatches) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} and another member have different KVS_ID_KEYS or KVS_ORDERED_KEYS"
+          see: docs/guide/sites.md#settings-for-queues
+      - alert: KvsJobsAtRisk
+        expr: max without (group) (kvs_libraries_at_risk) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has seen a queue library that lacks its settings for several sites"
+          see: docs/guide/sites.md#settings-for-queues
       - alert: KvsValueDamaged
         expr: sum without (group) (kvs_damaged_values) > 0
         labels:

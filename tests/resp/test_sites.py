@@ -31,12 +31,12 @@ class SitesCase(RedisCase):
         *,
         k: int = 3,
         named: bool = True,
-        redis_local: bool = False,
+        **settings: Any,
     ) -> None:
         """Start a node for each letter, at the site of that name."""
         sites = Sites(letters, round_trip_ms, named)
         self.simulation = Simulation(
-            Settings(redis_local=redis_local), nodes=len(letters), k=k, sites=sites
+            Settings(**settings), nodes=len(letters), k=k, sites=sites
         )
         self.cluster, self.names = self.simulation.cluster, self.simulation.names
         self.ports = {}

@@ -15,6 +15,7 @@ from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import Version
 
 from .command import Command, Trait
+from .receipts import MustLeaveSite
 from .store_view import Edit, StoreView
 
 
@@ -56,10 +57,17 @@ class Access(Struct, gc=False):
             raise view.refusal.with_traceback(None)
 
     def check_key(self, key: str, right: str) -> None:
-        """Check that the token allows a key, and that it belongs to this group."""
+        """
+        Check that the token allows a key, and that it belongs to this group.
+
+        :raises MustLeaveSite: for an ordered key that a script has not declared (R48).
+        """
         if self.token is not None:
             self.token.check_right(right)
             self.token.check_key(key)
+        ordered = self._store_view.ordered_keys
+        if ordered is not None and key in ordered:
+            raise MustLeaveSite
         holds = self._store_view.holds
         if holds is not None and not holds(key):
             # Only scripts and SORT get here.  Clients know the first words from Redis.
@@ -82,6 +90,18 @@ class Access(Struct, gc=False):
         """
         if self._store_view.is_repeat:
             raise Unanswered(MAYBE_EXECUTED)
+
+    def id_offset(self, key: str) -> int | None:
+        """Return ``View.id_offset`` of this node; None unless the key counts ids."""
+        view = self._store_view
+        if view.id_keys is None or key not in view.id_keys:
+            return None
+        if (offset := view.id_offset()) is None:
+            raise NotServing(
+                "this node reaches no replica that serves, so it might return an id "
+                "twice; ask another node"
+            )
+        return offset
 
     def check_renewal(self, version: Version) -> None:
         """Raise ``NotServing`` if a new TTL might revive a deleted value (R31)."""

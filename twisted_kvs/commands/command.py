@@ -59,6 +59,8 @@ class Trait(Flag):
     """A script may not call it, as in Redis."""
     FLUSHES = auto()
     """It lists or deletes keys.  A script that calls nothing else may run in parts."""
+    BY_INDEX = auto()
+    """It reads or changes a list by index, so it needs the records of reads (R49)."""
     MANY_KEYS = auto()
     """It runs in parts if it has very many keys, or their values are large."""
     MANY_ELEMENTS = auto()

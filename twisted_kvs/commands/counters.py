@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from twisted_kvs.core.cluster.view import ID_STEP
 from twisted_kvs.core.crdt.contents import ONLY, ValueKind
 from twisted_kvs.core.values import from_stored
 
@@ -16,11 +17,17 @@ def _text(draft: ItemsDraft, name: bytes) -> bytes:
     return from_stored(content) if draft.kind.is_string else content
 
 
-def _add(draft: ItemsDraft, name: bytes, amount: int, error: str) -> int:
-    total = integer(_text(draft, name), error) + amount
+def _add(
+    draft: ItemsDraft, name: bytes, amount: int, error: str, id_offset: int | None
+) -> int:
+    """:param id_offset: if given, an increment goes on to this node's next id (R48)."""
+    before = integer(_text(draft, name), error)
+    total = before + amount
+    if id_offset is not None:
+        total += (id_offset - total) % ID_STEP
     if total not in INTEGERS:
         raise RedisError("ERR increment or decrement would overflow")
-    draft.add(name, amount)
+    draft.add(name, total - before)
     return total
 
 
@@ -29,14 +36,17 @@ def incr(keyspace: Keyspace, args: Args, *, sign: int) -> Reply:
     key, amount = args.key(), sign * (args.integer() if args else 1)
     if amount not in INTEGERS:
         raise RedisError("ERR decrement would overflow")
-    return _add(keyspace.draft(key, ValueKind.COUNTER), ONLY, amount, NO_INTEGER)
+    offset = keyspace.access.id_offset(key) if amount > 0 else None
+    draft = keyspace.draft(key, ValueKind.COUNTER)
+    return _add(draft, ONLY, amount, NO_INTEGER, offset)
 
 
 def hincrby(keyspace: Keyspace, args: Args) -> Reply:
     """HINCRBY: add an integer to a hash field, and return the sum."""
     key, name, amount = args.key(), args.take(), args.integer()
+    offset = keyspace.access.id_offset(key) if amount > 0 else None
     draft = keyspace.editing(key, ValueKind.HASH)
-    return _add(draft, name, amount, "ERR hash value is not an integer")
+    return _add(draft, name, amount, "ERR hash value is not an integer", offset)
 
 
 def incrbyfloat(keyspace: Keyspace, args: Args) -> Reply:

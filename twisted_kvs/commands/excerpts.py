@@ -37,6 +37,7 @@ from .pages import PagedItems
 from .portions import PORTION_BYTES, PORTION_ITEMS, Portion, is_portion
 from .replies import RedisError, Reply
 from .sequences.copies import copy_in
+from .sequences.late import note_read
 from .sequences.tracks import Element
 from .store_view import Edit, StoreView
 from .streams import ID_BYTES, STREAM, id_at, id_text, last_id
@@ -251,4 +252,5 @@ def elements(keyspace: Keyspace, args: Args) -> Reply:
     if kind is STREAM:
         return [cursor, [[name, [*fields]] for name, fields in excerpt.entries()]]
     keyspace.pops.peeked.add(key)
+    note_read(keyspace.list_reads, sequence, len(excerpt.contents))
     return [cursor, [*excerpt.contents]]

@@ -28,6 +28,11 @@ def matcher(pattern: bytes) -> Matcher:
 
     :raises TooLarge: if the pattern is too long.
     """
+    return re.compile(expression(pattern), re.DOTALL).fullmatch
+
+
+def expression(pattern: bytes) -> bytes:
+    """Translate a glob pattern to a regular expression, for ``re.DOTALL``."""
     check_length(len(pattern))
     between_stars = [b""]
     for part in _PART.finditer(pattern):
@@ -41,7 +46,7 @@ def matcher(pattern: bytes) -> Matcher:
     if others:
         whole += b"".join([b"(?>.*?%b)" % one for one in others[:-1]])
         whole += b".*" + others[-1]
-    return re.compile(whole, re.DOTALL).fullmatch
+    return whole
 
 
 def check_length(length: int) -> None:

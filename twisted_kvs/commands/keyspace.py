@@ -97,6 +97,7 @@ class Keyspace:
         self._store_view, self._earlier = store_view, earlier
         self.wall_us, self.rng = store_view.wall_us, store_view.rng
         self.converted, self.wait = store_view.converted, wait
+        self.list_reads = store_view.list_reads
         self.access = Access(store_view, token)
         self.meter = Meter(
             store_view.may_block, divisible, store_view.editor is not None

@@ -10,6 +10,7 @@ from twisted_kvs.core.errors import TooLarge
 from .args import SYNTAX, Args, integer
 from .keyspace import Keyspace
 from .replies import OK, RedisError, Reply
+from .sequences.late import element_as_read, late_for_trim, note_read
 from .sequences.sequence import ELEMENT_BYTES_MAX, LENGTH_MAX, SequenceView
 
 LIST = ValueKind.LIST
@@ -62,6 +63,7 @@ def lrange(keyspace: Keyspace, args: Args) -> Reply:
     elements = sequence.collect(islice(sequence.walk(wanted.start), len(wanted)))
     if elements:
         keyspace.pops.peeked.add(key)
+    note_read(keyspace.list_reads, sequence, len(elements))
     return [one.content for one in elements]
 
 
@@ -73,6 +75,7 @@ def lindex(keyspace: Keyspace, args: Args) -> Reply:
         return None
     args.meter.charge_bytes(len(element.content))
     keyspace.pops.peeked.add(sequence.key)
+    note_read(keyspace.list_reads, sequence, 1)
     return element.content
 
 
@@ -81,14 +84,14 @@ def lset(keyspace: Keyspace, args: Args) -> Reply:
     sequence = keyspace.changing(args.key(), LIST)
     if not sequence.items:
         raise RedisError("ERR no such key")
-    element = sequence.at(index := args.integer())
+    element = element_as_read(keyspace.list_reads, sequence, args.integer())
     if element is None:
         raise RedisError("ERR index out of range")
     if sequence.has_room(content := checked(args, args.take()), element):
         sequence.overwrite(element, content)
     else:
         _check_repush(keyspace)
-        index %= len(sequence)
+        index = sequence.rank(element.position)
         sequence.repush(index, index + 1, content)
     return OK
 
@@ -132,7 +135,7 @@ def lrem(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def ltrim(keyspace: Keyspace, args: Args) -> Reply:
-    """LTRIM: keep only the elements between two indexes."""
+    """LTRIM: keep only the elements between two indexes, and late ones (R49)."""
     key, first, last = args.key(), args.integer(), args.integer()
     if not (first == 0 <= last or first <= last == -1):
         keyspace.access.check_first_run()  # A second run would remove more.
@@ -140,7 +143,8 @@ def ltrim(keyspace: Keyspace, args: Args) -> Reply:
     kept = span(first, last, size := len(sequence))
     if len(kept) < size:
         keyspace.pops.check_removal(key)
-        sequence.trim(kept.start, kept.stop)
+        late = late_for_trim(keyspace.list_reads, sequence, size - len(kept))
+        sequence.trim(kept.start, kept.stop, late)
     return OK
 
 
@@ -155,7 +159,9 @@ def lpos(keyspace: Keyspace, args: Args) -> Reply:
         size - 1 - at if rank < 0 else at for at, one in walked if one.content == wanted
     )
     found = islice(equal, abs(rank) - 1, None)
-    return next(found, None) if count is None else [*islice(found, count or None)]
+    indexes: list[Reply] = [*islice(found, 1 if count is None else count or None)]
+    note_read(keyspace.list_reads, sequence, len(indexes))
+    return next(iter(indexes), None) if count is None else indexes
 
 
 def lpos_options(args: Args) -> tuple[int, int | None, int]:

@@ -55,7 +55,7 @@ unpack_receipt = msgspec.msgpack.Decoder(Receipt).decode
 
 
 class MustLeaveSite(Exception):
-    """A command is about to pop, and this node is not the primary of the cluster."""
+    """A step must run at the primary of the cluster, for example to pop."""
 
 
 class Pops(msgspec.Struct, gc=False):
@@ -73,7 +73,7 @@ class Pops(msgspec.Struct, gc=False):
 
     def check_may_pop(self) -> None:
         """Raise ``MustLeaveSite`` unless this node is the cluster's primary."""
-        if self._store_view.room is None:
+        if not self._store_view.may_pop:
             raise MustLeaveSite
 
     def check_removal(self, key: str) -> None:

@@ -14,6 +14,7 @@ from contextlib import suppress
 from msgspec import Struct
 
 from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.databases import NAME_BYTES_MAX
 from twisted_kvs.core.errors import BadRequest, KVSError, ValueDamaged
 from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.messages.requests import WRITES_MAX, Needs, Step
@@ -28,16 +29,19 @@ from .receipts import MustLeaveSite
 from .replies import RedisError, Reply, Shape, Shaped, Status, pack_reply
 from .sequences.row_buffer import WRITE_US, pack_internal
 from .store_view import Edit, StoreView
-from .table import KEY_COMMANDS, NODE_COMMANDS, SORTED, UNNAMED
+from .table import KEY_COMMANDS, NODE_COMMANDS, ONE_AND_COUNTED, SORTED, UNNAMED
 from .waiting import STILL_WAITING, WaitingRoom, WouldBlock
 
 IN_PARTS = 0
 """The outcome of a step that must run in parts.  Peers know it by this number."""
 LEAVE_SITE = 1
-"""The outcome of a step that would pop, and must run at the cluster's primary (R43)."""
+"""The outcome of a step that must run at the cluster's primary (R43, R48)."""
 NOT_READY = 2
 """The outcome of a step that must be sent again soon, as for a summary (R47)."""
 _SENT_BACK = {RunInParts: IN_PARTS, MustLeaveSite: LEAVE_SITE, NotReady: NOT_READY}
+_BY_INDEX = {
+    one.name.encode() for one in KEY_COMMANDS.values() if Trait.BY_INDEX in one.traits
+}
 _WITH_MERGES = {Needs.MERGES, Needs.WRITES}, {Needs.MERGES, Needs.READS}
 
 
@@ -49,6 +53,24 @@ class StepPlan(Struct, frozen=True):
     needs: Needs
     uses_others: bool = False
     """Whether the step may use keys that it does not name, as a Lua script does."""
+
+    def uses_indexes(self) -> bool:
+        """Return whether the step may read or change a list by index (R49)."""
+        return self.uses_others or any(
+            name in _BY_INDEX for name, _, _ in self.step.commands
+        )
+
+    def declared_keys(self) -> list[str]:
+        """Return ``keys``, and the KEYS of the step's scripts."""
+        if not self.uses_others:
+            return self.keys
+        return self.keys + [
+            stored_key(database, key[:NAME_BYTES_MAX])
+            for name, words, database in self.step.commands
+            if name.startswith(b"eval")
+            # The script is at the position of a first key.
+            for key in ONE_AND_COUNTED.find(words)[1:]
+        ]
 
 
 def plan(
@@ -164,12 +186,16 @@ class _Request(Struct):
             self.store_view, edits, step.token, divisible=step.divisible, wait=step.wait
         )
         outcome: Reply
+        if (list_reads := keyspace.list_reads) is not None:
+            list_reads.begin_step(step.list_reads)
         try:
             outcome, more = _finish(step, keyspace, _run(step, keyspace))
             may_exceed = edits and len(edits) + len(more) > WRITES_MAX
             if may_exceed and self.may_refuse and len(edits.keys() | more) > WRITES_MAX:
                 raise RunLater
             edits.update(more)
+            if list_reads is not None:
+                list_reads.end_step()
             if room:
                 room.written(more)
         except (ValueDamaged, NotReady):
@@ -182,19 +208,24 @@ class _Request(Struct):
 
     def try_blocking(self, step: Step, room: WaitingRoom | None) -> bytes:
         """
-        Run one try of a blocking command, and queue the command if it finds nothing.
+        Run one try of a blocking command; a primary queues it if it finds nothing.
         """
         wait = step.wait
         assert wait is not None
-        if room is None:
-            return STILL_WAITING
-        if outcome := room.outcome(wait.ticket):
+        if room is not None and (outcome := room.outcome(wait.ticket)):
             return outcome
         try:
             outcome = STILL_WAITING if wait.last else self.run(step)
         except WouldBlock as blocked:
-            return room.enter(step, blocked)
-        room.leave(wait.ticket)
+            if room is not None:
+                room.enter(step, blocked)
+            return pack_reply(Shaped(Shape.WAITING, [*(blocked.words or ())]))
+        except MustLeaveSite:
+            if room is not None:
+                raise
+            return STILL_WAITING
+        if room is not None:
+            room.leave(wait.ticket)
         return outcome
 
     def serve(self, room: WaitingRoom) -> None:
@@ -210,6 +241,8 @@ class _Request(Struct):
                     room.serve(waiter, self.run(waiter.step))
                 except (WouldBlock, ValueDamaged, NotReady):
                     continue
+                except MustLeaveSite:
+                    room.leave(waiter.ticket)  # Only the primary of a site is left.
                 except RunLater:
                     room.ready[key] = None
                     return

@@ -25,6 +25,8 @@ from twisted_kvs.core.versions import (
     Version,
 )
 
+from .key_patterns import KeyPatterns
+from .list_reads import RequestReads
 from .waiting import WaitingRoom
 
 
@@ -123,7 +125,16 @@ class StoreView:
     repeatable: bool = False
     """Whether the request has a client's ``Idempotency-Key``."""
     room: WaitingRoom | None = None
-    """The blocked commands; None unless this node is the cluster's primary (R44)."""
+    """The blocked commands; None unless this node is a primary (R44)."""
+    may_pop: bool = False
+    """Whether this node is the primary of the cluster (R43)."""
+    ordered_keys: KeyPatterns | None = None
+    """The keys that the steps must leave to the primary of the cluster (R48)."""
+    id_keys: KeyPatterns | None = None
+    id_offset: Callable[[], int | None] = lambda: None
+    """That of this node; None if it may lack its own increments (R48)."""
+    list_reads: RequestReads | None = None
+    """None if no other node can change a list (R49)."""
     refusal: CapReached | None = None
     """The error for commands that add data, if the node is at its cap (R45)."""
     reads: RecentReads | None = None

@@ -55,7 +55,7 @@ BEFORE_TIMEOUT, AFTER_TIMEOUT = KeyPlaces(1, -2), KeyPlaces(2, 1, counted=True)
 AT_CAP, INSPECTS, BLIND = Trait.AT_CAP, Trait.INSPECTS, Trait.BLIND
 RECEIPTED, NO_SCRIPT = Trait.RECEIPTED, Trait.NO_SCRIPT
 MANY_KEYS, MANY_ELEMENTS = Trait.MANY_KEYS, Trait.MANY_ELEMENTS
-MANY_ITEMS, RESUMES = Trait.MANY_ITEMS, Trait.RESUMES
+MANY_ITEMS, RESUMES, BY_INDEX = Trait.MANY_ITEMS, Trait.RESUMES, Trait.BY_INDEX
 DELETES = AT_CAP | Trait.FLUSHES | MANY_KEYS
 _Entry: TypeAlias = Command[Keyspace, Reply]
 
@@ -254,14 +254,14 @@ KEY_COMMANDS = by_name(
     _merges("rpush", -3, lists.push, left=False, creates=True) | MANY_ELEMENTS,
     _merges("lpushx", -3, lists.push, left=True, creates=False),
     _merges("rpushx", -3, lists.push, left=False, creates=False),
-    _merges("lset", 4, lists.lset),
+    _merges("lset", 4, lists.lset) | BY_INDEX,
     _merges("linsert", 5, lists.linsert),
     _merges("lrem", 4, lists.lrem) | AT_CAP,
-    _merges("ltrim", 4, lists.ltrim) | AT_CAP,
+    _merges("ltrim", 4, lists.ltrim) | AT_CAP | BY_INDEX,
     _reads("llen", 2, lists.length, kind=LIST),
-    _reads("lrange", 4, lists.lrange) | MANY_ELEMENTS,
-    _reads("lindex", 3, lists.lindex),
-    _reads("lpos", -3, lists.lpos),
+    _reads("lrange", 4, lists.lrange) | MANY_ELEMENTS | BY_INDEX,
+    _reads("lindex", 3, lists.lindex) | BY_INDEX,
+    _reads("lpos", -3, lists.lpos) | BY_INDEX,
     _pops("lpop", -2, pops.pop, left=True) | RECEIPTED,
     _pops("rpop", -2, pops.pop, left=False) | RECEIPTED,
     _pops("lmpop", -4, pops.pop_many, COUNTED, kind=LIST, blocks=False) | RECEIPTED,
@@ -274,7 +274,7 @@ KEY_COMMANDS = by_name(
     _pops("blmpop", -5, pops.pop_many, AFTER_TIMEOUT, kind=LIST, blocks=True),
     _pops("blmove", 6, pops.move, TWO) | NO_SCRIPT,
     _pops("brpoplpush", 4, pops.move, TWO) | NO_SCRIPT,
-    _reads("kvs.elements", 4, excerpts.elements),
+    _reads("kvs.elements", 4, excerpts.elements) | BY_INDEX,
     # Streams.
     _merges("xadd", -5, streams.xadd),
     _merges("xtrim", -4, streams.xtrim) | AT_CAP,

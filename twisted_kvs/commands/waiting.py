@@ -1,5 +1,5 @@
 """
-The primary's queue of blocked Redis clients, those of all nodes (R44).
+A primary's queue of blocked Redis clients, those of all nodes (R44).
 
 The primary keeps each blocking command that has found nothing, and runs it again right
 after a command has written one of its keys.  The client's node sends the command again
@@ -67,8 +67,8 @@ class WaitingRoom:
     def __len__(self) -> int:
         return len(self._waiters)
 
-    def enter(self, step: Step, blocked: WouldBlock) -> bytes:
-        """Queue a blocked command, or renew its place; return its packed outcome."""
+    def enter(self, step: Step, blocked: WouldBlock) -> None:
+        """Queue a blocked command, or renew its place."""
         wait, now = step.wait, self._now()
         assert wait is not None
         known = self._waiters.get(wait.ticket)
@@ -89,7 +89,6 @@ class WaitingRoom:
                 insort(
                     self._queues.setdefault(key, []), waiter, key=attrgetter("since")
                 )
-        return pack_reply(Shaped(Shape.WAITING, [*(blocked.words or ())]))
 
     def leave(self, ticket: Ticket) -> None:
         """Take a command out of the queues, if it is there."""

@@ -8,6 +8,7 @@ change all.
 
 from __future__ import annotations
 
+import zlib
 from dataclasses import dataclass, fields
 from typing import NamedTuple
 
@@ -240,6 +241,10 @@ class Settings:
     """Whether conditional Redis commands and scripts run at the primary of the whole
     cluster, and only the others in this node's site.  A node without a site is then a
     site of its own (R39)."""
+    id_keys: tuple[str, ...] = ()
+    """The patterns of the counters whose increments return ids (R48)."""
+    ordered_keys: tuple[str, ...] = ()
+    """The patterns of the keys whose commands run at the cluster's primary (R48)."""
     redis_scripts: bool = True
     """Whether Lua scripts may run at this node, and its clients may send them."""
     script_cpu_s: float = 0.25
@@ -287,6 +292,12 @@ class Settings:
     def small_body_bytes_max(self) -> int:
         """Limit for a body at ``/kv-store/``: an escaped value and the other fields."""
         return 3 * self.small_value_bytes_max + 128 * 1024
+
+    @property
+    def patterns_mark(self) -> int:
+        """A checksum of ``id_keys`` and ``ordered_keys``; 0 without patterns."""
+        both = sorted(self.id_keys), sorted(self.ordered_keys)
+        return zlib.crc32(ascii(both).encode()) if any(both) else 0
 
     @property
     def evicts(self) -> bool:

@@ -147,6 +147,7 @@ _STATUS: _Rules = {
     "sites": _sites,
     "disk": _disk,
     "data": lambda groups: _combine(groups, _DATA),
+    "key_patterns": lambda groups: _combine(groups, dict.fromkeys(groups[0], _union)),
     "compaction": lambda groups: _combine(groups, _COMPACTION),
     "protocol": lambda groups: _combine(groups, _PROTOCOL),
 }

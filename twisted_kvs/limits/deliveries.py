@@ -1,8 +1,8 @@
 """
-Confirms the pops of a connection when their replies have left this machine (R43).
+Confirms the pops of a connection when TCP has acknowledged their replies (R43).
 
-A pop is undone if the connection ends while its reply is still in a send buffer, or if
-the client had closed the connection before the reply.
+A pop is undone if the connection ends before that, or if the client had closed the
+connection before the reply.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class _Delivery(Struct):
 
 
 class Deliveries:
-    """The pops of one connection whose replies have not left this machine."""
+    """The pops of one connection whose replies TCP has not acknowledged."""
 
     def __init__(self, outbox: Outbox, clock: IReactorTime) -> None:
         self._outbox, self._clock = outbox, clock
@@ -46,7 +46,7 @@ class Deliveries:
         self._then: Callable[[], None] | None = None
 
     def add(self, outcome: object, settle: Callable[[bool], None]) -> None:
-        """Track a reply with pops; ``settle`` is told once whether it has left."""
+        """Track a reply with pops; ``settle`` is told once whether it arrived."""
         self.unwritten.append(_Delivery(outcome, settle))
 
     def place(self, outcomes: Sequence[object], sizes: Sequence[int]) -> None:
@@ -63,12 +63,12 @@ class Deliveries:
             one.end = ends.get(id(one.outcome), 0)
 
     def send(self, replies: bytes) -> None:
-        """Send replies, and poll the socket until those to pops have left."""
+        """Send replies, and poll the socket until those to pops have arrived."""
         outbox, now = self._outbox, self._clock.seconds()
         not_before = now + RESET_S if outbox.closed_by_peer() else 0.0
         outbox.put(replies, counted=len(replies))
         outbox.send()
-        written, unsent = outbox.socket.written, outbox.socket.unsent_bytes()
+        written, unsent = outbox.socket.written, outbox.socket.undelivered_bytes()
         for one in self.unwritten:
             one.end += written
             one.not_before, one.deadline = not_before, now + reading_limit_s(unsent)
@@ -78,11 +78,11 @@ class Deliveries:
             self._poll()
 
     def confirm_sent(self) -> None:
-        """Confirm the pops whose replies have left; the socket must still be open."""
+        """Confirm the pops whose replies have arrived; the socket must be open."""
         if not self._written:
             return
         socket, now = self._outbox.socket, self._clock.seconds()
-        sent = socket.written - socket.unsent_bytes()
+        sent = socket.written - socket.undelivered_bytes()
         while self._written:
             one = self._written[0]
             if one.end > sent or one.not_before:

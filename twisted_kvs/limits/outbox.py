@@ -43,7 +43,7 @@ class Outbox:
         sender = sender_of(transport)
         self._send, self.closed_by_peer = sender.send, sender.closed_by_peer
         self.socket = sender.sender if isinstance(sender, TlsConnection) else sender
-        """The sender below TLS, which knows how much has left this machine."""
+        """The sender below TLS, which knows how much TCP has delivered."""
         self._all, self._now = unread, now
         self._waiting: list[bytes] = []
         self._full_since = 0.0

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import socket
+import struct
 import sys
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from twisted.internet.interfaces import ISystemHandle, ITCPTransport, ITransport
@@ -12,8 +14,15 @@ from twisted.internet.interfaces import ISystemHandle, ITCPTransport, ITransport
 if sys.platform == "linux":
     import fcntl
 
-_SIOCOUTQNSD = 0x894B
-"""Asks Linux how many bytes of a TCP socket it has not transmitted yet."""
+_SIOCOUTQ, _SIOCOUTQNSD = 0x5411, 0x894B
+"""Ask Linux how many bytes of a TCP socket are not acknowledged, or not transmitted."""
+_TCP_INFO, _TCP_CLOSE = struct.Struct("B51xI"), 7
+"""The state of a Linux socket and the milliseconds since its last input; the state
+after a reset."""
+_ALIVE_MS = 1000
+"""A machine that has sent data within this time cannot have rebooted since."""
+_PROBES = {"TCP_KEEPIDLE": 300, "TCP_KEEPINTVL": 100, "TCP_KEEPCNT": 3}
+"""The defaults of Redis; the system's own begin after two hours."""
 
 
 class EagerSender:
@@ -52,8 +61,21 @@ class EagerSender:
             data = data[sent:]
         self._transport.write(data)
 
-    def unsent_bytes(self) -> int:
-        """Return the bytes in Twisted's send buffer, and on Linux in the kernel's."""
+    def keep_alive(self) -> None:
+        """Let TCP probe the idle connection, and end it if nobody answers."""
+        if self._socket is not None and ITCPTransport.providedBy(self._transport):
+            # The other end may be gone already, or this is a Unix socket.
+            with suppress(OSError):
+                self._transport.setTcpKeepAlive(True)
+                for name in filter(partial(hasattr, socket), _PROBES):
+                    option = getattr(socket, name)
+                    self._socket.setsockopt(socket.IPPROTO_TCP, option, _PROBES[name])
+
+    def undelivered_bytes(self) -> int:
+        """
+        Return the bytes in Twisted's send buffer, and on Linux those that TCP has not
+        acknowledged.
+        """
         if self._socket is None:
             return 0
         # Twisted has no public way to ask for this.
@@ -61,8 +83,7 @@ class EagerSender:
         unsent: int = len(own.dataBuffer) - own.offset + own._tempDataLen
         if sys.platform == "linux":
             with suppress(OSError):
-                answer = fcntl.ioctl(self._socket, _SIOCOUTQNSD, bytes(4))
-                unsent += int.from_bytes(answer, sys.byteorder)
+                unsent += _unacknowledged(self._socket)
         return unsent
 
     def was_reset(self) -> bool:
@@ -91,3 +112,15 @@ class EagerSender:
             return False
         except OSError:
             return True
+
+
+if sys.platform == "linux":
+
+    def _unacknowledged(tcp: socket.socket) -> int:
+        info = tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+        state, silent_ms = _TCP_INFO.unpack(info)
+        # Some clients read a reply and close with a reset, before their delayed
+        # acknowledgement is due.
+        has_left = state == _TCP_CLOSE and silent_ms < _ALIVE_MS
+        answer = fcntl.ioctl(tcp, _SIOCOUTQNSD if has_left else _SIOCOUTQ, bytes(4))
+        return int.from_bytes(answer, sys.byteorder)

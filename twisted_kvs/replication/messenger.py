@@ -168,6 +168,7 @@ class Messenger:
             bypass=replica.bypass,
             lag_ms=round(self._runtime.turn.lag_s * 1000),
             doubled=self._members.doubled(),
+            patterns_mark=self._runtime.settings.patterns_mark,
         )
 
     def vectors(self, peer: Name) -> Vectors:
@@ -209,7 +210,7 @@ class Messenger:
         state.retired, state.log = header.retired, header.log
         state.wall_us, state.release = header.wall_us, header.release
         state.auth, state.cap, state.bypass = header.auth, header.cap, header.bypass
-        state.lag_s = header.lag_ms / 1000
+        state.lag_s, state.patterns_mark = header.lag_ms / 1000, header.patterns_mark
         state.clock_ahead_s = (header.wall_us - self._runtime.wall_us()) / 1e6
         state.clock_ahead_s += self._members.sites.delay_s(peer) / 2
         self._members.liveness.heard_of(header.ages_ms, self._runtime.now())

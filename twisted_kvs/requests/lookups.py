@@ -18,6 +18,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.turn_budget import TURN_BUDGET_S
 from twisted_kvs.commands.excerpts import Excerpt, is_sequence, read_first
 from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.list_reads import made_by
 from twisted_kvs.commands.meter import BYTE_US, REQUEST_US, RunLater
 from twisted_kvs.commands.portions import read_portion
 from twisted_kvs.commands.steps import run_steps
@@ -55,6 +56,7 @@ from twisted_kvs.core.versions import (
 from twisted_kvs.replication.replica_set import ReplicaSet
 
 from .request import TOO_BUSY, KeyRequest
+from .site_rules import SiteRules
 
 _Found = tuple[str, Antichain]
 _KEYS_AHEAD = 10
@@ -73,8 +75,9 @@ class Lookups:
         lua: Lua,
         *,
         may_block: Callable[[float], bool],
+        site_rules: SiteRules,
     ) -> None:
-        self._may_block = may_block
+        self._may_block, self._site_rules = may_block, site_rules
         self._runtime, self._lua = runtime, lua
         self._wall_us, self._rng = runtime.wall_us, runtime.rng
         self._holds = runtime.holds
@@ -151,6 +154,7 @@ class Lookups:
             holds=self._holds,
             reads=replica.recent_reads,
             is_stable=replica.is_stable,
+            list_reads=self._site_rules.begin_reads(),
         )
         try:
             replies, _ = run_steps(
@@ -167,7 +171,8 @@ class Lookups:
         seen = replica.seen((), Payload(join(vector, upto), lamport))
         lacks_rows = store_view.lacks_rows or self._lacks_pages(looked.values())
         fresh = not (replica.lacks(request.key, vector) or lacks_rows)
-        return Replied(replies=replies, payload=seen, fresh=fresh)
+        made = made_by(store_view.list_reads)
+        return Replied(replies=replies, payload=seen, fresh=fresh, list_reads=made)
 
     def _lacks_pages(self, keys: Iterable[Antichain]) -> bool:
         """Return whether a head among some siblings comes after missing writes."""

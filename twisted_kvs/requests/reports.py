@@ -31,6 +31,7 @@ from .causal_fetch import CausalFetch
 from .feed.watching import Watches
 from .outlook import Outlook, full_in_s
 from .queues.redelivery import Redelivery
+from .site_advice import SiteAdvice
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,6 +72,8 @@ class Figures:
     hash_mismatches: int
     auth_file_mismatches: int
     cap_mismatches: int
+    key_pattern_mismatches: int
+    libraries_at_risk: int
     standing: Standing
     lags_s: dict[str, float]
     clocks_ahead_s: dict[str, float]
@@ -112,6 +115,7 @@ class Reports:
         watches: Watches,
         redelivery: Redelivery,
         outlook: Outlook,
+        advice: SiteAdvice,
     ) -> None:
         self._runtime, self._members, self._replica_set = runtime, members, replica_set
         self._standing, self._protocol, self._seed_join = standing, protocol, seed_join
@@ -119,7 +123,7 @@ class Reports:
         self._compactor, self._lost_writes = compactor, lost_writes
         self._fetch, self._watches = fetch, watches
         self._primary_order, self._redelivery = primary_order, redelivery
-        self._evictor, self._outlook = evictor, outlook
+        self._evictor, self._outlook, self._advice = evictor, outlook, advice
 
     def store(self) -> StoreFigures:
         """Return the size and health of the store."""
@@ -171,6 +175,8 @@ class Reports:
             hash_mismatches=replica_set.hash_mismatches,
             auth_file_mismatches=sum(one not in {"same", None} for one in compared),
             cap_mismatches=len(self._evictor.other_caps()),
+            key_pattern_mismatches=len(self._advice.others()),
+            libraries_at_risk=len(self._advice.at_risk),
             standing=self._standing.level,
             lags_s=self.lags_s(),
             clocks_ahead_s={peer: replica_set.of(peer).clock_ahead_s for peer in peers},
@@ -247,6 +253,7 @@ class Reports:
                 site: {"members": names, "primary": self._primary(site)}
                 for site, names in self._sites().items()
             },
+            "key_patterns": self._key_patterns(),
             "view": list(view.order) or [members.me],
             "numbers": dict(view.numbers) or {members.me: 0},
             "alive": sorted(members.alive()),
@@ -300,6 +307,17 @@ class Reports:
             "refuses_writes": evictor.refuses,
             "other_caps": list(evictor.other_caps()),
             "bypassed": bypass.members if bypass else [],
+        }
+
+    def _key_patterns(self) -> dict[str, object]:
+        settings, advice = self._runtime.settings, self._advice
+        return {
+            "id_keys": list(settings.id_keys),
+            "ordered_keys": list(settings.ordered_keys),
+            "other_patterns": advice.others(),
+            "libraries_at_risk": list(advice.at_risk),
+            "advised_id_keys": list(advice.id_keys),
+            "advised_ordered_keys": list(advice.ordered_keys),
         }
 
     def _disk(self) -> dict[str, object]:

@@ -38,6 +38,7 @@ from twisted_kvs.core.messages.requests import (
     Needs,
     Operation,
     RequestOptions,
+    Step,
     Write,
 )
 from twisted_kvs.core.messages.results import Changed, Rejected, Replied, Result
@@ -49,6 +50,8 @@ from .reads import ReadRequests
 from .request import ClientLeft, KeyRequest
 from .routing.forwarding import Forwarder
 from .routing.policy import RETRY_S
+from .site_advice import SiteAdvice
+from .site_rules import SiteRules
 from .write.writes import WriteRequests
 
 SHARED_BYTES_MAX = 256 * 1024
@@ -125,7 +128,7 @@ class StepClient(Protocol):
         """Return whether a reply may still reach the client."""
 
     def when_sent(self, outcome: Popped, settle: Settle) -> None:
-        """Call ``settle`` when the reply has left this machine, or never will."""
+        """Call ``settle`` when the reply has reached the client, or never will."""
 
 
 @dataclass(slots=True)
@@ -165,6 +168,8 @@ class StepRequests:
         primary_order: PrimaryOrder,
         *,
         sites: Sites,
+        site_rules: SiteRules,
+        advice: SiteAdvice,
         forwarder: Forwarder,
         reads: ReadRequests,
         writes: WriteRequests,
@@ -172,7 +177,7 @@ class StepRequests:
         self._runtime = runtime
         self._forwarder = forwarder
         self._primary_order = primary_order
-        self._sites = sites
+        self._sites, self.rules, self._advice = sites, site_rules, advice
         self._reads = reads
         self._writes = writes
         self.confirmations = Confirmations(runtime, self._confirm)
@@ -293,7 +298,7 @@ class StepRequests:
         await self._forwarder.ready()
         staleness_s = 0.0 if routing.recent else None
         options = RequestOptions(
-            steps=tuple([one.step for one in plans]), max_staleness_s=staleness_s
+            steps=self._steps_of(plans, routing), max_staleness_s=staleness_s
         )
         keys = tuple(map(Write, dict.fromkeys([k for one in plans for k in one.keys])))
         if len(keys) == 1 and any(one.uses_others for one in plans):
@@ -310,9 +315,31 @@ class StepRequests:
         if isinstance(result, Rejected):
             raise result.error
         assert isinstance(result, Replied | Changed), result
+        self._learn_reads(result)
         if leaves_site:
             # After the reply, all Redis clients of this node would wait for its writes.
             await self.bring_to_site(result.payload)
+        return result
+
+    def _steps_of(
+        self, plans: Sequence[StepPlan], routing: Routing
+    ) -> tuple[Step, ...]:
+        """Return the steps to send, with the records of reads of their lists (R49)."""
+        if routing.needs is not Needs.READS:
+            self._advice.look_at(plans)
+        reads = self.rules.list_reads
+        return tuple(
+            [
+                replace(one.step, list_reads=reads.of(one.declared_keys()))
+                if reads.is_used and one.uses_indexes()
+                else one.step
+                for one in plans
+            ]
+        )
+
+    def _learn_reads(self, result: Result) -> Result:
+        if isinstance(result, Replied | Changed) and result.list_reads:
+            self.rules.list_reads.learn(result.list_reads)
         return result
 
     async def run_own(
@@ -321,13 +348,14 @@ class StepRequests:
         calls: list[list[str]],
         *,
         recent: bool = False,
+        site: str = "",
     ) -> list[Reply]:
         """
-        Run calls of one of the ``NODE_COMMANDS`` at the cluster's primary, each as a
-        step; return the outcomes of those that have run.
+        Run calls of one of the ``NODE_COMMANDS`` at the primary of the cluster or a
+        site, each as a step; return the outcomes of those that have run.
         """
         plans = [self._plan_own(command, call) for call in calls]
-        routing = Routing(plans[0].needs, True, recent)
+        routing = Routing(plans[0].needs, True, recent, site)
         result = await self.request(plans, routing, EMPTY_PAYLOAD)
         return list(map(unpack_reply, result.replies))
 
@@ -413,12 +441,14 @@ class StepRequests:
         ordered = plan.needs is not Needs.READS
         # The conditions of HTTP clients are exclusive in the whole cluster (R39).
         stays = ordered and not conditions and plan.needs is not Needs.DECISION
+        stays = stays and not self.rules.is_ordered(plan)
         routing = Routing(plan.needs, ordered, site=self._sites.own if stays else "")
-        options = replace(options, steps=(plan.step,))
+        options = replace(options, steps=self._steps_of([plan], routing))
         keys = (*conditions, *others)
 
         def request(routing: Routing, past: Payload) -> Deferred[Result]:
-            return self._send(keys, routing, past, options, until=until)
+            sending = self._send(keys, routing, past, options, until=until)
+            return sending.addCallback(self._learn_reads)
 
         client = _HttpClient(request, payload)
         await self.run(client, StepBatch.of(plan), routing)

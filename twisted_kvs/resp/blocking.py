@@ -1,8 +1,9 @@
 """
 Runs the blocking commands of Redis clients, such as BRPOP and XREAD BLOCK (R44).
 
-The command waits at the primary, which sends its outcome.  This node repeats the
-command from time to time, so that it outlives a failover or a lost message.
+The command waits at a primary, which sends its outcome: a pop at that of the cluster, a
+read at that of the site.  This node repeats the command from time to time, so that it
+outlives a failover or a lost message.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from twisted_kvs.core.errors import (
     NotServing,
     Overloaded,
     SlowDisk,
+    StorageFull,
     Unanswered,
 )
 from twisted_kvs.core.messages.requests import Needs, Wait
@@ -44,8 +46,8 @@ RETRY_S = 0.1
 _LEASE_TRIES = 5
 """The primary drops a blocked command after this many missed tries."""
 _PASSING = NotPrimary, NotServing, Overloaded, SlowDisk, Unanswered
-"""After these errors the client goes on waiting; others, such as a full disk, end its
-command."""
+"""After these errors the client goes on waiting.  Others end its command; a full disk
+ends only a pop."""
 
 
 class BlockingCommand:
@@ -99,14 +101,20 @@ class BlockingCommand:
     async def _wait(self) -> Reply:
         """Return the outcome of the command; None if it has got nothing in time."""
         now = self._node.runtime.now
+        only_reads = must_read = not self._call.command.writes
         while True:
-            pause_s = RETRY_S
+            pause_s = self._node.blocked.renew_s
             try:
-                if (outcome := await self._try()) is not None:
+                # A read needs no primary and no disk space, and fixes what $ means.
+                outcome = await self._try(Needs.READS) if must_read else None
+                must_read = only_reads
+                if (outcome := outcome or await self._try(Needs.DECISION)) is not None:
                     return outcome
-                pause_s = self._node.blocked.renew_s
+                must_read = False
             except KVSError as error:
-                if type(error) not in _PASSING:
+                if type(error) in _PASSING:
+                    pause_s = RETRY_S
+                elif not (only_reads and isinstance(error, StorageFull)):
                     raise
             if self._client.input_ended or self._client.has_left():
                 self.interrupt()
@@ -117,7 +125,7 @@ class BlockingCommand:
                 break
         if self._served is None:
             with suppress(KVSError):
-                if (outcome := await self._try(last=True)) is not None:
+                if (outcome := await self._try(Needs.WRITES)) is not None:
                     return outcome
         return await self._take_served()
 
@@ -131,9 +139,15 @@ class BlockingCommand:
         self._sleep = None
         requests.used += 1
 
-    async def _try(self, *, last: bool = False) -> Reply:
-        """Send the command to the primary; return None if it has no outcome yet."""
-        client, node = self._client, self._node
+    async def _try(self, needs: Needs) -> Reply:
+        """
+        Send the command to its primary; return None if it has no outcome yet.
+
+        :param needs: ``DECISION`` queues the command, and ``READS`` does not.
+            ``WRITES`` is the last try, which only takes it out of the queue, and so
+            need not wait for a new primary.
+        """
+        client, node, last = self._client, self._node, needs is Needs.WRITES
         waited_s, lease_s = (
             node.runtime.now() - self._began,
             _LEASE_TRIES * node.blocked.renew_s,
@@ -141,10 +155,12 @@ class BlockingCommand:
         wait = Wait(self._ticket, waited_s, lease_s, again=self._is_queued, last=last)
         planned = plan([self._call], {}, client.token())
         batch = StepBatch.of(replace(planned, step=replace(planned.step, wait=wait)))
-        # The last try takes nothing, so it need not wait for a new primary.
-        routing = Routing(
-            Needs.WRITES if last else Needs.DECISION, True, not client.used
-        )
+        if needs is Needs.READS:
+            routing = client.routing(needs, batch.plans)
+        else:
+            leaves = self._call.command.writes or node.steps.rules.is_ordered(planned)
+            site = "" if leaves else node.members.sites.own
+            routing = Routing(needs, True, not client.used, site)
         [outcome] = await node.steps.run(self, batch, routing)
         client.used = True
         if not isinstance(outcome, Shaped):

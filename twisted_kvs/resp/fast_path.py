@@ -66,6 +66,16 @@ class Show(Protocol):
         """Return the key's visible version, or None if the key has no value."""
 
 
+class Unusual(NamedTuple):
+    """The keys that the fast path leaves to the slow path."""
+
+    absent: Container[str]
+    """Those that this node never stores: reserved names, which are stored under other
+    keys, and the keys of other groups."""
+    ordered: Container[str] = ()
+    """Those whose commands leave this node's site (R48)."""
+
+
 class NeedsSlowPath(Exception):
     """A fast-path batch must run on the slow path instead; nothing was written."""
 
@@ -87,7 +97,7 @@ class FastPath:
     def __init__(
         self,
         show: Show,
-        unusual: Container[str],
+        unusual: Unusual,
         *,
         protocol: int,
         database: int,
@@ -159,7 +169,7 @@ class FastPath:
         return end if self._set(self._mark + key.decode(), content, life_us) else 0
 
     def _get(self, key: str) -> bool:
-        if self._writes:
+        if self._writes and key not in self._unusual.ordered:
             self.late_gets.append((len(self._replies), key, self._writes.get(key)))
             self._replies.append(b"")
             self._results.append(_FOUND)
@@ -173,7 +183,8 @@ class FastPath:
         return True
 
     def _set(self, key: str, content: bytes, life_us: int) -> bool:
-        if len(self._writes) == self._writes_max or key in self._unusual:
+        absent, ordered = self._unusual
+        if len(self._writes) == self._writes_max or key in absent or key in ordered:
             return False
         try:
             value = to_stored(content, self._value_bytes_max)
@@ -217,16 +228,17 @@ class FastPath:
         return Answered(replies, self._results[:first] + failed)
 
 
-def find(show: Show, key: str, wall_us: int, unusual: Container[str]) -> bytes | None:
+def find(show: Show, key: str, wall_us: int, unusual: Unusual) -> bytes | None:
     """
     Return the encoded reply to a fast-path GET; empty if the key has no value.
 
-    :param unusual: the keys that this node never stores.
     :returns: None if the command must take the slow path.
     """
+    if key in unusual.ordered:
+        return None
     version = show(key, wall_us=wall_us)
     if version is None:
-        return None if key in unusual else b""
+        return None if key in unusual.absent else b""
     value = version.value
     if value is not None and value[:1] == CRDT:
         value = plain_of(value)

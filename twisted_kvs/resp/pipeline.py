@@ -73,6 +73,10 @@ class PipelineBatch:
 
     def _mixes(self, step: StepPlan) -> bool:
         """Return whether a command may join the batch, given how each is routed."""
+        rules = self._client.shared.node.steps.rules
+        first = self.steps.plans[0]
+        if rules.ordered_keys and rules.is_ordered(step) != rules.is_ordered(first):
+            return False  # They have different primaries (R48).
         if step.needs is self.steps.needs:
             return True
         # Reads of many keys may have long replies, which a write has no time for.

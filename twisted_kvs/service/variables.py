@@ -115,6 +115,19 @@ REDIS_LOCAL = Variable(
     "conditional Redis commands and scripts run at the primary of the whole cluster, "
     "all others in this node's site; without KVS_SITE the node is its own site",
 )
+ID_KEYS = Variable(
+    "id-keys",
+    "KVS_ID_KEYS",
+    "patterns of counters, such as bull:*:id, whose increments return a number that no "
+    "other node returns; the same on all nodes (default: none)",
+)
+ORDERED_KEYS = Variable(
+    "ordered-keys",
+    "KVS_ORDERED_KEYS",
+    "patterns and databases, such as jobs:*,3/*, whose Redis commands run at the "
+    "primary of the whole cluster, not that of the site; the same on all nodes "
+    "(default: none)",
+)
 REDIS_SCRIPTS = Variable(
     "redis-scripts",
     "KVS_REDIS_SCRIPTS",
@@ -218,6 +231,7 @@ SECRET = "KVS_SECRET"  # noqa: S105 - the name of the variable
 VARIABLES = (
     *(K, VIEW, JOIN, IPPORT, LISTEN, DATA_DIR, SECRET_FILE, AUTH_FILE, DRAIN),
     *(REDIS_LISTEN, REDIS_ANNOUNCE, CORS_ORIGINS, GROUPS, SITE, OLD_SITE),
+    *(ID_KEYS, ORDERED_KEYS),
     *(TLS_CERT, TLS_KEY, TLS_CA, TLS),
     *(DATA_BYTES_MAX, EVICTION_POLICY),
     *(LOG_FORMAT, LOG_LEVEL),

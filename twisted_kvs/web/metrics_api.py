@@ -285,6 +285,16 @@ class NodeCollector(Collector):
             "Members with another cap or eviction policy than this node.",
             figures.cap_mismatches,
         )
+        yield GaugeMetricFamily(
+            "kvs_key_pattern_mismatches",
+            "Members with other KVS_ID_KEYS or KVS_ORDERED_KEYS than this node.",
+            figures.key_pattern_mismatches,
+        )
+        yield GaugeMetricFamily(
+            "kvs_libraries_at_risk",
+            "Queue libraries that this node has seen without their settings for sites.",
+            figures.libraries_at_risk,
+        )
         free, total = store.disk or (0, 0)
         yield GaugeMetricFamily(
             "kvs_disk_free_bytes", "Free space on the disk of the store.", free

@@ -20,6 +20,14 @@
 - name: KVS_SITE
   value: {{ quote . }}
 {{- end }}
+{{- with (.Values.site).idKeys }}
+- name: KVS_ID_KEYS
+  value: {{ join "," . | quote }}
+{{- end }}
+{{- with (.Values.site).orderedKeys }}
+- name: KVS_ORDERED_KEYS
+  value: {{ join "," . | quote }}
+{{- end }}
 {{- if gt (int .Values.groups) 1 }}
 # Each group adds its number to the two Redis ports below.
 - name: KVS_GROUPS

@@ -28,6 +28,7 @@ from typing import Annotated
 
 import msgspec
 
+from twisted_kvs.commands.key_patterns import parse_patterns
 from twisted_kvs.core.auth.access_tokens import (
     RIGHTS,
     AccessToken,
@@ -84,6 +85,8 @@ class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     names: tuple[str, ...] = ()
     """Extra host names for every node's certificate, such as a load balancer's."""
     groups: int = 1
+    id_keys: tuple[str, ...] = ()
+    ordered_keys: tuple[str, ...] = ()
 
     def http_ports(self, node: Name) -> range:
         """Return all HTTP ports of a node: the one in its name, and one per group."""
@@ -131,6 +134,8 @@ class ClusterFiles:
                 )
             view = tuple(map(parse_name, plan.view))
             names = tuple(map(parse_host, plan.names))
+            parse_patterns(",".join(plan.id_keys))
+            parse_patterns(",".join(plan.ordered_keys))
         return msgspec.structs.replace(plan, view=view, names=names)
 
     def add(
@@ -491,12 +496,15 @@ def _settings(
     membership = [f"K={plan.replicas}", f"VIEW={','.join(plan.view)}"]
     if node not in plan.view:
         membership = [f"KVS_JOIN={','.join(members)}"]
+    ordered = ",".join(plan.ordered_keys)
     lines = [
         "# For kvs serve --env-file, systemd's EnvironmentFile and docker --env-file.",
         "# With the latter two, the working directory must be that of this file.",
         f"IPPORT={node}",
         *membership,
         *([f"KVS_SITE={site}"] if site else []),
+        *([f"KVS_ID_KEYS={','.join(plan.id_keys)}"] if plan.id_keys else []),
+        *([f"KVS_ORDERED_KEYS={ordered}"] if ordered else []),
         *([f"KVS_GROUPS={plan.groups}"] if plan.groups > 1 else []),
         *([f"KVS_REDIS_LISTEN={redis_port}"] if redis_port else []),
         f"KVS_SECRET_FILE={SECRET}",

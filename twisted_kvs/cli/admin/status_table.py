@@ -9,6 +9,7 @@ from typing import TypeVar
 import msgspec
 
 from twisted_kvs.client import Value
+from twisted_kvs.commands.key_patterns import setting_lines
 from twisted_kvs.core.causality import Actor, both_actors
 from twisted_kvs.core.errors import KVSError
 
@@ -76,6 +77,15 @@ class _Usage(msgspec.Struct, frozen=True):
     bypassed: list[str] = []
 
 
+class _KeyPatterns(msgspec.Struct, frozen=True):
+    id_keys: list[str] = []
+    ordered_keys: list[str] = []
+    other_patterns: list[str] = []
+    libraries_at_risk: list[str] = []
+    advised_id_keys: list[str] = []
+    advised_ordered_keys: list[str] = []
+
+
 class _Protocol(msgspec.Struct, frozen=True):
     version: int = 0
     speaks: int = 0
@@ -113,6 +123,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     compaction: _Compaction = _Compaction()
     protocol: _Protocol = _Protocol()
     data: _Usage = _Usage()
+    key_patterns: _KeyPatterns = _KeyPatterns()
     group: int | None = None
     group_count: int = 1
     other_group_counts: dict[str, int] = {}
@@ -233,6 +244,7 @@ def _about(node: NodeStatus, groups: Sequence[NodeStatus | SilentGroup]) -> list
         if peer.auth_file in _AUTH_FILES
     ]
     lines += site_warnings(node)
+    lines += _key_patterns(node.key_patterns)
     if len(known) == len(groups) and _is_uneven(node, known or [node]):
         which = "sites or machines" if node.sites else "machines"
         lines.append(f"the {which} hold unequal shares; to even them, run: kvs balance")
@@ -300,6 +312,22 @@ def _cap(data: _Usage) -> Iterator[str]:
         )
     for name in data.bypassed:
         yield f"evictions no longer wait for {name}: its writes of these keys will go"
+
+
+def _key_patterns(keys: _KeyPatterns) -> Iterator[str]:
+    if lines := setting_lines(keys.id_keys, keys.ordered_keys):
+        yield f"key patterns: {' '.join(lines)}"
+    for name in keys.other_patterns:
+        yield (
+            f"{name} HAS OTHER KEY PATTERNS: give all nodes the same KVS_ID_KEYS and "
+            "KVS_ORDERED_KEYS"
+        )
+    if keys.libraries_at_risk:
+        lines = setting_lines(keys.advised_id_keys, keys.advised_ordered_keys)
+        yield (
+            f"JOBS ARE AT RISK at several sites ({', '.join(keys.libraries_at_risk)}): "
+            f"set at all nodes: {' '.join(lines)}"
+        )
 
 
 def describe_similar(site: str, other: str) -> str:

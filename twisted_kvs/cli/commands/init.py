@@ -16,6 +16,7 @@ import click
 from twisted_kvs.cli.admin.status_table import describe_similar
 from twisted_kvs.cli.client_options import GivenPath, one_line_errors
 from twisted_kvs.cli.terminal import echo, own_command
+from twisted_kvs.commands.key_patterns import parse_patterns
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.names import PORT_MAX, is_ip, parse_names, split_name
@@ -23,6 +24,13 @@ from twisted_kvs.service.site_names import similar_sites
 from twisted_kvs.slots import COUNTS
 
 PORT_DEFAULT = 8080
+
+
+def _patterns(text: str) -> tuple[str, ...]:
+    try:
+        return parse_patterns(text)
+    except BadConfiguration as error:
+        raise click.BadParameter(str(error)) from None
 
 
 @click.command()
@@ -62,6 +70,19 @@ PORT_DEFAULT = 8080
     "repeated.",
 )
 @click.option(
+    "--id-keys",
+    metavar="PATTERNS",
+    type=_patterns,
+    help="Counters, such as 'bull:*:id', whose numbers no two nodes share.",
+)
+@click.option(
+    "--ordered-keys",
+    metavar="PATTERNS",
+    type=_patterns,
+    help="Keys and databases, such as 'bull:*,3/*', whose Redis commands have one "
+    "order at all sites.",
+)
+@click.option(
     "--update-copies",
     is_flag=True,
     help="Give the directories of all nodes the present auth, secret and ca.crt.  "
@@ -73,7 +94,7 @@ def init(
     groups: str | None,
     names: Sequence[str],
     update_copies: bool,
-    **numbers: int | None,
+    **others: object,
 ) -> None:
     """
     Write secrets, certificates and settings for a cluster.
@@ -103,7 +124,7 @@ def init(
             raise BadConfiguration("--dir is empty; leave it out or name a directory")
         named, sites = _parse_sites(nodes) if nodes else ((), {})
         options: dict[str, Any] = {
-            **numbers,
+            **others,
             "groups": groups and int(groups),
             "names": tuple(map(parse_host, names)) or None,
         }

@@ -7,11 +7,11 @@ contents, so lengths are exact and a removal of any size is one write.
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import groupby, islice, zip_longest
-from typing import TypeVar
+from typing import TypeAlias, TypeVar
 
 from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES
 from twisted_kvs.core.crdt.contents import Items
@@ -19,6 +19,7 @@ from twisted_kvs.core.crdt.draft import Draft
 from twisted_kvs.core.crdt.lanes import (
     LANE_MARK,
     Lane,
+    grows_left,
     lane_name,
     lanes_of,
     overlaps,
@@ -27,6 +28,7 @@ from twisted_kvs.core.crdt.lanes import (
     row_name,
     row_numbers,
     without,
+    writer_of_lane,
 )
 from twisted_kvs.core.crdt.positions import (
     INLINE,
@@ -36,6 +38,7 @@ from twisted_kvs.core.crdt.positions import (
     outermost,
 )
 from twisted_kvs.core.errors import TooLarge
+from twisted_kvs.core.messages.requests import Horizons
 from twisted_kvs.core.rows import rows_of
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 
@@ -69,6 +72,8 @@ finds lanes whose rows are gone, as when an old disk has brought back a deleted 
 _PUSH_US, _CUT_US = 6, 15
 
 _T = TypeVar("_T")
+Late: TypeAlias = dict[bytes, tuple[int, int]]
+"""Some elements: the names of those in the head, and a range for each lane."""
 
 
 class SequenceView:
@@ -77,6 +82,9 @@ class SequenceView:
 
     Elements whose rows this node lacks are left out from the moment that it notices.
     """
+
+    writer = b""
+    """The writer of the changes; empty if the command only reads."""
 
     def __init__(self, key: str, items: Items, rows: RowBuffer) -> None:
         """:param items: the content of the key's own value."""
@@ -165,6 +173,55 @@ class SequenceView:
             self.walk(reverse=True) if index == -1 else self.walk(index % size), None
         )
 
+    def horizons(self) -> Horizons:
+        """Return which pushes the reads so far could see."""
+        found = {name: lane.runs[-1] for name, lane in self._lanes.items()}
+        for name, start, _ in self._missing:
+            found[name] = min(found.get(name, 0), start)
+        for name in self.items:
+            if name[:1] == INLINE:
+                stamp, writer = _tag_of(name)
+                found[writer] = max(found.get(writer, 0), stamp + 1)
+        return found
+
+    def unseen(self, horizons: Horizons, reach: int, *, but_of: bytes) -> Late:
+        """
+        Return the elements beyond some horizons that lie at most ``reach`` from the
+        middle, except those of one writer.
+        """
+        late = self._present(partial(self._unseen_in_lanes, horizons, reach, but_of))
+        for name in self.items:
+            if name[:1] == INLINE:
+                stamp, writer = _tag_of(name)
+                is_new = writer != but_of and stamp >= horizons.get(writer, 0)
+                if is_new and outermost([name[1:]]) <= reach:
+                    late[name] = 0, 0
+        return late
+
+    def _unseen_in_lanes(self, horizons: Horizons, reach: int, but_of: bytes) -> Late:
+        late = {}
+        for whole in self._lane_tracks():
+            name, start = whole.name, horizons.get(whole.name, 0)
+            runs = without(whole.runs, 0, start)
+            if runs and writer_of_lane(name) != but_of:
+                track = LaneTrack(self._rows, self._prefix, name, runs)
+                outwards = range(len(track))[:: -1 if grows_left(name) else 1]
+                distance = partial(_distance, track)
+                if distance(outwards[0]) <= reach:
+                    last = outwards[bisect_right(outwards, reach, key=distance) - 1]
+                    late[name] = start, track.number(last) + 1
+        return late
+
+    def without(self, late: Late) -> SequenceView:
+        """Return the list as it would be without some elements."""
+        items = {
+            n: c for n, c in self.items.items() if n in self._lanes or n not in late
+        }
+        view = SequenceView(self.key, items, self._rows)
+        hidden = [(name, *late[name]) for name in late if name in self._lanes]
+        view._missing = self._missing + hidden
+        return view
+
     def _split(self, start: int | bytes) -> list[int]:
         if isinstance(start, int):
             return split(self._tracks, start)
@@ -205,12 +262,21 @@ class SequenceView:
         return self._prefix + row_name(name, number)
 
 
+def _tag_of(position: bytes) -> tuple[int, bytes]:
+    tag = position[-TAG_BYTES:]
+    return int.from_bytes(tag[:STAMP_BYTES]), tag[STAMP_BYTES:]
+
+
+def _distance(track: LaneTrack, index: int) -> int:
+    return outermost([track[index].position])
+
+
 class SequenceDraft(SequenceView):
     """A list or stream as one command changes it."""
 
     def __init__(self, key: str, draft: Draft, rows: RowBuffer) -> None:
         super().__init__(key, draft.state.items, rows)
-        self.draft = draft
+        self.draft, self.writer = draft, draft.writer
 
     def push(self, contents: list[bytes], *, left: bool) -> bytes:
         """Add elements to one end of a list, one by one; return the last position."""
@@ -329,10 +395,12 @@ class SequenceDraft(SequenceView):
         self.draft.remove([INLINE + one.position for one in elements if not one.lane])
         self._store()
 
-    def trim(self, start: int, stop: int) -> None:
+    def trim(self, start: int, stop: int, spared: Late | None = None) -> None:
         """
-        Keep only the indexes from ``start`` to before ``stop``; this reads few rows.
+        Keep only the indexes from ``start`` to before ``stop``, and the ``spared``
+        elements; this reads few rows.
         """
+        spared = spared or {}
         lows, highs = self._present(lambda: (self._split(start), self._split(stop)))
         inline = []
         for track, low, high in zip(self._tracks, lows, highs, strict=True):
@@ -341,8 +409,12 @@ class SequenceDraft(SequenceView):
                 continue
             for gone in filter(None, (range(low), range(high, len(track)))):
                 ends = track.number(gone[0]), track.number(gone[-1])
-                self._cut(track.name, min(ends), max(ends) + 1)
-        self.remove(inline)
+                runs = [min(ends), max(ends) + 1]
+                if track.name in spared:
+                    runs = without(runs, *spared[track.name])
+                for cut in zip(runs[::2], runs[1::2], strict=True):
+                    self._cut(track.name, *cut)
+        self.remove([one for one in inline if INLINE + one.position not in spared])
 
     def _cut(self, name: bytes, start: int, stop: int) -> None:
         """Remove a range of numbers from a lane, and the rows that are empty then."""

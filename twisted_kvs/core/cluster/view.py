@@ -11,6 +11,7 @@ another one wins over it.
 
 from __future__ import annotations
 
+import hashlib
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from functools import cached_property
@@ -23,6 +24,9 @@ from twisted_kvs.core.names import is_name, name_order
 from twisted_kvs.core.protocol import PROTOCOL_MIN, Protocol
 
 _Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=COUNTER_MAX)]
+ID_STEP = 1000
+"""The ids that one member returns lie this far apart (R48).  Lua prints numbers in full
+only below 10^14, so a greater step would leave too few."""
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
@@ -119,6 +123,23 @@ class View:
         names = sorted(entries, key=lambda x: (entries[x].first, name_order(x)))
         return {name: number for number, name in enumerate(names)}
 
+    def id_offset(self, name: Name) -> int:
+        """Return the remainder by ``ID_STEP`` of all ids that a node returns (R48)."""
+        offset = self._id_offsets.get(name)
+        return _free_offset(name, ()) if offset is None else offset
+
+    @cached_property
+    def _id_offsets(self) -> Mapping[Name, int]:
+        # Not the numbers: both sides of a partition give their new nodes the same.
+        offsets: dict[Name, int] = {}
+        taken: set[int] = set()
+        for name in self.numbers:
+            if len(taken) == ID_STEP:
+                taken = {offsets[one] for one in self.members if one in offsets}
+            offsets[name] = _free_offset(name, taken)
+            taken.add(offsets[name])
+        return offsets
+
     def knows(self, name: Name) -> bool:
         return name in self._entries
 
@@ -208,6 +229,13 @@ class View:
 
     def __repr__(self) -> str:
         return f"View({self._entries!r})"
+
+
+def _free_offset(name: Name, taken: Collection[int]) -> int:
+    """Return the hash of a name, or the next offset after it that is not taken."""
+    first = int.from_bytes(hashlib.blake2b(name.encode(), digest_size=8).digest())
+    offsets = ((first + more) % ID_STEP for more in range(ID_STEP))
+    return next((one for one in offsets if one not in taken), first % ID_STEP)
 
 
 class ReplicaCount(msgspec.Struct, frozen=True, array_like=True):

@@ -35,7 +35,7 @@ class Draft:
         self.changed = False
         self.only_renewed = True
         """Whether nothing but the time to live has changed."""
-        self._tick, self._writer, self._wall_us = tick, writer, wall_us
+        self._tick, self.writer, self._wall_us = tick, writer, wall_us
         self._before = len(state.items), state.history.size
         if 0 < state.history.lifetime.expires <= wall_us:
             state.clear(max(wall_us, 1))
@@ -56,8 +56,8 @@ class Draft:
         :param is_complete: False if a missing page may hold earlier changes of this
             writer.  The page must not claim to have seen those, so it gets another.
         """
-        second = (int.from_bytes(self._writer) ^ _SECOND_WRITER).to_bytes(8)
-        writer = self._writer if is_complete else second
+        second = (int.from_bytes(self.writer) ^ _SECOND_WRITER).to_bytes(8)
+        writer = self.writer if is_complete else second
 
         def tick() -> int:
             stamp = self.state.history.seen[writer] = self._tick()
@@ -67,7 +67,7 @@ class Draft:
 
     def _stamp(self) -> int:
         self.changed = True
-        stamp = self.state.history.seen[self._writer] = self._tick()
+        stamp = self.state.history.seen[self.writer] = self._tick()
         return stamp
 
     def _change(self) -> int:
@@ -83,7 +83,7 @@ class Draft:
 
     def new_tag(self) -> bytes:
         """Return the tag for a change that the caller makes to the state's items."""
-        return make_tag(self._change(), self._writer)
+        return make_tag(self._change(), self.writer)
 
     def put(self, items: Items) -> int:
         """
@@ -91,7 +91,7 @@ class Draft:
         too, so that they survive a concurrent removal (add wins).
         """
         state, stamp, before = self.state, self._change(), len(self.state.items)
-        tag = make_tag(stamp, self._writer)
+        tag = make_tag(stamp, self.writer)
         for name, content in items.items():
             if state.has_cell(name):
                 cell = state.cell(name)
@@ -116,7 +116,7 @@ class Draft:
     def add(self, name: bytes, amount: Number, cell: Cell | None = None) -> None:
         """Increment a numeric or absent item; ``cell`` is its cell, if at hand."""
         cell = cell or self.state.cell(name)
-        cell.add(amount, self._change(), self._writer)
+        cell.add(amount, self._change(), self.writer)
         self.state.store(name, cell)
 
     def remove(self, names: list[bytes]) -> None:
@@ -126,7 +126,7 @@ class Draft:
 
     def expire(self, expires: int) -> None:
         """Change when the value expires; 0: never."""
-        tag = make_tag(self._stamp(), self._writer)
+        tag = make_tag(self._stamp(), self.writer)
         self.state.history.lifetime = Lifetime(tag, expires)
 
     def replace(self, content: Content | None, expires: int) -> None:
@@ -148,7 +148,7 @@ class Draft:
         if is_counter:
             # Not as an increment: two imports at two nodes would count twice.
             cell = self.state.cell(ONLY)
-            cell.add(0, self._stamp(), self._writer)
+            cell.add(0, self._stamp(), self.writer)
             self.state.store(ONLY, cell)
 
     def redo(self, write: tuple[bytes, int] | None, *, renewed: bool) -> None:
@@ -196,7 +196,7 @@ class Draft:
         :param forgets: whether to drop this writer's shares from the removed items.
         """
         if forgets:
-            self.state.forget_removed(self._writer)
+            self.state.forget_removed(self.writer)
         value = self.state.pack()
         if len(value) > VALUE_BYTES_MAX:
             raise TooLarge(

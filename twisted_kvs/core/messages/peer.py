@@ -165,6 +165,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     """The sender's event loop lag, so that its load is not taken for distance (R40)."""
     doubled: tuple[Name, ...] = ()
     """The members under whose names the sender hears two processes (R28)."""
+    patterns_mark: Natural = 0
+    """That of the sender's ``Settings``, to detect differing key patterns (R48)."""
 
 
 class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):

@@ -6,7 +6,7 @@ run here or are forwarded.
 from __future__ import annotations
 
 import enum
-from typing import Annotated
+from typing import Annotated, TypeAlias
 
 import msgspec
 
@@ -250,6 +250,28 @@ class Wait(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Whether the client waits no longer, and only asks if it has been served."""
 
 
+Horizons: TypeAlias = dict[bytes, Natural]
+"""Which pushes a read of a list could see: for each lane the first number that it could
+not, and for each writer of elements in the head the first such stamp."""
+
+
+class ListRead(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What the reads of a list since its last trim have seen (R49)."""
+
+    replica: Name
+    """The replica that has made this record."""
+    earliest: Horizons
+    """Those of the first read into whose part of the list a merge has put elements."""
+    latest: Horizons
+    reach: Natural
+    """The distance from the middle of the outermost position that a read has met."""
+    count: Natural
+    """How many elements were read and not trimmed yet; 0 ends the record."""
+    is_trimmed: bool = False
+    has_moved: bool = False
+    """Whether another replica has run one of the reads."""
+
+
 class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What a replica runs atomically: one Redis command, or one transaction."""
 
@@ -272,6 +294,8 @@ class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
     cursor: bytes | None = None
     """Set if the step is one part of a command; see ``Keyspace.cursor``.  Its reply is
     then a pair: that of the part, and the cursor of the next one."""
+    list_reads: dict[str, ListRead] | None = None
+    """What the client's node knows of reads of the step's lists."""
 
 
 class RequestOptions(

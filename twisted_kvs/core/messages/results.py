@@ -18,7 +18,7 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.versions import Version
 from twisted_kvs.core.wire import Natural
 
-from .requests import Executed, ExpiryPlace, Hidden
+from .requests import Executed, ExpiryPlace, Hidden, ListRead
 
 FateName: TypeAlias = Literal["shown", "hidden", "replaced", "unknown"]
 EventName: TypeAlias = Literal[
@@ -145,6 +145,8 @@ class Replied(_Result, frozen=True, kw_only=True, tag="Replied"):
     """The packed outcome of each step that has run; see ``commands/steps.py``.  Empty,
     for any forwarded read: the values are too large for the normal time limit, so ask
     again with ``RequestOptions.patient``."""
+    list_reads: dict[str, ListRead] | None = None
+    """The records that the steps have made (R49)."""
 
 
 class Changed(_Result, frozen=True, kw_only=True, tag="Changed"):
@@ -158,6 +160,8 @@ class Changed(_Result, frozen=True, kw_only=True, tag="Changed"):
     """Whether the request was a retry of one that had already been executed."""
     replies: list[bytes] = []
     """The packed outcome of each step that has run."""
+    list_reads: dict[str, ListRead] | None = None
+    """The records that the steps have made (R49)."""
 
 
 class Rejected(_Result, frozen=True, kw_only=True, tag="Rejected"):

@@ -28,7 +28,7 @@ SEND_S = 3.0
 
 
 class Dispatcher:
-    """Keeps the primary's queue of blocked commands, and sends out their outcomes."""
+    """Keeps a primary's queue of blocked commands, and sends out their outcomes."""
 
     def __init__(
         self,
@@ -37,9 +37,12 @@ class Dispatcher:
         *,
         primary_order: PrimaryOrder,
         messenger: Messenger,
-        serve: Callable[[], Awaitable[object]],
+        serve: Callable[[str], Awaitable[object]],
     ) -> None:
-        """:param serve: makes a write request in which only blocked commands run."""
+        """
+        :param serve: makes a write request in which only blocked commands run, for the
+            primary of a site or of the cluster.
+        """
         self._runtime, self._members, self._serve = runtime, members, serve
         self._primary_order, self._messenger = primary_order, messenger
         self.room = WaitingRoom(runtime.now)
@@ -123,28 +126,33 @@ class Dispatcher:
         try:
             await deferLater(self._runtime.clock, 0)
             with suppress(KVSError):
-                while self.room.ready and self._primary_order.is_primary:
+                while self.room.ready and (site := self._led()) is not None:
                     await self._runtime.turn.keep()
-                    await self._serve()
+                    await self._serve(site)
         finally:
             self._serves = False
+
+    def _led(self) -> str | None:
+        """Return the site whose primary this node is; empty: the cluster's, or None."""
+        sites = "", self._members.sites.own
+        return next(
+            (one for one in sites if self._primary_order.of(one).is_primary), None
+        )
 
     def beat(self) -> None:
         """
         Drop the commands of dead or restarted nodes, and resend this node's own to a
         new primary; call it in each gossip round.
         """
-        alive = (
-            self._members.alive()
-            if self.room and self._primary_order.is_primary
-            else ()
-        )
+        alive = self._members.alive() if self.room and self._led() is not None else ()
         self.room.expire(lambda one: one.node not in alive or self._has_restarted(one))
         if self.room:
             self._serve_soon()
         if self.clients:
-            before, self._first = self._first, self._primary_order.queue()[:1]
-            if before != self._first:
+            order = self._primary_order
+            first = order.queue()[:1] + order.of(self._members.sites.own).queue()[:1]
+            before, self._first = self._first, first
+            if before != first:
                 self.clients.wake_all()
 
     def _has_restarted(self, ticket: Ticket) -> bool:

@@ -26,6 +26,7 @@ from twisted_kvs.core.messages.requests import (
     NOTHING_TO_DELETE,
     WRITES_MAX,
     Executed,
+    ListRead,
 )
 from twisted_kvs.core.messages.results import Changed, Result
 from twisted_kvs.core.payload import Payload
@@ -59,6 +60,7 @@ class Accepted(Struct):
     values: list[NewValue]
     replies: list[bytes] | None = None
     """The replies of the request's Redis commands; None if it has no commands."""
+    list_reads: dict[str, ListRead] | None = None
 
 
 class OpenBatch:
@@ -184,6 +186,7 @@ class BatchWriter:
                 fresh=fresh,
                 copies=copies,
                 replies=accepted.replies or [],
+                list_reads=accepted.list_reads,
             )
             request = accepted.request
             if request.options.copies > copies or (is_large and request.transfer_s):

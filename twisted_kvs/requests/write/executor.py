@@ -21,6 +21,7 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.excerpts import write_excerpts
+from twisted_kvs.commands.list_reads import made_by
 from twisted_kvs.commands.meter import KEY_US, Meter, RunLater
 from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.commands.store_view import Edit, Lua, StoreView
@@ -53,6 +54,7 @@ from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.messages.requests import (
     WRITES_MAX,
     Executed,
+    ListRead,
     Operation,
     Write,
     meets,
@@ -69,6 +71,7 @@ from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.requests.queues.dispatch import Dispatcher
 from twisted_kvs.requests.reads import ReadRequests
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.requests.site_rules import SiteRules
 
 from .acks import SLOW_DISK, PendingAcks
 from .batch import Accepted, BatchWriter, OpenBatch, fail_all, with_rest
@@ -108,8 +111,9 @@ class WriteExecutor:
         dispatcher: Dispatcher,
         evictor: Evictor,
         protocol: CommonProtocol,
+        site_rules: SiteRules,
     ) -> None:
-        self._protocol = protocol
+        self._protocol, self._site_rules = protocol, site_rules
         self._lua, self._dispatcher, self._evictor = lua, dispatcher, evictor
         self._may_block = may_block
         self._primary_order = primary_order
@@ -195,7 +199,8 @@ class WriteExecutor:
                 self._remember(request, verdict)
         # This may start a commit, and that may find the disk full.
         self._close()
-        self._settle(request, *verdict).chainDeferred(accepted.result)
+        settled = self._settle(request, *verdict, accepted.list_reads)
+        settled.chainDeferred(accepted.result)
 
     def _make_way(self, request: KeyRequest) -> bool:
         """
@@ -429,7 +434,9 @@ class WriteExecutor:
     def _store_view(self, request: KeyRequest, batch: OpenBatch) -> StoreView:
         replica, rng = self._replica_set.replica, self._runtime.rng
         siblings, editor = replica.antichains.applied, replica.editor
-        name = request.options.id
+        name, rules = request.options.id, self._site_rules
+        may_pop = self._primary_order.is_primary
+        has_room = may_pop or self._primary_order.of(request.options.site).is_primary
         return StoreView(
             siblings,
             batch.wall_us,
@@ -450,7 +457,12 @@ class WriteExecutor:
             is_stable=replica.is_stable,
             origin=request.options.origin or self._members.me,
             repeatable=bool(name) and not is_forwarding_id(name),
-            room=self._dispatcher.room if self._primary_order.is_primary else None,
+            room=self._dispatcher.room if has_room else None,
+            may_pop=may_pop,
+            ordered_keys=None if may_pop else rules.keys_to_leave(request.options),
+            id_keys=rules.id_keys,
+            id_offset=rules.id_offset,
+            list_reads=rules.begin_reads(),
             refusal=self._evictor.refusal(),
             reads=replica.recent_reads,
             converted=request.converted,
@@ -467,6 +479,7 @@ class WriteExecutor:
             store_view.siblings = antichains.reading_ahead(request.keys)
         goes_on = self._runtime.turn.piece()
         accepted.replies, edits = run_steps(request.options.steps, store_view, goes_on)
+        accepted.list_reads = made_by(store_view.list_reads)
         evicted = self._evictor.may_have_evicted
         accepted.values = [
             (key, *edit.held) if edit.held else (key, None, 0)
@@ -522,6 +535,7 @@ class WriteExecutor:
         request: KeyRequest,
         found: Executed | KVSError | None,
         replies: list[bytes],
+        list_reads: dict[str, ListRead] | None,
     ) -> Deferred[Result]:
         """
         Answer a write request that writes nothing now: a retry, a failed condition, or
@@ -568,6 +582,7 @@ class WriteExecutor:
                 copies=copies,
                 repeated=repeated,
                 replies=replies,
+                list_reads=list_reads,
             )
 
         durable = self._replica_set.committer.durable(replica.last_commit)

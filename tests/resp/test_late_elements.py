@@ -1,0 +1,156 @@
+"""A trim spares what a merge has put into the part of a list that was read (R49)."""
+
+from typing import cast
+
+from tests.resp.test_sites import SitesCase
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
+
+
+class LateCase(SitesCase):
+    """The first node is cut off from two others, and both sides push."""
+
+    size = 1
+    """Of each element; long ones are stored in rows."""
+    push = "RPUSH"
+
+    def setUp(self) -> None:
+        self.spread("abb", 0, named=False)
+        self.cluster.network.partition(self.names[:1], self.names[1:])
+        self.cluster.advance(5)
+        for pair in "aA", "bB", "cC":
+            for line, name in zip(self.lines, pair, strict=False):
+                line.ask(self.push, "jobs", name * self.size)
+                self.cluster.advance(0.01)
+
+    def heal(self) -> None:
+        self.cluster.network.heal()
+        self.cluster.advance(5)
+
+    def read(self, line: SimulatedRedisClient, first: int = 0, last: int = -1) -> str:
+        elements = cast(
+            "list[bytes]", line.ask("LRANGE", "jobs", first, last, limit_s=9)
+        )
+        return "".join([one[:1].decode() for one in elements])
+
+    def trim(self, line: SimulatedRedisClient, first: int, last: int = -1) -> None:
+        self.assertEqual(line.ask("LTRIM", "jobs", first, last, limit_s=9), "OK")
+
+
+class TrimTests(LateCase):
+    """The consumer sees each element at least once."""
+
+    def test_on_either_side(self) -> None:
+        """One of the two primaries steps down at the heal."""
+        for at, read, left in (
+            (0, "abc", "ABcC"),
+            (1, "ABC", "abBcC"),
+            (2, "ABC", "abBcC"),
+        ):
+            self.setUp()
+            self.assertEqual(self.read(self.lines[at]), read)
+            self.heal()
+            self.trim(self.lines[at], 3)
+            self.assertEqual(self.read(self.lines[at]), left)
+            self.trim(self.lines[at], len(left))
+            self.assertEqual(self.read(self.lines[at]), "")
+
+    def test_several_trims(self) -> None:
+        """Each spares the late elements, until as many were trimmed as read."""
+        self.read(self.lines[1])
+        self.heal()
+        for length in 6, 6, 6, 5:
+            self.trim(self.lines[1], 1)
+            self.assertEqual(self.lines[1].ask("LLEN", "jobs"), length)
+
+    def test_another_reader(self) -> None:
+        """Its read after the merge does not count for the consumer."""
+        self.read(self.lines[1])
+        self.heal()
+        for at in 0, 1, 2:
+            self.assertEqual(self.read(self.connect(at)), "aAbBcC")
+        self.trim(self.lines[1], 3)
+        self.assertEqual(self.read(self.lines[1]), "abBcC")
+
+    def test_a_failover(self) -> None:
+        """The client's node knows of the read."""
+        self.read(self.lines[2])
+        self.heal()
+        for at in 0, 1:
+            self.cluster.kill(self.names[at])
+        self.cluster.advance(5)
+        self.trim(self.lines[2], 3)
+        self.assertEqual(self.read(self.lines[2]), "abBcC")
+
+    def test_another_node(self) -> None:
+        """The primary knows of the read."""
+        self.read(self.lines[0])
+        self.heal()
+        self.assertTrue(self.node(0).primary_order.is_primary)
+        self.trim(self.lines[2], 3)
+        self.assertEqual(self.read(self.lines[2]), "ABcC")
+
+    def test_readonly_and_scripts(self) -> None:
+        """The read may run at a replica, and the trim in a script that peeks first."""
+        line = self.lines[2]
+        line.ask("READONLY")
+        self.read(line)
+        self.heal()
+        script = "redis.call('LINDEX', KEYS[1], 0); redis.call('LTRIM', KEYS[1], 3, -1)"
+        line.ask("EVAL", script, 1, "jobs")
+        self.assertEqual(self.read(line), "abBcC")
+
+    def test_a_transaction_that_reads(self) -> None:
+        """It has seen all that it trims, so nothing is handed out twice."""
+        line = self.lines[1]
+        self.read(line)
+        self.heal()
+        for command in "MULTI", "LRANGE jobs 0 2", "LTRIM jobs 3 -1", "EXEC":
+            line.ask(*command.split())
+        self.assertEqual(self.read(line), "BcC")
+
+    def test_without_a_merge(self) -> None:
+        """Elements that come in order are trimmed as in Redis, read or not."""
+        self.heal()
+        line = self.lines[2]
+        self.read(line, 0, 1)
+        line.ask("LINSERT", "jobs", "BEFORE", "A" * self.size, "x")
+        line.ask("RPUSH", "jobs", "y" * self.size, "z")
+        self.trim(line, 8)
+        self.assertEqual(self.read(line), "z")
+
+    def test_a_cap(self) -> None:
+        """A log that is read and capped is back at its length with the second trim."""
+        self.read(self.lines[1])
+        self.heal()
+        for _ in range(2):
+            self.trim(self.lines[1], -2)
+        self.assertEqual(self.read(self.lines[1]), "cC")
+
+    def test_lset(self) -> None:
+        """Its index means the element that the last read has shown there."""
+        line = self.lines[1]
+        self.assertEqual(line.ask("LPOS", "jobs", "B" * self.size), 1)
+        self.heal()
+        line.ask("LSET", "jobs", 1, "x")
+        self.assertEqual(self.read(line), "aAbxcC")
+        line.ask("LSET", "jobs", 0, "y")
+        self.assertEqual(self.read(line), "yAbxcC")
+
+
+class RowTests(TrimTests):
+    """The same for elements in rows."""
+
+    size = 3000
+
+
+class LeftTests(LateCase):
+    """Producers push to the left, and the consumer takes from the right."""
+
+    size, push = 3000, "LPUSH"
+
+    def test_trim(self) -> None:
+        """Only what the consumer has read is gone."""
+        self.assertEqual(self.read(self.lines[1], -3), "CBA")
+        self.heal()
+        self.trim(self.lines[1], 0, -4)
+        self.assertEqual(self.read(self.lines[1]), "CcBba")

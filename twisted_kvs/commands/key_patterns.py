@@ -1,0 +1,105 @@
+"""
+The settings that choose keys: ``KVS_ID_KEYS`` and ``KVS_ORDERED_KEYS`` (R48).
+
+A *pattern* is a glob of Redis, for all databases; or ``DATABASE/GLOB``, for one.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Sequence
+from functools import lru_cache
+
+from twisted_kvs.core.databases import DATABASES, database_and_name
+from twisted_kvs.core.errors import BadConfiguration
+
+from .globs import PATTERN_BYTES_MAX, expression
+
+PATTERNS_MAX = 100
+_LISTED = re.compile(r"(?:\\.|[^,])+", re.DOTALL)
+_DATABASE = re.compile(r"(?:([0-9]+)/)?(.*)", re.DOTALL)
+_ESCAPED, _CLASS = re.compile(r"\\."), re.compile(r"\[[^]]*\]")
+
+
+def parse_patterns(text: str) -> tuple[str, ...]:
+    """
+    Return the patterns of a list with commas.
+
+    :raises BadConfiguration: if one is malformed.
+    """
+    stripped = [word.strip() for word in _LISTED.findall(text)]
+    patterns = tuple(dict.fromkeys(filter(None, stripped)))
+    if len(patterns) > PATTERNS_MAX:
+        raise BadConfiguration(
+            f"got {len(patterns)} patterns, expected at most {PATTERNS_MAX}"
+        )
+    for pattern in patterns:
+        if expected := _fault(pattern):
+            raise BadConfiguration(f"got {pattern[:60]!r}, expected {expected}")
+    return patterns
+
+
+def _fault(pattern: str) -> str | None:
+    """Return what was expected in place of a malformed pattern."""
+    if not pattern.isprintable() or len(pattern.encode()) > PATTERN_BYTES_MAX:
+        return f"printable text of at most {PATTERN_BYTES_MAX} bytes"
+    database, glob = _split(pattern)
+    bare = _CLASS.sub("_", _ESCAPED.sub("_", glob))
+    faults = {
+        f"a database from 0 to {DATABASES - 1}": (database or 0) >= DATABASES,
+        "a pattern after the database, as in 3/*": not glob,
+        "a pattern; a whole database is written as 3/*": pattern.isdigit(),
+        "a ] for each [": "[" in bare,
+        "a character after the last \\": "\\" in bare,
+        "commas between patterns; put a \\ before a space, ; or quote in a key": any(
+            one in bare for one in " ;'\""
+        ),
+    }
+    return next((expected for expected, holds in faults.items() if holds), None)
+
+
+def _split(pattern: str) -> tuple[int | None, str]:
+    found = _DATABASE.fullmatch(pattern)
+    assert found is not None
+    return (int(found[1]) if found[1] else None), found[2]
+
+
+def quote(name: str) -> str:
+    """Return the pattern that matches only this name."""
+    return re.sub(r"""[*?[\\, ;'"]|^[0-9]""", r"\\\g<0>", name)
+
+
+class KeyPatterns:
+    """The stored keys that match any of some patterns."""
+
+    def __init__(self, patterns: tuple[str, ...]) -> None:
+        parts = [(at, expression(glob.encode())) for at, glob in map(_split, patterns)]
+        self._matchers = [
+            re.compile(
+                b"|".join(
+                    [one for at, one in parts if at in (None, number)] or [b"(?!)"]
+                ),
+                re.DOTALL,
+            ).fullmatch
+            for number in range(DATABASES)
+        ]
+
+    def __contains__(self, key: object) -> bool:
+        assert isinstance(key, str)
+        database, name = database_and_name(key)
+        return self._matchers[database](name) is not None
+
+
+@lru_cache(maxsize=16)
+def compiled(patterns: tuple[str, ...]) -> KeyPatterns | None:
+    """Return the keys that a setting chooses; None if it is empty."""
+    return KeyPatterns(patterns) if patterns else None
+
+
+def setting_lines(id_keys: Sequence[str], ordered_keys: Sequence[str]) -> list[str]:
+    """Return the lines that set these patterns, for a shell or a file of settings."""
+    settings = {"KVS_ID_KEYS": id_keys, "KVS_ORDERED_KEYS": ordered_keys}
+    return [
+        f"{name}={shlex.quote(','.join(one))}" for name, one in settings.items() if one
+    ]

@@ -1,0 +1,97 @@
+"""
+Keeps the records of reads of lists, by which a trim spares what they have not seen
+(R49).  ``sequences/late.py`` makes and uses them.
+
+The replica that runs a read keeps its record.  So does the client's node, which sends
+it along with later commands.  So a record outlasts either a change of the primary, or
+the client's change to another node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from msgspec import Struct
+
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.lru_cache import LruCache
+from twisted_kvs.core.messages.requests import ListRead
+
+BYTES_MAX = 16 * 2**20
+"""Limit for the records of a node: those of the last 10,000 lists or more."""
+
+
+def _size(key: str, read: ListRead) -> int:
+    return 400 + len(key) + 100 * (len(read.earliest) + len(read.latest))
+
+
+class ListReads:
+    """The latest record of each list that was read at this node or by its clients."""
+
+    def __init__(self, me: Name) -> None:
+        self.me = me
+        self._records: LruCache[str, ListRead] = LruCache(BYTES_MAX, size=_size)
+        self.get = self._records.get
+        self.is_used = False
+
+    def keep(self, records: Mapping[str, ListRead]) -> None:
+        self.is_used = True
+        for key, record in records.items():
+            self._records.put(key, record)
+
+    def learn(self, records: Mapping[str, ListRead]) -> None:
+        """Keep the records in a result, unless this node has made them itself."""
+        self.keep({key: one for key, one in records.items() if one.replica != self.me})
+
+    def of(self, keys: Iterable[str]) -> dict[str, ListRead]:
+        """Return the records to send along with a step."""
+        return {key: one for key in keys if (one := self.get(key)) and one.count}
+
+
+class RequestReads(Struct, gc=False):
+    """The records as the steps of one request see them."""
+
+    _kept: ListReads
+    made: dict[str, ListRead] = {}
+    """Those of the steps that have ended, for the client's node."""
+    _sent: Mapping[str, ListRead] = {}
+    _running: dict[str, ListRead] = {}
+    _counts: dict[str, int] = {}
+
+    @property
+    def me(self) -> Name:
+        return self._kept.me
+
+    def begin_step(self, sent: Mapping[str, ListRead] | None) -> None:
+        """Take the records of the client's node; drop those of an unfinished step."""
+        self._sent = sent or {}
+        if self._running:
+            self._running, self._counts = {}, {}
+
+    def end_step(self) -> None:
+        if self._running:
+            self._kept.keep(self._running)
+            self.made |= self._running
+
+    def find(self, key: str) -> list[ListRead]:
+        """Return the records of a list that have not ended, the client's one last."""
+        own = self._running.get(key) or self.made.get(key)
+        sent = None if own else self._sent.get(key)
+        own = own or self._kept.get(key)
+        if own and sent and own.replica == sent.replica == self.me:
+            sent = None
+        return [one for one in (own, sent) if one and one.count]
+
+    def put(self, key: str, record: ListRead, *, read: int = 0) -> None:
+        """:param read: how many elements the command has read."""
+        self._running[key] = record
+        self._counts[key] = self.read_in_step(key) + read
+
+    def read_in_step(self, key: str) -> int:
+        """Return how many elements of a list the running step has read."""
+        return self._counts.get(key, 0)
+
+
+def made_by(reads: RequestReads | None) -> dict[str, ListRead] | None:
+    """Return the records for the result of a request, if it has made any."""
+    return (reads and reads.made) or None

@@ -1,0 +1,57 @@
+"""
+What steps need where several primaries run them: which keys leave their site, which
+counters return ids (R48), and the records of reads of lists (R49).
+"""
+
+from __future__ import annotations
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.commands.key_patterns import KeyPatterns, compiled
+from twisted_kvs.commands.list_reads import ListReads, RequestReads
+from twisted_kvs.commands.steps import StepPlan
+from twisted_kvs.core.causality import leq
+from twisted_kvs.core.messages.requests import RequestOptions
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.replication.standing import OwnStanding
+
+
+class SiteRules:
+    """The key patterns of one node, and its records of reads."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        members: Members,
+        replica: Replica,
+        *,
+        standing: OwnStanding,
+    ) -> None:
+        self._members, self._replica, self._standing = members, replica, standing
+        self.id_keys = compiled(settings.id_keys)
+        self.list_reads = ListReads(members.me)
+        self._ordered = compiled(settings.ordered_keys)
+        has_site = members.sites.own or members.sites.is_solitary
+        self.ordered_keys = self._ordered if has_site else None
+        """The keys whose commands leave this node's site; None if none do."""
+
+    def is_ordered(self, plan: StepPlan) -> bool:
+        """Return whether a step names a key that leaves this node's site."""
+        keys = self.ordered_keys
+        return keys is not None and any(map(keys.__contains__, plan.declared_keys()))
+
+    def keys_to_leave(self, options: RequestOptions) -> KeyPatterns | None:
+        """Return the keys that a write request must leave to the cluster's primary."""
+        return self._ordered if options.site and options.steps else None
+
+    def id_offset(self) -> int | None:
+        """Return this node's ``View.id_offset``; None if it may lack its own writes."""
+        durable, members = self._replica.durable, self._members
+        has_data = self._standing.serves or self._replica.membership.record.has_served
+        if has_data and leq(durable.dropped, durable.vv):
+            return members.view.id_offset(members.me)
+        return None
+
+    def begin_reads(self) -> RequestReads | None:
+        """Return the records of reads for one request; a lone node needs none."""
+        return None if self._members.alone else RequestReads(self.list_reads)
