@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from enum import Flag, auto
+from functools import cache
 from itertools import dropwhile
 from typing import Any, Generic, NamedTuple, TypeVar
 
@@ -77,6 +78,12 @@ _IN_PARTS = Trait.MANY_KEYS | Trait.MANY_ELEMENTS | Trait.MANY_MATCHES
 _IN_PARTS |= Trait.MANY_ITEMS | Trait.RESUMES
 SORT_OPTIONS = {b"BY": 1, b"GET": 1, b"STORE": 1, b"LIMIT": 2}
 """The options of SORT that have arguments, and how many."""
+
+
+@cache
+def _runs_in_parts(traits: Trait) -> bool:
+    # Operations on flags are slow.
+    return bool(traits & _IN_PARTS)
 
 
 def sort_target(words: Sequence[bytes]) -> Sequence[bytes]:
@@ -155,7 +162,7 @@ class Command(NamedTuple, Generic[_Subject, _Result]):
     @property
     def divisible(self) -> bool:
         """Whether the command runs in parts if it is too large for one step."""
-        return bool(self.traits & _IN_PARTS)
+        return _runs_in_parts(self.traits)
 
     @property
     def writes(self) -> bool:

@@ -8,10 +8,11 @@ to a replica that serves.  Nothing is shown before it is durable.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TypeVar
 
 import msgspec
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.meter import RunLater
@@ -172,7 +173,21 @@ class ReadRequests:
     ) -> Deferred[Result]:
         """Run the read-only ``options.steps`` on these keys (R30)."""
         request = self._begin(Operation.QUERY, keys, payload, options, deadline)
+        if self._needs_no_wait(request):
+            # Routing would choose this node, too, and add a fifth to the cost.
+            with suppress(RunLater, ValueDamaged):
+                return succeed(self._flagged(self._lookups.query(request)))
         return self._in_flight.run(self._query(self._waiting(request, waits)))
+
+    def _needs_no_wait(self, request: KeyRequest) -> bool:
+        options, durable = request.options, self._replica_set.replica.durable
+        return (
+            not options.ordered
+            and options.max_staleness_s is None
+            and self.answers_alone
+            and leq(request.payload.vector, durable.vv)
+            and self._runtime.turn.has_time()
+        )
 
     def _waiting(self, request: KeyRequest, waits: bool) -> KeyRequest:
         if not waits:
