@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from enum import Flag, auto
-from functools import cache
+from functools import lru_cache
 from itertools import dropwhile
 from typing import Any, Generic, NamedTuple, TypeVar
 
@@ -80,7 +80,7 @@ SORT_OPTIONS = {b"BY": 1, b"GET": 1, b"STORE": 1, b"LIMIT": 2}
 """The options of SORT that have arguments, and how many."""
 
 
-@cache
+@lru_cache(maxsize=64)
 def _runs_in_parts(traits: Trait) -> bool:
     # Operations on flags are slow.
     return bool(traits & _IN_PARTS)
