@@ -165,7 +165,22 @@ _STREAMS = (
     *["XLEN key", "XTRIM key trimming", "XDEL key entry entry*"],
     *["XREAD pop-option? STREAMS key id", "XREAD STREAMS key key 0 id"],
 )
+_CONSUMER_GROUPS = (
+    *["XADD key entry member element", "XGROUP CREATE key team 0 MKSTREAM"] * 5,
+    *["XREADGROUP GROUP team worker pop-option? NOACK? STREAMS key unread"] * 6,
+    "XREADGROUP GROUP team worker STREAMS key key unread unread",
+    *["XACK key team entry entry*", "XPENDING key team"] * 2,
+    *[
+        "XGROUP CREATE key team id",
+        "XGROUP SETID key team id",
+        "XGROUP DESTROY key team",
+    ],
+    *["XGROUP DELCONSUMER key team worker", "XDEL key entry", "XTRIM key trimming"],
+    "XCLAIM key team worker 0 entry entry* FORCE? JUSTID?",
+    "XAUTOCLAIM key team worker 0 id pop-option? JUSTID?",
+)
 FAMILIES = (
+    _CONSUMER_GROUPS,
     _LISTS,
     _LISTS,
     _STREAMS,
@@ -187,6 +202,9 @@ CHOICES = {
         "key key wait|BLMPOP wait sources side pop-option?|BZPOPMIN key key? wait|"
         "BZPOPMAX key wait|BZMPOP wait sources end pop-option?"
     ),
+    "team": "g|g|g|h",
+    "worker": "ada|bob",
+    "unread": ">|>|>|0|entry",
     "side": "LEFT|RIGHT|LEFT|RIGHT|LEFT|RIGHT|UP",
     "beside": "BEFORE|AFTER|BEFORE|AFTER|UP",
     "position-option": "RANK digits|RANK -1|RANK -2|COUNT picks|MAXLEN picks",

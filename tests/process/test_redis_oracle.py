@@ -230,7 +230,8 @@ class OracleTests(RedisServersCase):
                 [(_, text)] = node.ask([[command]])
                 self.assertIn("is not supported: ", text)
             # Redis describes the keys of these with their subcommands.
-            for command in sorted(theirs.keys() & ours.keys() - {b"object", b"memory"}):
+            divided = {b"object", b"memory", b"xgroup", b"xinfo"}
+            for command in sorted(theirs.keys() & ours.keys() - divided):
                 self.assertEqual(ours[command], theirs[command], command)
                 arity, first, *_ = theirs[command]
                 words = [b"2"] * arity[1] if arity[1] > 0 else [b"2"] * 9

@@ -122,7 +122,9 @@ class KeyPlaces(NamedTuple):
         if sorts:
             return [*words[:1], *sort_target(words)]
         if streams:
-            rest = [*dropwhile(lambda word: word.upper() != b"STREAMS", words)][1:]
+            # A group or consumer may be named like the option.
+            options = words[3:] if words[0].upper() == b"GROUP" else words
+            rest = [*dropwhile(lambda word: word.upper() != b"STREAMS", options)][1:]
             return rest[: len(rest) // 2]
         named = words[first - 1 : last if last >= 0 else last + 1 or None : step]
         if counted and words[last].isdigit() and len(words[last]) < 10:

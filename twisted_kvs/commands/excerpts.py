@@ -38,9 +38,10 @@ from .portions import PORTION_BYTES, PORTION_ITEMS, Portion, is_portion
 from .replies import RedisError, Reply
 from .sequences.copies import copy_in
 from .sequences.late import note_read
+from .sequences.stream_ids import ID_BYTES, id_at, id_text, last_id
 from .sequences.tracks import Element
 from .store_view import Edit, StoreView
-from .streams import ID_BYTES, STREAM, id_at, id_text, last_id
+from .streams import STREAM
 
 ELEMENTS_MAX, EXCERPT_BYTES = 1000, 256 * 1024
 """An excerpt ends after this many elements, or with the one that reaches this many

@@ -5,10 +5,6 @@ from __future__ import annotations
 from .args import quoted
 from .replies import RedisError
 
-_CONSUMER_GROUPS = (
-    "streams are plain logs here: a consumer group keeps one position, and would skip "
-    "the entries that arrive behind it after a partition; use a list as a queue"
-)
 _FIELD_TIMES = "only a whole key has a time to live, as in Redis 7.0"
 _NOT_BUILT = (
     "this store does not have it; read the values, and compute that in the client"
@@ -26,7 +22,6 @@ _MOVING = (
     "use MOVE or COPY between databases, kvs export and kvs import between clusters"
 )
 _GROUPS = {
-    _CONSUMER_GROUPS: b"XREADGROUP XACK XGROUP XCLAIM XAUTOCLAIM XPENDING XINFO XSETID",
     _FIELD_TIMES: (
         b"HEXPIRE HPEXPIRE HEXPIREAT HPEXPIREAT HTTL HPTTL HEXPIRETIME HPEXPIRETIME "
         b"HPERSIST HGETEX HSETEX"

@@ -198,6 +198,10 @@ class _Request(Struct):
                 list_reads.end_step()
             if room:
                 room.written(more)
+        except WouldBlock as blocked:
+            if blocked.group is not None:
+                edits.update(keyspace.finish(step.value_bytes_max))
+            raise
         except (ValueDamaged, NotReady):
             raise
         except KVSError as error:
@@ -231,8 +235,10 @@ class _Request(Struct):
     def serve(self, room: WaitingRoom) -> None:
         """Run the blocked commands of the keys that were written, within the budget."""
         while room.ready:
-            key = room.take_ready()
+            key, drained = room.take_ready(), set[bytes | None]()
             for waiter in room.waiting_for(key):
+                if waiter.group is not None and waiter.group in drained:
+                    continue
                 try:
                     if not Keyspace(self.store_view, self.edits, None).has(key):
                         break
@@ -240,7 +246,7 @@ class _Request(Struct):
                         raise RunLater
                     room.serve(waiter, self.run(waiter.step))
                 except (WouldBlock, ValueDamaged, NotReady):
-                    continue
+                    drained.add(waiter.group)
                 except MustLeaveSite:
                     room.leave(waiter.ticket)  # Only the primary of a site is left.
                 except RunLater:

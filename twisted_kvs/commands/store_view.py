@@ -133,6 +133,8 @@ class StoreView:
     id_keys: KeyPatterns | None = None
     id_offset: Callable[[], int | None] = lambda: None
     """That of this node; None if it may lack its own increments (R48)."""
+    entry_offset: Callable[[], int | None] = lambda: None
+    """The same for the ids of a stream's entries; None if the node is alone (R50)."""
     list_reads: RequestReads | None = None
     """None if no other node can change a list (R49)."""
     refusal: CapReached | None = None

@@ -1,22 +1,16 @@
-"""
-The Redis commands for streams as logs, without consumer groups (R42).
-
-A stream is stored like a list; the position of an entry begins with its id.  Here an id
-is one number: the milliseconds in its upper 64 bits, the sequence number in the lower.
-"""
+"""The Redis commands for streams as logs; a stream is stored like a list (R42)."""
 
 from __future__ import annotations
 
 import math
-import re
-from collections.abc import Iterator
+from collections.abc import Iterable
 from dataclasses import dataclass
-from itertools import islice, takewhile
+from itertools import islice
 
 from msgspec.msgpack import decode, encode
 
+from twisted_kvs.core.cluster.view import ID_STEP
 from twisted_kvs.core.crdt.contents import ValueKind
-from twisted_kvs.core.crdt.positions import LAST_ID
 from twisted_kvs.core.keys import stored_key
 
 from .args import SYNTAX, Args, integer, wrong_count
@@ -25,39 +19,24 @@ from .lists import checked, grown
 from .pops import NO_ARRAY, offers
 from .replies import RedisError, Reply, Shape, Shaped
 from .sequences.sequence import SequenceDraft, SequenceView
+from .sequences.stream_ids import (
+    ID_BYTES,
+    ID_MAX,
+    PART_MAX,
+    Removals,
+    between,
+    id_at,
+    id_text,
+    last_id,
+    parse_bound,
+    parse_id,
+)
 from .sequences.tracks import Element
 from .waiting import WouldBlock
 
 STREAM = ValueKind.STREAM
-ID_BYTES = 16
-_PART_MAX, _ID_MAX = 2**64 - 1, 2**128 - 1
-_ID = re.compile(rb"\s{0,9}\+?([0-9]{1,60})(?:-\s{0,9}\+?([0-9]{1,60}))?")
 _ENTRY_US, _FIND_US = 2, 50
 """The cost of returning an entry, and of finding one by its id."""
-
-
-def parse_id(raw: bytes, sequence_number: int = 0) -> int:
-    """Parse ``ms-seq``, or ``ms`` alone, which gets ``sequence_number``."""
-    if match := _ID.fullmatch(raw):
-        ms, number = int(match[1]), int(match[2] or sequence_number)
-        if max(ms, number) <= _PART_MAX:
-            return ms << 64 | number
-    raise RedisError("ERR Invalid stream ID specified as stream command argument")
-
-
-def id_text(entry_id: int) -> bytes:
-    """Return the id of a stream entry as ``ms-seq``."""
-    return b"%d-%d" % divmod(entry_id, 2**64)
-
-
-def id_at(position: bytes) -> int:
-    """Return the id of the stream entry at a position."""
-    return int.from_bytes(position[:ID_BYTES])
-
-
-def last_id(stream: SequenceView) -> int:
-    """Return the greatest id that a stream has had; 0 if there was none."""
-    return max(map(id_at, [stream.items.get(LAST_ID, b""), *stream.edges()]))
 
 
 @dataclass
@@ -134,8 +113,14 @@ def _trim(stream: SequenceDraft, options: _Options) -> int:
     elif options.minid is not None:
         count = stream.rank(options.minid.to_bytes(ID_BYTES))
     if count := min(count, options.limit or count):
+        _note_removal(stream, count)
         stream.trim(count, size)
     return count
+
+
+def _note_removal(stream: SequenceDraft, count: int, greatest_id: int = 0) -> None:
+    total, before = Removals.of(stream)
+    Removals(total + count, max(before, greatest_id)).store(stream, last_id(stream))
 
 
 def xadd(keyspace: Keyspace, args: Args) -> Reply:
@@ -149,8 +134,13 @@ def xadd(keyspace: Keyspace, args: Args) -> Reply:
     if not (options.creates or stream.items):
         return None
     entry_id = _next_id(options.entry_id, last_id(stream), keyspace.wall_us // 1000)
+    if options.entry_id != b"*":
+        # Only one primary can tell whether an id is new.
+        keyspace.pops.check_may_pop()
+    elif (offset := keyspace.rows.store_view.entry_offset()) is not None:
+        entry_id = min(entry_id + (offset - (entry_id & PART_MAX)) % ID_STEP, ID_MAX)
     grown(stream, 1)
-    stream.draft.put({LAST_ID: entry_id.to_bytes(ID_BYTES)})
+    Removals.of(stream).store(stream, entry_id)
     stream.extend([(entry_id.to_bytes(ID_BYTES), checked(args, encode(fields)))])
     if options.trims:
         _trim(stream, options)
@@ -158,7 +148,7 @@ def xadd(keyspace: Keyspace, args: Args) -> Reply:
 
 
 def _next_id(raw: bytes, last: int, now_ms: int) -> int:
-    if last == _ID_MAX:
+    if last == ID_MAX:
         raise RedisError(
             "ERR The stream has exhausted the last possible ID, unable to add "
             "more items"
@@ -187,25 +177,23 @@ def xdel(keyspace: Keyspace, args: Args) -> Reply:
     stream = keyspace.changing(args.key(), STREAM)
     ids = dict.fromkeys(map(parse_id, args.rest() if stream.items else ()))
     args.meter.charge(_FIND_US * len(ids))
-    found = stream.collect(entry for one in ids for entry in _between(stream, one, one))
+    found = stream.collect(entry for one in ids for entry in between(stream, one, one))
+    if found:
+        _note_removal(stream, len(found), max([id_at(one.position) for one in found]))
     stream.remove(found)
     return len(found)
 
 
-def _between(
-    stream: SequenceView, low: int, high: int, *, reverse: bool = False
-) -> Iterator[Element]:
-    if low > high:
-        return iter(())
-    # Tags, which follow the id in a position, begin with a lower byte.
-    start = high.to_bytes(ID_BYTES) + b"\xff" if reverse else low.to_bytes(ID_BYTES)
-    walked = stream.walk(start, reverse=reverse)
-    return takewhile(lambda one: low <= id_at(one.position) <= high, walked)
+def entry_with_id(args: Args, stream: SequenceView, entry_id: int) -> Element | None:
+    """Return the entry with an id, if the stream has it."""
+    args.meter.charge(_FIND_US)
+    return next(between(stream, entry_id, entry_id), None)
 
 
-def _entries(args: Args, found: Iterator[Element], count: int | None) -> list[Reply]:
+def entries_of(args: Args, found: Iterable[Element]) -> list[Reply]:
+    """Return entries as replies have them: each with its id, fields and values."""
     entries: list[Reply] = []
-    for one in islice(found, count):
+    for one in found:
         fields = decode(one.content)
         args.meter.charge_bytes(len(one.content))
         args.meter.charge(_ENTRY_US + len(fields) // 4)
@@ -213,86 +201,112 @@ def _entries(args: Args, found: Iterator[Element], count: int | None) -> list[Re
     return entries
 
 
-def _bound(raw: bytes, *, is_end: bool) -> int:
-    if raw in {b"-", b"+"}:
-        return _ID_MAX if raw == b"+" else 0
-    bound = parse_id(raw.removeprefix(b"("), _PART_MAX if is_end else 0)
-    if raw.startswith(b"("):
-        bound += -1 if is_end else 1
-    if not 0 <= bound <= _ID_MAX:
-        raise RedisError(
-            f"ERR invalid {'end' if is_end else 'start'} ID for the interval"
-        )
-    return bound
-
-
 def xrange(keyspace: Keyspace, args: Args, *, reverse: bool) -> Reply:
     """XRANGE, XREVRANGE: return the entries of a stream between two ids."""
     key, bounds = args.key(), [args.take(), args.take()]
     low, high = (
-        _bound(bounds[reverse], is_end=False),
-        _bound(bounds[not reverse], is_end=True),
+        parse_bound(bounds[reverse], is_end=False),
+        parse_bound(bounds[not reverse], is_end=True),
     )
     given = args.options({b"COUNT": 1}, checks={b"COUNT": integer})
     count = max(integer(given[b"COUNT"][0]), 0) if given else None
     stream = keyspace.sequence(key, STREAM)
     if count == 0 and stream.items:
         return NO_ARRAY
-    return _entries(args, _between(stream, low, high, reverse=reverse), count)
+    return entries_of(args, islice(between(stream, low, high, reverse=reverse), count))
 
 
-def _read_options(words: list[bytes]) -> tuple[int | None, float | None, int]:
-    """Parse XREAD: return COUNT, BLOCK in seconds, and the index of the first key."""
-    count = timeout_s = None
-    for at in range(0, len(words) - 1, 2):
-        match words[at].upper():
-            case b"COUNT":
-                count = max(integer(words[at + 1]), 0) or None
-            case b"BLOCK":
-                error = "ERR timeout is not an integer or out of range"
-                timeout_s = integer(words[at + 1], error) / 1000 or math.inf
-                if timeout_s < 0:
-                    raise RedisError("ERR timeout is negative")
-            case b"STREAMS" if len(words) % 2:
-                return count, timeout_s, at + 1
-            case b"STREAMS":
-                raise RedisError(
-                    "ERR Unbalanced XREAD list of streams: for each stream key an ID "
-                    "or '$' must be specified."
-                )
-            case b"NOACK" | b"GROUP" as name if name == b"NOACK" or at + 2 < len(words):
+@dataclass
+class ReadOptions:
+    """The options of XREAD and XREADGROUP."""
+
+    count: int | None = None
+    timeout_s: float | None = None
+    group: tuple[bytes, bytes] | None = None
+    """The names of the group and the consumer."""
+    acks: bool = True
+    first: int = 0
+    """The index of the first key among the arguments."""
+
+    def keys(self, words: list[bytes]) -> list[bytes]:
+        return words[self.first : (self.first + len(words)) // 2]
+
+
+def read_options(words: list[bytes], *, grouped: bool) -> ReadOptions:
+    """Parse the options of XREAD, or with ``grouped`` those of XREADGROUP."""
+    options, at = ReadOptions(), 0
+    while at < len(words) and not options.first:
+        name, more = words[at].upper(), len(words) - at - 1
+        if name == b"NOACK" or (name == b"GROUP" and more >= 2):
+            if not grouped:
                 raise RedisError(
                     f"ERR The {name.decode()} option is only supported by XREADGROUP. "
                     "You called XREAD instead."
                 )
-            case _:
-                break
-    raise RedisError(SYNTAX)
+            if name == b"GROUP":
+                options.group = words[at + 1], words[at + 2]
+            options.acks &= name == b"GROUP"
+            at += 3 if name == b"GROUP" else 1
+        elif more:
+            _read_option(options, words, at)
+            at += 2
+        else:
+            break
+    if not options.first:
+        raise RedisError(SYNTAX)
+    if (len(words) - options.first) % 2:
+        command, symbol = ("xreadgroup", ">") if grouped else ("xread", "$")
+        raise RedisError(
+            f"ERR Unbalanced '{command}' list of streams: for each stream key an ID "
+            f"or '{symbol}' must be specified."
+        )
+    if grouped and options.group is None:
+        raise RedisError("ERR Missing GROUP option for XREADGROUP")
+    return options
+
+
+def _read_option(options: ReadOptions, words: list[bytes], at: int) -> None:
+    match words[at].upper():
+        case b"COUNT":
+            options.count = max(integer(words[at + 1]), 0) or None
+        case b"BLOCK":
+            error = "ERR timeout is not an integer or out of range"
+            options.timeout_s = integer(words[at + 1], error) / 1000 or math.inf
+            if options.timeout_s < 0:
+                raise RedisError("ERR timeout is negative")
+        case b"STREAMS":
+            options.first = at + 1
+        case _:
+            raise RedisError(SYNTAX)
 
 
 def xread_timeout(words: list[bytes]) -> float | None:
     """Return how many seconds XREAD may wait; None without its option BLOCK."""
-    return _read_options(words)[1]
+    return read_options(words, grouped=False).timeout_s
 
 
 def xread(keyspace: Keyspace, args: Args) -> Reply:
     """XREAD: return the entries of streams that follow the given ids."""
     words = args.rest()
-    count, _, first = _read_options(words)
-    ids = (first + len(words)) // 2
-    keys = [stored_key(args.database, name) for name in words[first:ids]]
+    options = read_options(words, grouped=False)
+    names = options.keys(words)
+    keys = [stored_key(args.database, name) for name in names]
     found: list[Reply] = []
-    for at, key in enumerate(keys):
+    for at, (name, key) in enumerate(zip(names, keys, strict=True), -len(keys)):
         stream = (
             keyspace.sequence(key, STREAM) if offers(keyspace, key, STREAM) else None
         )
-        if words[ids + at] == b"$":
-            words[ids + at] = id_text(0 if stream is None else last_id(stream))
-        low = parse_id(words[ids + at]) + 1
-        if stream and (
-            entries := _entries(args, _between(stream, low, _ID_MAX), count)
-        ):
-            found += words[first + at], entries
+        if words[at] == b">":
+            raise RedisError(
+                "ERR The > ID can be specified only when calling XREADGROUP using the "
+                "GROUP <group> <consumer> option."
+            )
+        if words[at] == b"$":
+            words[at] = id_text(0 if stream is None else last_id(stream))
+        low = parse_id(words[at]) + 1
+        later = islice(between(stream, low, ID_MAX), options.count) if stream else ()
+        if entries := entries_of(args, later):
+            found += name, entries
     if not found and keyspace.wait is not None:
         raise WouldBlock(keys, words)
     return Shaped(Shape.STREAMS, found) if found else NO_ARRAY

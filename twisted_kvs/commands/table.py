@@ -13,6 +13,8 @@ from twisted_kvs.metrics import Kind
 from . import (
     algebra,
     bits,
+    claims,
+    consumer_groups,
     counters,
     excerpts,
     expiry,
@@ -26,6 +28,7 @@ from . import (
     ranges,
     sets,
     sorting,
+    stream_info,
     streams,
     strings,
     substrings,
@@ -45,6 +48,7 @@ UNNAMED = KeyPlaces(1, 0)
 ONE, TWO = KeyPlaces(1, 1), KeyPlaces(1, 2)
 ALL, PAIRS = KeyPlaces(1, -1), KeyPlaces(1, -1, 2, value=1)
 PAIR, TIMED_PAIR = KeyPlaces(1, 1, value=1), KeyPlaces(1, 1, value=2)
+SECOND, STREAMS = KeyPlaces(2, 2), KeyPlaces(1, 0, streams=True)
 SORTED = KeyPlaces(1, 1, sorts=True)
 WRITES, DECISION = Needs.WRITES, Needs.DECISION
 PUT, BATCH = Kind.PUT, Kind.BATCH
@@ -165,8 +169,8 @@ KEY_COMMANDS = by_name(
     Command("pexpireat", -3, partial(expiry.expire, unit=PXAT), PUT, ONE, WRITES)
     | AT_CAP,
     Command("persist", 2, expiry.persist, PUT, ONE, WRITES) | AT_CAP,
-    _reads("object", -2, objects.object_, KeyPlaces(2, 2)) | INSPECTS,
-    _reads("memory", -2, objects.memory, KeyPlaces(2, 2)) | INSPECTS,
+    _reads("object", -2, objects.object_, SECOND) | INSPECTS,
+    _reads("memory", -2, objects.memory, SECOND) | INSPECTS,
     Command("sort", -2, sorting.sort, PUT, SORTED, sorting.needs_of_sort),
     _reads("sort_ro", -2, sorting.sort, SORTED, may_store=False),
     # Bitmaps.
@@ -282,9 +286,18 @@ KEY_COMMANDS = by_name(
     _reads("xlen", 2, lists.length, kind=STREAM),
     _reads("xrange", -4, streams.xrange, reverse=False),
     _reads("xrevrange", -4, streams.xrange, reverse=True),
-    _reads("xread", -4, streams.xread, KeyPlaces(1, 0, streams=True))._replace(
-        timeout=streams.xread_timeout
+    _reads("xread", -4, streams.xread, STREAMS)._replace(timeout=streams.xread_timeout),
+    _merges("xsetid", -3, stream_info.xsetid) | AT_CAP,
+    _reads("xinfo", -2, stream_info.xinfo, SECOND),
+    # Consumer groups.  They work at the cap, so that a full stream drains.
+    Command("xgroup", -2, consumer_groups.xgroup, PUT, SECOND, DECISION) | AT_CAP,
+    _pops("xreadgroup", -7, consumer_groups.xreadgroup, STREAMS)._replace(
+        timeout=consumer_groups.xreadgroup_timeout
     ),
+    _merges("xack", -4, consumer_groups.xack) | AT_CAP,
+    _reads("xpending", -3, claims.xpending),
+    _pops("xclaim", -6, claims.xclaim),
+    _pops("xautoclaim", -6, claims.xautoclaim),
 )
 _script = partial(evaluate, commands=KEY_COMMANDS)
 KEY_COMMANDS |= by_name(

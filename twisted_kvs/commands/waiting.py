@@ -30,11 +30,18 @@ is more than the jitter of the network."""
 class WouldBlock(Exception):
     """A blocking command has found nothing, and waits for a write of ``keys``."""
 
-    def __init__(self, keys: list[str], words: list[bytes] | None = None) -> None:
+    def __init__(
+        self,
+        keys: list[str],
+        words: list[bytes] | None = None,
+        *,
+        group: bytes | None = None,
+    ) -> None:
         """
         :param words: the arguments from now on, if they change, as ``$`` of XREAD does.
+        :param group: the consumer group of XREADGROUP, which keeps what it has written.
         """
-        self.keys, self.words = keys, words
+        self.keys, self.words, self.group = keys, words, group
 
 
 @dataclass(eq=False, slots=True)
@@ -47,6 +54,7 @@ class Waiter:
     since: float
     until: float
     """When the command is dropped, unless the client's node has sent it again."""
+    group: bytes | None
 
 
 class WaitingRoom:
@@ -81,9 +89,8 @@ class WaitingRoom:
             commands = [(name, blocked.words or words, database)]
             step = replace(step, commands=commands, wait=replace(wait, again=True))
             keys = list(dict.fromkeys(blocked.keys))
-            waiter = Waiter(
-                wait.ticket, step, keys, now - wait.waited_s, now + wait.lease_s
-            )
+            since, until = now - wait.waited_s, now + wait.lease_s
+            waiter = Waiter(wait.ticket, step, keys, since, until, blocked.group)
             self._waiters[wait.ticket] = waiter
             for key in keys:
                 insort(

@@ -20,6 +20,7 @@ from twisted.logger import Logger
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, leq
+from twisted_kvs.core.crdt.consumer_groups import cursors_of
 from twisted_kvs.core.crdt.contents import content_of, is_paged, kind_of
 from twisted_kvs.core.crdt.lanes import lanes_of
 from twisted_kvs.core.errors import CapReached, Overloaded
@@ -372,4 +373,5 @@ def _has_rows(version: Version) -> bool:
         return True
     if value is None or not (merges(value) and kind_of(value).is_sequence):
         return False
-    return bool(lanes_of(content_of(value).items))
+    items = content_of(value).items
+    return bool(lanes_of(items) or cursors_of(items))

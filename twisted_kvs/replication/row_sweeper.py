@@ -8,7 +8,8 @@ its cap cannot wait for that, and sweeps for itself (R45).
 A lane is *orphaned* if reads do not reach it although no client has removed its
 elements: its list was evicted, or has expired.  A concurrent write or renewal brings
 the list back, so these rows stay until no such write can be on its way.  They do not
-count for the cap.  A tree of pages is orphaned in the same way, and also by a delete.
+count for the cap.  A tree of pages and a consumer group are orphaned in the same way,
+and also by a delete.
 """
 
 from __future__ import annotations
@@ -28,7 +29,12 @@ from twisted.internet.task import deferLater
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, VersionVector, leq
 from twisted_kvs.core.crdt.cells import STAMP_BYTES
-from twisted_kvs.core.crdt.contents import content_of, is_paged, kind_of
+from twisted_kvs.core.crdt.consumer_groups import (
+    GROUP_ROW,
+    incarnations_of,
+    parse_group_row,
+)
+from twisted_kvs.core.crdt.contents import ValueKind, content_of, is_paged, kind_of
 from twisted_kvs.core.crdt.heads import trees_of
 from twisted_kvs.core.crdt.join import spare_stale_pushes
 from twisted_kvs.core.crdt.lanes import (
@@ -42,7 +48,7 @@ from twisted_kvs.core.crdt.lanes import (
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import DiskFull, ValueDamaged
 from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
-from twisted_kvs.core.pages.paths import PAGE, is_empty_page, pages_of, parse_page_name
+from twisted_kvs.core.pages.paths import PAGE, is_empty_page, parse_page_name
 from twisted_kvs.core.pages.tree import NotReady, PageTree
 from twisted_kvs.core.replica.eviction import empty_head, seal
 from twisted_kvs.core.replica.state import Commit
@@ -57,6 +63,7 @@ SLICE_ROWS, SEEK_ROWS = 200, 4
 """Limit for the rows that one slice examines, and how many a seek counts as."""
 ROW_BYTES = 20_000
 """This many bytes count as one more row, which limits the memory of a slice."""
+_NO_LANE = PAGE, GROUP_ROW
 NOTED_MAX = 50_000
 """With more changed lists than this, the sweeper goes through all rows instead."""
 
@@ -80,9 +87,12 @@ class _Head(NamedTuple):
     expires: int
     pages: PageTree | None
     """Those of the value that the key shows, even if it has expired."""
+    groups: set[bytes]
+    """The incarnations of the consumer groups in any sibling (R50)."""
 
     def names(self, tree: bytes) -> bool:
-        return any(one.history.paging and tree in one.items for one in self.states)
+        paged = [one.items for one in self.states if one.history.paging]
+        return tree in self.groups or any(tree in items for items in paged)
 
 
 class RowSweeper:
@@ -253,7 +263,6 @@ class RowSweeper:
 
         :returns: where to go on, None at the end; and the work done, in rows.
         """
-        replica = self._replica_set.replica
         unused, own, head, rest, count = list[str](), "", None, None, SEEK_ROWS
         rows, has_expired = self._replica_set.storage.by_key(first), False
         for key, siblings in groupby(rows, attrgetter("key")):
@@ -271,12 +280,13 @@ class RowSweeper:
                 continue
             name, number = _parse(key[len(own) :])
             runs = head.lanes[name].runs if name in head.lanes else []
-            numbers = row_numbers(name, number) if key[len(own)] != PAGE else None
+            numbers = None if key[len(own)] in _NO_LANE else row_numbers(name, number)
             is_named = overlaps(runs, numbers) if numbers else head.names(name)
-            if head.pages and name in head.pages.trees and not has_expired:
-                if hurries:
-                    rest = pages_of(head_of(key), name) + "~"
-                    break
+            is_tree = head.pages is not None and name in head.pages.trees
+            if not has_expired and (name in head.groups or (is_tree and hurries)):
+                rest = f"{key[: len(own) + 1]}{name.hex()}~"
+                break
+            if head.pages and is_tree and not has_expired:
                 self._sweep_page(key, head.pages, number, unused)
             elif numbers and is_named and not has_expired:
                 stop = runs[bisect_right(runs, number) | 1]
@@ -296,12 +306,16 @@ class RowSweeper:
                     rest = orphan.counted + "\0"
                     break
         del rows
+        self._seal(unused, head)
+        return rest, count
+
+    def _seal(self, unused: list[str], head: _Head | None) -> None:
+        replica = self._replica_set.replica
         applied = replica.antichains.applied
         unused = [key for key in unused if has_any_value(applied(key))]
         self.sealed += len(seal(replica, unused))
         if unused and head and head.pages and head.pages.paging.may_be_empty:
             self._end_head(head.pages.key)
-        return rest, count
 
     def _sweep_orphan(
         self, key: str, size: int, orphan: _Orphan, gone: list[str], *, may_go: bool
@@ -414,22 +428,25 @@ class RowSweeper:
         spare_stale_pushes(states)
         lanes, shown = join_lanes(states), visible(siblings)
         expires = shown.expires if shown else 0
-        pages = None
+        streams = [one.items for one in states if one.kind is ValueKind.STREAM]
+        pages, groups = None, set[bytes]().union(*map(incarnations_of, streams))
         if shown and is_paged(shown.value):
             state, rows = State.of(shown.value), antichains.applied_rows
             pages = PageTree(shown.key, state, antichains.applied, rows)
         if not 0 < expires <= self._runtime.wall_us():
-            names = {*lanes, *(pages.trees if pages else ())}
+            names = {*lanes, *groups, *(pages.trees if pages else ())}
             for name in names & self._orphans.get(prefix, {}).keys():
                 self._adopt(prefix, name)
-        return None if DAMAGED in values else _Head(lanes, states, expires, pages)
+        if DAMAGED in values:
+            return None
+        return _Head(lanes, states, expires, pages, groups)
 
 
 def _parse(text: str) -> tuple[bytes, int]:
-    """Return the lane or tree of a row, and its first number or the tree's stamp."""
-    if not text.startswith(PAGE):
+    """Return the lane, tree or group of a row, and its first number or their stamp."""
+    if text[0] not in _NO_LANE:
         return parse_row_name(text)
-    tree, _ = parse_page_name(text)
+    tree = parse_page_name(text)[0] if text[0] == PAGE else parse_group_row(text)
     return tree, int.from_bytes(tree[:STAMP_BYTES])
 
 

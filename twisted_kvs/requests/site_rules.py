@@ -52,6 +52,11 @@ class SiteRules:
             return members.view.id_offset(members.me)
         return None
 
+    def entry_offset(self) -> int | None:
+        """Return the offset for the ids of a stream; a lone node needs none."""
+        members = self._members
+        return None if members.alone else members.view.id_offset(members.me)
+
     def begin_reads(self) -> RequestReads | None:
         """Return the records of reads for one request; a lone node needs none."""
         return None if self._members.alone else RequestReads(self.list_reads)

@@ -17,7 +17,7 @@ from twisted_kvs.commands.excerpts import ELEMENTS_MAX, Excerpt, is_sequence
 from twisted_kvs.commands.portions import Portion
 from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.commands.sequences.sequence import ELEMENT_BYTES_MAX
-from twisted_kvs.commands.streams import id_text, parse_id
+from twisted_kvs.commands.sequences.stream_ids import id_text, parse_id
 from twisted_kvs.core.crdt import numbers
 from twisted_kvs.core.crdt.cells import TAG_BYTES
 from twisted_kvs.core.crdt.contents import ONLY, Items, ValueKind

@@ -7,7 +7,7 @@ from itertools import chain
 
 from twisted_kvs.client.backup import RESET
 from twisted_kvs.commands.excerpts import Excerpt, part_of
-from twisted_kvs.commands.streams import id_text
+from twisted_kvs.commands.sequences.stream_ids import id_text
 from twisted_kvs.core.crdt.contents import ONLY, ValueKind, content_of
 from twisted_kvs.core.databases import database_and_name
 from twisted_kvs.core.errors import Unanswered

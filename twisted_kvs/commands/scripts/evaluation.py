@@ -15,7 +15,6 @@ from twisted_kvs.commands.command import Command, Trait
 from twisted_kvs.commands.keyspace import Keyspace, run_command
 from twisted_kvs.commands.refusals import REASONS, unknown
 from twisted_kvs.commands.replies import RedisError, Reply
-from twisted_kvs.commands.streams import xread_timeout
 from twisted_kvs.core.errors import BadRequest
 
 from .clearing import REMOVALS, WALKS, Window
@@ -150,7 +149,8 @@ def _checked(
         ) from None
     if command.writes and not may_write:
         raise RedisError("ERR Write commands are not allowed from read-only scripts.")
-    if command.name == "xread" and xread_timeout(words[1:]) is not None:
+    reads_stream = command.keys is not None and command.keys.streams
+    if reads_stream and command.timeout and command.timeout(words[1:]) is not None:
         raise RedisError(
             f"ERR {words[0].decode()} command is not allowed with BLOCK option from "
             "scripts"

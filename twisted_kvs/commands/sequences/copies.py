@@ -4,13 +4,29 @@ Lists and streams as whole values without rows, as RENAME, COPY and MOVE pass th
 
 from __future__ import annotations
 
+import msgspec
+
 from twisted_kvs.core.crdt.cells import TAG_BYTES
 from twisted_kvs.core.crdt.contents import Content, Items, ValueKind
 from twisted_kvs.core.crdt.positions import INLINE, LAST_ID
 
+from .consumer_group import Consumer, ConsumerGroup, Pending
 from .sequence import SequenceDraft, SequenceView
+from .stream_ids import ID_BYTES, id_at
 
+GROUP_COPY = b"G"
+"""Begins the name of an item that is a ``GroupCopy``; the group's name follows."""
 _COPY_US = 1.5
+
+
+class GroupCopy(msgspec.Struct, array_like=True):
+    """A consumer group, or a part of its consumers and pending entries."""
+
+    last: bytes
+    """The id after which it reads on; ids are given in 16 bytes."""
+    read: int | None
+    consumers: list[Consumer]
+    pending: dict[bytes, Pending]
 
 
 def copy_out(sequence: SequenceView) -> Items:
@@ -20,6 +36,11 @@ def copy_out(sequence: SequenceView) -> Items:
     items = {INLINE + one.position: one.content for one in elements}
     if LAST_ID in sequence.items:
         items[LAST_ID] = sequence.items[LAST_ID]
+    for group in ConsumerGroup.all_of(sequence):
+        last = group.resumes_after().to_bytes(ID_BYTES)
+        pending = {at.to_bytes(ID_BYTES): one for at, one in group.pending()}
+        copy = GroupCopy(last, group.cursor.read, group.consumers(), pending)
+        items[GROUP_COPY + group.cursor.name] = msgspec.msgpack.encode(copy)
     return items
 
 
@@ -29,6 +50,19 @@ def copy_in(sequence: SequenceDraft, content: Content) -> None:
     names = sorted([name for name in items if name[:1] == INLINE])
     if content.kind is ValueKind.LIST:
         sequence.push([items[name] for name in names], left=False)
-    else:
-        sequence.draft.put({LAST_ID: items[LAST_ID]})
-        sequence.extend([(name[1:-TAG_BYTES], items[name]) for name in names])
+        return
+    sequence.draft.put({LAST_ID: items.get(LAST_ID, bytes(ID_BYTES))})
+    sequence.extend([(name[1:-TAG_BYTES], items[name]) for name in names])
+    for name in [name for name in items if name[:1] == GROUP_COPY]:
+        copy = msgspec.msgpack.decode(items[name], type=GroupCopy)
+        _add_group(sequence, name[1:], copy)
+
+
+def _add_group(stream: SequenceDraft, name: bytes, copy: GroupCopy) -> None:
+    group = ConsumerGroup.find(stream, name)
+    group = group or ConsumerGroup.create(stream, name, id_at(copy.last), copy.read)
+    for consumer in copy.consumers:
+        if group.find_consumer(consumer.name) is None:
+            group.put_consumer(msgspec.structs.replace(consumer, in_rows=0))
+    for entry_id, pending in copy.pending.items():
+        group.put_pending(id_at(entry_id), pending)

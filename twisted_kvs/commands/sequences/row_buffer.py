@@ -6,7 +6,8 @@ Invariant: the memory for rows is bounded in bytes, however many a step goes thr
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import heapq
+from collections.abc import Iterator, Mapping
 from itertools import chain
 from typing import TypeAlias
 
@@ -22,6 +23,7 @@ from twisted_kvs.core.versions import has_any_value
 READ_US, WRITE_US, _BYTES_PER_US = 30, 70, 160
 """The cost of reading and of writing a row, and its bytes that are read in a further
 microsecond."""
+_LISTED_US = 3
 SEALS_MAX = 100
 """How many emptied rows a step seals itself; the sweeper seals the others."""
 _SEALED_BYTES = 80_000
@@ -134,6 +136,18 @@ class RowBuffer:
                 found.append(key)
                 break
         return min(found, default=None)
+
+    def names(self, prefix: str, first: str) -> Iterator[str]:
+        """
+        Yield in order what follows a prefix in the keys of rows, from ``first`` on.
+        Some may repeat, or belong to rows that were removed.
+        """
+        first, index = prefix + first, self.store_view.rows
+        buffered = chain(index.pending(), self._earlier, self._changed)
+        unstored = sorted([k for k in buffered if k >= first and k.startswith(prefix)])
+        for key in heapq.merge(index.listed(prefix, first), unstored):
+            self.charge(_LISTED_US)
+            yield key[len(prefix) :]
 
     def finish(self) -> dict[str, Edit]:
         """Return the writes of all changed rows."""

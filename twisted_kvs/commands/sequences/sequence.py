@@ -32,7 +32,6 @@ from twisted_kvs.core.crdt.lanes import (
 )
 from twisted_kvs.core.crdt.positions import (
     INLINE,
-    LAST_ID,
     at_distance,
     between,
     outermost,
@@ -88,12 +87,13 @@ class SequenceView:
 
     def __init__(self, key: str, items: Items, rows: RowBuffer) -> None:
         """:param items: the content of the key's own value."""
-        self.key, self.items, self._rows = key, items, rows
+        self.key, self.items, self.rows = key, items, rows
         self._prefix, self.charge = rows_of(key), rows.charge
         self._lanes = lanes_of(items)
         self._missing: list[tuple[bytes, int, int]] = []
         """The lane, start and stop of each range of numbers whose rows this node
         lacks."""
+        self.lacks_rows = False
         self._known_tracks: list[Track] | None = None
         gaps = sum([len(lane.runs) for lane in self._lanes.values()])
         rows.charge(len(items) // 8 + gaps // 32)
@@ -102,20 +102,24 @@ class SequenceView:
         runs = {name: lane.runs for name, lane in self._lanes.items()}
         for name, start, stop in self._missing:
             runs[name] = without(runs.get(name, []), start, stop)
-        return [LaneTrack(self._rows, self._prefix, n, r) for n, r in runs.items() if r]
+        return [LaneTrack(self.rows, self._prefix, n, r) for n, r in runs.items() if r]
 
     @property
     def _tracks(self) -> list[Track]:
         if self._known_tracks is None:
-            items = sorted(self.items.items())
-            inline = [Element(n[1:], c) for n, c in items if n[:1] == INLINE]
+            items = sorted([one for one in self.items.items() if one[0][:1] == INLINE])
+            inline = [Element(name[1:], content) for name, content in items]
             self._known_tracks = [inline] if inline else []
             self._known_tracks += self._lane_tracks()
         return self._known_tracks
 
     def __len__(self) -> int:
         self._present(lambda: [track[0] for track in self._lane_tracks()[:_PROBED_MAX]])
-        inline = len(self.items) - len(self._lanes) - (LAST_ID in self.items)
+        return self.estimated_length()
+
+    def estimated_length(self) -> int:
+        """Return the length without a look at any row; it counts missing elements."""
+        inline = sum([name[:1] == INLINE for name in self.items])
         return inline + sum(map(len, self._lane_tracks()))
 
     def estimated_bytes(self) -> int:
@@ -158,7 +162,7 @@ class SequenceView:
 
     def collect(self, elements: Iterable[Element]) -> list[Element]:
         """Return the elements of a walk; the meter limits their bytes as they come."""
-        kept, charge_bytes = [], self._rows.meter.charge_bytes
+        kept, charge_bytes = [], self.rows.meter.charge_bytes
         for one in elements:
             charge_bytes(len(one.content))
             kept.append(one)
@@ -184,6 +188,39 @@ class SequenceView:
                 found[writer] = max(found.get(writer, 0), stamp + 1)
         return found
 
+    def horizons_at(self, position: bytes) -> Horizons:
+        """Return the horizons that have seen all of a stream before a position."""
+        counts = self._present(partial(self._split, position))
+        seen: list[Element] = []
+        found = {name: lane.runs[-1] for name, lane in self._lanes.items()}
+        for track, count in zip(self._tracks, counts, strict=True):
+            if isinstance(track, list):
+                seen = track[:count]
+            elif count < len(track):
+                found[track.name] = track.number(count)
+        return self.horizons_after(found, seen)
+
+    def horizons_after(self, horizons: Horizons, seen: list[Element]) -> Horizons:
+        """Advance horizons past some elements; drop those that no element needs."""
+        writers = {_tag_of(name)[1] for name in self.items if name[:1] == INLINE}
+        found = {
+            n: at for n, at in horizons.items() if n in self._lanes or n in writers
+        }
+        for one in seen:
+            last, name = (one.number, one.lane) if one.lane else _tag_of(one.position)
+            found[name] = max(found.get(name, 0), last + 1)
+        return found
+
+    def beyond(self, horizons: Horizons) -> SequenceView:
+        """Return the part of a list or stream that some horizons have not seen."""
+        seen: Late = {name: (0, horizons.get(name, 0)) for name in self._lanes}
+        for name in self.items:
+            if name[:1] == INLINE:
+                stamp, writer = _tag_of(name)
+                if stamp < horizons.get(writer, 0):
+                    seen[name] = 0, 0
+        return self.without(seen)
+
     def unseen(self, horizons: Horizons, reach: int, *, but_of: bytes) -> Late:
         """
         Return the elements beyond some horizons that lie at most ``reach`` from the
@@ -204,7 +241,7 @@ class SequenceView:
             name, start = whole.name, horizons.get(whole.name, 0)
             runs = without(whole.runs, 0, start)
             if runs and writer_of_lane(name) != but_of:
-                track = LaneTrack(self._rows, self._prefix, name, runs)
+                track = LaneTrack(self.rows, self._prefix, name, runs)
                 outwards = range(len(track))[:: -1 if grows_left(name) else 1]
                 distance = partial(_distance, track)
                 if distance(outwards[0]) <= reach:
@@ -217,7 +254,7 @@ class SequenceView:
         items = {
             n: c for n, c in self.items.items() if n in self._lanes or n not in late
         }
-        view = SequenceView(self.key, items, self._rows)
+        view = SequenceView(self.key, items, self.rows)
         hidden = [(name, *late[name]) for name in late if name in self._lanes]
         view._missing = self._missing + hidden
         return view
@@ -240,9 +277,7 @@ class SequenceView:
         name, runs, number = missing.track.name, missing.track.runs, missing.number
 
         def next_row(first: int) -> int:
-            key = self._rows.following(
-                self._row(name, first), self._prefix + name.hex()
-            )
+            key = self.rows.following(self._row(name, first), self._prefix + name.hex())
             return parse_row_name(key[len(self._prefix) :])[1] if key else runs[-1]
 
         start, stop = number, next_row(number)
@@ -254,8 +289,8 @@ class SequenceView:
 
     def _hide(self, name: bytes, start: int, stop: int) -> None:
         self._missing.append((name, start, stop))
-        self._known_tracks = None
-        store_view = self._rows.store_view
+        self._known_tracks, self.lacks_rows = None, True
+        store_view = self.rows.store_view
         store_view.lacks_rows |= not store_view.is_stable(self.key)
 
     def _row(self, name: bytes, number: int) -> str:
@@ -280,7 +315,7 @@ class SequenceDraft(SequenceView):
 
     def push(self, contents: list[bytes], *, left: bool) -> bytes:
         """Add elements to one end of a list, one by one; return the last position."""
-        self._rows.charge(_PUSH_US * len(contents))
+        self.rows.charge(_PUSH_US * len(contents))
         distance, position = outermost(self.edges()), b""
         entries, new_tag = [], self.draft.new_tag
         for content in contents:
@@ -293,7 +328,7 @@ class SequenceDraft(SequenceView):
 
     def extend(self, entries: list[tuple[bytes, bytes]]) -> None:
         """Add entries to a stream, given their ascending ids and their contents."""
-        self._rows.charge(_PUSH_US * len(entries))
+        self.rows.charge(_PUSH_US * len(entries))
         new_tag = self.draft.new_tag
         self._append([(at + new_tag(), 0, one) for at, one in entries], left=False)
 
@@ -321,7 +356,7 @@ class SequenceDraft(SequenceView):
             position = entries[at][0]
             stamp = int.from_bytes(position[-TAG_BYTES:][:STAMP_BYTES])
             number = unused.get(name, stamp)
-            if number in self._rows.read(key := self._row(name, number)):
+            if number in self.rows.read(key := self._row(name, number)):
                 # A blind write has replaced the version that knew this number.  Numbers
                 # never overtake stamps, so the stamp is an unused one.
                 number, key = stamp, self._row(name, stamp)
@@ -338,13 +373,13 @@ class SequenceDraft(SequenceView):
             else:
                 lane.runs += number, stop
             lane.edge, unused[name] = part[-1][0], stop
-            self._rows.write(key, dict(enumerate(part, number)))
+            self.rows.write(key, dict(enumerate(part, number)))
 
     def has_room(self, content: bytes, instead_of: Element | None = None) -> bool:
         """Return whether ``insert`` or ``overwrite`` can store a content."""
         growth = len(content) - (len(instead_of.content) if instead_of else 0)
         if instead_of and instead_of.lane:
-            row = self._rows.read(self._row(instead_of.lane, instead_of.number))
+            row = self.rows.read(self._row(instead_of.lane, instead_of.number))
             return growth <= max(ROW_BYTES_MAX - content_bytes(row), 0)
         fits = growth <= max(PLACED_BYTES_MAX - self.draft.state.history.size, 0)
         return fits and (instead_of is not None or len(self.items) < PLACED_MAX)
@@ -376,15 +411,15 @@ class SequenceDraft(SequenceView):
         if element.lane:
             key, number = self._row(element.lane, element.number), element.number
             stamp = int.from_bytes(self.draft.new_tag()[:STAMP_BYTES])
-            stamp = max(stamp, self._rows.read(key)[number][1] + 1)
-            self._rows.write(key, {number: (element.position, stamp, content)})
+            stamp = max(stamp, self.rows.read(key)[number][1] + 1)
+            self.rows.write(key, {number: (element.position, stamp, content)})
         else:
             self.draft.put({INLINE + element.position: content})
         self._store()
 
     def remove(self, elements: list[Element]) -> None:
         """Remove elements that ``walk`` has yielded."""
-        self._rows.charge(WALK_US * len(elements))
+        self.rows.charge(WALK_US * len(elements))
         stored = sorted([(one.lane, one.number) for one in elements if one.lane])
         start = None
         for (name, number), following in zip_longest(stored, stored[1:]):
@@ -420,20 +455,20 @@ class SequenceDraft(SequenceView):
         """Remove a range of numbers from a lane, and the rows that are empty then."""
         self.draft.new_tag()
         lane, first = self._lanes[name], row_numbers(name, start)
-        self._rows.charge(_CUT_US + len(lane.runs) // 256)
+        self.rows.charge(_CUT_US + len(lane.runs) // 256)
         before, lane.runs = lane.runs, without(lane.runs, start, stop)
         rows = range(first.start, stop, len(first))
-        for number in islice(rows, max(self._rows.seals_left, 0)):
+        for number in islice(rows, max(self.rows.seals_left, 0)):
             numbers = row_numbers(name, number)
-            if self._rows.seals_left <= 0:
+            if self.rows.seals_left <= 0:
                 break
             if overlaps(before, numbers) and not overlaps(lane.runs, numbers):
-                self._rows.seal(self._row(name, number))
+                self.rows.seal(self._row(name, number))
 
     def _hide(self, name: bytes, start: int, stop: int) -> None:
         super()._hide(name, start, stop)
         # Otherwise the rows may still be on their way.
-        if self._rows.store_view.is_stable(self.key):
+        if self.rows.store_view.is_stable(self.key):
             self.draft.new_tag()
             self._lanes[name].runs = without(self._lanes[name].runs, start, stop)
             self._store()

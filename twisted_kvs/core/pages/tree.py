@@ -43,6 +43,16 @@ class RowIndex(NamedTuple):
     commit: Callable[[], int] | None = None
     """Returns the number of the durable state; None for the applied one."""
 
+    def listed(self, prefix: str, first: str) -> Iterator[str]:
+        """Yield the stored keys with a prefix, in order from the key ``first``."""
+        count = _LISTED_FIRST
+        while keys := self.stored(first, count):
+            for key in keys:
+                if not key.startswith(prefix):
+                    return
+                yield key
+            first, count = keys[-1] + "\0", min(16 * count, _LISTED_MAX)
+
 
 class _Paths(dict[bytes, str]):
     """The paths of the names that were hashed so far."""
@@ -123,13 +133,9 @@ class PageTree:
 
     def stored_paths(self, prefix: str, first: str) -> Iterator[str]:
         """Yield the paths of one tree that the store has, in order from ``first``."""
-        first, count = prefix + first, _LISTED_FIRST
-        while keys := self._index.stored(first, count):
-            for key in keys:
-                if not key.startswith(prefix):
-                    return
-                yield key[len(prefix) :]
-            first, count = keys[-1] + "\0", min(16 * count, _LISTED_MAX)
+        return (
+            key[len(prefix) :] for key in self._index.listed(prefix, prefix + first)
+        )
 
     def paths(self, first: str = "", under: str = "") -> Iterator[str]:
         """Yield the paths of pages in order, from ``first`` to the end of ``under``."""

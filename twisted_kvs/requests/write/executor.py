@@ -462,6 +462,7 @@ class WriteExecutor:
             ordered_keys=None if may_pop else rules.keys_to_leave(request.options),
             id_keys=rules.id_keys,
             id_offset=rules.id_offset,
+            entry_offset=rules.entry_offset,
             list_reads=rules.begin_reads(),
             refusal=self._evictor.refusal(),
             reads=replica.recent_reads,

@@ -1,0 +1,339 @@
+"""
+A consumer group as a command sees it: its cursor, consumers and pending entries (R50).
+
+The first pending entries of a stream are items of its head, so a delivery and its
+acknowledgement write one key each.  Each further one, and each consumer, is a row.  The
+store keeps rows in the order of their keys, and so pending entries by their ids.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from functools import cached_property
+from itertools import groupby, islice, takewhile
+from operator import attrgetter
+from typing import Generic, TypeVar
+
+import msgspec
+
+from twisted_kvs.core.crdt.cells import STAMP_BYTES
+from twisted_kvs.core.crdt.consumer_groups import (
+    CURSOR,
+    GROUP_ROW,
+    HASH_BYTES,
+    INCARNATION_BYTES,
+    PENDING,
+    Cursor,
+    cursors_of,
+    hash_of,
+    pack_cursor,
+)
+from twisted_kvs.core.errors import TooLarge
+from twisted_kvs.core.rows import rows_of
+
+from .sequence import SequenceDraft, SequenceView
+from .stream_ids import ID_BYTES, ID_MAX, after, entries_added, id_at, last_id
+from .tracks import Element
+
+GROUPS_MAX, CONSUMERS_MAX, NAME_BYTES_MAX = 1000, 5000, 1024
+"""Limits for the groups of a stream, the consumers of a group, and their names."""
+HEAD_ITEMS_MAX, HEAD_BYTES_MAX = 128, 12 * 1024
+"""A head of this size takes no more pending entries."""
+COUNTED_MAX = 500
+"""Up to this many pending entries in rows are counted one by one.  Beyond, the numbers
+in the rows of the consumers count, which a merge can make wrong."""
+_Record = TypeVar("_Record")
+
+
+class Pending(msgspec.Struct, array_like=True, gc=False):
+    """An entry that was delivered and not acknowledged."""
+
+    consumer: bytes
+    delivered_ms: int
+    deliveries: int
+
+
+class Consumer(msgspec.Struct, array_like=True, gc=False):
+    """A consumer, with the times of its last try to read and of its last success."""
+
+    name: bytes
+    seen_ms: int
+    active_ms: int = -1
+    in_rows: int = 0
+    """How many of its pending entries are rows."""
+
+
+class _Rows(Generic[_Record]):
+    """One kind of a group's rows, by name; of concurrent writes the later wins."""
+
+    def __init__(
+        self, stream: SequenceView, cursor: Cursor, kind: str, record: type[_Record]
+    ) -> None:
+        start = rows_of(stream.key) + GROUP_ROW
+        self._prefixes = [start + one.hex() + kind for one in cursor.incarnations]
+        self._rows, self._record = stream.rows, record
+
+    def _found(self, name: bytes) -> dict[str, tuple[bytes, int, bytes]]:
+        keys = [prefix + name.hex() for prefix in self._prefixes]
+        return {key: row[0] for key in keys if (row := self._rows.read(key))}
+
+    def get(self, name: bytes) -> _Record | None:
+        if found := self._found(name):
+            return msgspec.msgpack.decode(max(found.values())[2], type=self._record)
+        return None
+
+    def put(self, name: bytes, record: _Record) -> None:
+        stamps = [stamp + 1 for _, stamp, _ in self._found(name).values()]
+        stamp = max([self._rows.store_view.wall_us, *stamps])
+        entry = b"", stamp, msgspec.msgpack.encode(record)
+        self._rows.write(self._prefixes[0] + name.hex(), {0: entry})
+
+    def drop(self, name: bytes) -> None:
+        for key in self._found(name):
+            self._rows.seal(key)
+
+    def names(self, first: bytes = b"") -> Iterator[bytes]:
+        """Yield the names in order from ``first`` on; some may have no record."""
+        listed = [self._rows.names(one, first.hex()) for one in self._prefixes]
+        return (bytes.fromhex(name) for name, _ in groupby(heapq.merge(*listed)))
+
+
+class ConsumerGroup:
+    """A group of a stream.  Only one of a ``SequenceDraft`` can be changed."""
+
+    def __init__(self, stream: SequenceView, cursor: Cursor) -> None:
+        self.stream, self.cursor, self._hash = stream, cursor, hash_of(cursor.name)
+        self._pending = _Rows(stream, cursor, "e", Pending)
+        self._consumers = _Rows(stream, cursor, "c", Consumer)
+
+    @classmethod
+    def find(cls, stream: SequenceView, name: bytes) -> ConsumerGroup | None:
+        found = cursors_of(stream.items, CURSOR + hash_of(name))
+        return cls(stream, found[0]) if found else None
+
+    @classmethod
+    def all_of(cls, stream: SequenceView) -> list[ConsumerGroup]:
+        """Return the groups of a stream, sorted by name."""
+        return [cls(stream, cursor) for cursor in cursors_of(stream.items)]
+
+    @classmethod
+    def create(
+        cls, stream: SequenceDraft, name: bytes, last: int, read: int | None
+    ) -> ConsumerGroup:
+        """Add a group that gets the entries after the id ``last``."""
+        _check_name(name)
+        if not stream.rows.store_view.may_page:
+            raise TooLarge("consumer groups need 0.5.0 or later at all members")
+        hashes = {n[: 1 + HASH_BYTES] for n in stream.items if n[:1] == CURSOR}
+        if len(hashes) >= GROUPS_MAX:
+            raise TooLarge(
+                f"the limit for the consumer groups of a stream is {GROUPS_MAX}"
+            )
+        incarnation = stream.draft.new_tag()[:INCARNATION_BYTES]
+        group = cls(stream, Cursor(name, [incarnation], 0, {}, b"", b"", None))
+        group._place(last, read)
+        return group
+
+    @property
+    def _changing(self) -> SequenceDraft:
+        assert isinstance(self.stream, SequenceDraft)
+        return self.stream
+
+    def _items(self, kind: bytes) -> list[bytes]:
+        prefix = kind + self._hash
+        return [name for name in self.stream.items if name.startswith(prefix)]
+
+    def destroy(self) -> None:
+        """Remove the group; its rows are left to the sweeper."""
+        self._changing.draft.remove(self._items(CURSOR) + self._items(PENDING))
+
+    # The cursor.
+
+    def move(self, last: int, read: int | None) -> None:
+        """Let the group get the entries after an id, whatever it has got so far."""
+        stamp = int.from_bytes(self._changing.draft.new_tag()[:STAMP_BYTES])
+        self.cursor.epoch = max(stamp, self.cursor.epoch + 1)
+        self._place(last, read)
+
+    def _place(self, last: int, read: int | None) -> None:
+        cursor = self.cursor
+        cursor.horizons = self.stream.horizons_at(after(last))
+        cursor.last, cursor.read = last.to_bytes(ID_BYTES), read
+        cursor.floor = cursor.last if last > last_id(self.stream) else b""
+        self._save()
+
+    def _save(self) -> None:
+        draft = self._changing.draft
+        own = CURSOR + self._hash + draft.writer
+        draft.put({own: pack_cursor(self.cursor)})
+        draft.remove([name for name in self._items(CURSOR) if name != own])
+
+    def lag(self) -> int:
+        """Return how many entries the group has not been given."""
+        rest, floor = self.stream.beyond(self.cursor.horizons), self.cursor.floor
+        return rest.estimated_length() - (
+            rest.rank(after(id_at(floor))) if floor else 0
+        )
+
+    def undelivered(self) -> Iterator[Element]:
+        """Yield the entries that the group has not been given, by their ids."""
+        rest, floor = self.stream.beyond(self.cursor.horizons), self.cursor.floor
+        walked = rest.walk(after(id_at(floor)) if floor else None)
+        # The cursor must not pass an entry whose row is still on its way.
+        has_all = self.stream.rows.store_view.has_all
+        return takewhile(lambda _: not rest.lacks_rows or has_all(), walked)
+
+    def advance(self, entries: list[Element]) -> None:
+        """Count the first entries of ``undelivered`` as delivered."""
+        cursor = self.cursor
+        cursor.horizons = self.stream.horizons_after(cursor.horizons, entries)
+        cursor.last = max(cursor.last, entries[-1].position[:ID_BYTES])
+        cursor.read = entries_added(self.stream) - self.lag()
+        self._save()
+
+    def resumes_after(self) -> int:
+        """Return the id after which a copy of the group skips no entry."""
+        first = next(self.undelivered(), None)
+        before = ID_MAX if first is None else id_at(first.position) - 1
+        return min(id_at(self.cursor.last), before)
+
+    # Pending entries.
+
+    def find_pending(self, entry_id: int) -> Pending | None:
+        name = entry_id.to_bytes(ID_BYTES)
+        if packed := self.stream.items.get(PENDING + self._hash + name):
+            return msgspec.msgpack.decode(packed, type=Pending)
+        return self._pending.get(name)
+
+    def is_in_row(self, entry_id: int) -> bool:
+        return self._pending.get(entry_id.to_bytes(ID_BYTES)) is not None
+
+    def pending(
+        self, first: int = 0, consumer: bytes | None = None
+    ) -> Iterator[tuple[int, Pending]]:
+        """Yield the pending entries from an id on, of one consumer or of all."""
+        start = first.to_bytes(ID_BYTES)
+        in_head = sorted([name[-ID_BYTES:] for name in self._items(PENDING)])
+        in_rows: Iterable[bytes] = self._pending.names(start)
+        if consumer is not None and not self._has_few_rows:
+            found = self.find_consumer(consumer)
+            in_rows = self._rows_of(found, in_rows) if found else ()
+        for name, _ in groupby(
+            heapq.merge([n for n in in_head if n >= start], in_rows)
+        ):
+            one = self.find_pending(id_at(name))
+            if one is not None and consumer in (None, one.consumer):
+                yield id_at(name), one
+
+    def _rows_of(self, consumer: Consumer, names: Iterable[bytes]) -> Iterator[bytes]:
+        own = (
+            name
+            for name in names
+            if (one := self._pending.get(name)) and one.consumer == consumer.name
+        )
+        return islice(own, max(consumer.in_rows, 0))
+
+    @cached_property
+    def _has_few_rows(self) -> bool:
+        return next(islice(self._pending.names(), COUNTED_MAX, None), None) is None
+
+    def count_pending(self) -> Counter[bytes]:
+        """Return the number of pending entries of each consumer that has any."""
+        if self._has_few_rows:
+            return Counter([one.consumer for _, one in self.pending()])
+        in_head = [
+            self.find_pending(id_at(n[-ID_BYTES:])) for n in self._items(PENDING)
+        ]
+        in_rows = Counter({one.name: one.in_rows for one in self.consumers()})
+        return in_rows + Counter([one.consumer for one in in_head if one])
+
+    def last_pending(self) -> int:
+        """Return the greatest id of a pending entry; there must be one."""
+        if self._has_few_rows:
+            return max([entry_id for entry_id, _ in self.pending()])
+        low, high = 0, ID_MAX
+        # Rows are listed in one direction only.
+        while low < high:
+            middle = (low + high + 1) // 2
+            found = next(self.pending(middle), None)
+            low, high = (found[0], high) if found else (low, middle - 1)
+        return low
+
+    def put_pending(self, entry_id: int, pending: Pending) -> None:
+        """Make an entry pending, or change it; its consumer must exist."""
+        name, draft = entry_id.to_bytes(ID_BYTES), self._changing.draft
+        item, state = PENDING + self._hash + name, draft.state
+        self._drop_row(name)
+        has_room = (
+            len(state.items) < HEAD_ITEMS_MAX and state.history.size < HEAD_BYTES_MAX
+        )
+        if has_room or item in state.items:
+            draft.put({item: msgspec.msgpack.encode(pending)})
+        else:
+            self._pending.put(name, pending)
+            self._count_row(pending.consumer, 1)
+
+    def drop_pending(self, entry_id: int) -> bool:
+        """Acknowledge an entry; return whether it was pending."""
+        name = entry_id.to_bytes(ID_BYTES)
+        if is_in_head := (item := PENDING + self._hash + name) in self.stream.items:
+            self._changing.draft.remove([item])
+        return self._drop_row(name) or is_in_head
+
+    def _drop_row(self, name: bytes) -> bool:
+        if (found := self._pending.get(name)) is not None:
+            self._pending.drop(name)
+            self._count_row(found.consumer, -1)
+        return found is not None
+
+    def _count_row(self, name: bytes, more: int) -> None:
+        if consumer := self.find_consumer(name):
+            consumer.in_rows = max(consumer.in_rows + more, 0)
+            self.put_consumer(consumer)
+
+    # Consumers.
+
+    def find_consumer(self, name: bytes) -> Consumer | None:
+        return self._consumers.get(hash_of(name))
+
+    def consumers(self) -> list[Consumer]:
+        """Return all consumers, sorted by name."""
+        found = map(self._consumers.get, self._consumers.names())
+        return sorted(filter(None, found), key=attrgetter("name"))
+
+    def put_consumer(self, consumer: Consumer) -> None:
+        """Change a consumer that exists."""
+        self._consumers.put(hash_of(consumer.name), consumer)
+
+    def add_consumer(self, consumer: Consumer) -> None:
+        """Add a consumer; at the limit, idle ones without pending entries make room."""
+        _check_name(consumer.name)
+        if next(islice(self._consumers.names(), CONSUMERS_MAX - 1, None), None):
+            counts, known = self.count_pending(), self.consumers()
+            idle = [one for one in known if not counts[one.name]]
+            if not idle:
+                raise TooLarge(
+                    f"the limit for a group's consumers with pending entries is "
+                    f"{CONSUMERS_MAX}; claim the entries of those that have ended"
+                )
+            for one in sorted(idle, key=attrgetter("seen_ms"))[: CONSUMERS_MAX // 10]:
+                self._consumers.drop(hash_of(one.name))
+        self.put_consumer(consumer)
+
+    def drop_consumer(self, name: bytes) -> int:
+        """Remove a consumer with its pending entries; return how many it had."""
+        own = [entry_id for entry_id, _ in self.pending(0, name)]
+        for entry_id in own:
+            self.drop_pending(entry_id)
+        self._consumers.drop(hash_of(name))
+        return len(own)
+
+
+def _check_name(name: bytes) -> None:
+    if len(name) > NAME_BYTES_MAX:
+        raise TooLarge(
+            f"the name of a group or consumer has {len(name)} bytes; the limit is "
+            f"{NAME_BYTES_MAX}"
+        )

@@ -1,0 +1,101 @@
+"""
+The ids of a stream's entries.
+
+Here an id is one number: the milliseconds in its upper 64 bits, the sequence number in
+the lower.  The position of an entry begins with it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from itertools import takewhile
+from typing import NamedTuple
+
+from twisted_kvs.commands.replies import RedisError
+from twisted_kvs.core.crdt.positions import LAST_ID
+
+from .sequence import SequenceDraft, SequenceView
+from .tracks import Element
+
+ID_BYTES = 16
+PART_MAX, ID_MAX = 2**64 - 1, 2**128 - 1
+_ID = re.compile(rb"\s{0,9}\+?([0-9]{1,60})(?:-\s{0,9}\+?([0-9]{1,60}))?")
+
+
+def parse_id(raw: bytes, sequence_number: int = 0) -> int:
+    """Parse ``ms-seq``, or ``ms`` alone, which gets ``sequence_number``."""
+    if match := _ID.fullmatch(raw):
+        ms, number = int(match[1]), int(match[2] or sequence_number)
+        if max(ms, number) <= PART_MAX:
+            return ms << 64 | number
+    raise RedisError("ERR Invalid stream ID specified as stream command argument")
+
+
+def parse_bound(raw: bytes, *, is_end: bool) -> int:
+    """Parse one end of a range of ids, and return the last id that it includes."""
+    if raw in {b"-", b"+"}:
+        return ID_MAX if raw == b"+" else 0
+    bound = parse_id(raw.removeprefix(b"("), PART_MAX if is_end else 0)
+    if raw.startswith(b"("):
+        bound += -1 if is_end else 1
+    if not 0 <= bound <= ID_MAX:
+        raise RedisError(
+            f"ERR invalid {'end' if is_end else 'start'} ID for the interval"
+        )
+    return bound
+
+
+def id_text(entry_id: int) -> bytes:
+    """Return the id of a stream entry as ``ms-seq``."""
+    return b"%d-%d" % divmod(entry_id, 2**64)
+
+
+def id_at(position: bytes) -> int:
+    """Return the id of the stream entry at a position."""
+    return int.from_bytes(position[:ID_BYTES])
+
+
+def after(entry_id: int) -> bytes:
+    """Return a position just behind all entries with an id."""
+    # Tags, which follow the id in a position, begin with a lower byte.
+    return entry_id.to_bytes(ID_BYTES) + b"\xff"
+
+
+def last_id(stream: SequenceView) -> int:
+    """Return the greatest id that a stream has had; 0 if there was none."""
+    return max(map(id_at, [stream.items.get(LAST_ID, b""), *stream.edges()]))
+
+
+def between(
+    stream: SequenceView, low: int, high: int, *, reverse: bool = False
+) -> Iterator[Element]:
+    """Yield the entries whose ids lie between two, both included."""
+    if low > high:
+        return iter(())
+    start = after(high) if reverse else low.to_bytes(ID_BYTES)
+    walked = stream.walk(start, reverse=reverse)
+    return takewhile(lambda one: low <= id_at(one.position) <= high, walked)
+
+
+class Removals(NamedTuple):
+    """What a stream has lost, for ``XINFO``; of concurrent changes the later counts."""
+
+    total: int = 0
+    greatest_id: int = 0
+    """Of an entry that ``XDEL`` has removed."""
+
+    @classmethod
+    def of(cls, stream: SequenceView) -> Removals:
+        rest = stream.items.get(LAST_ID, b"")[ID_BYTES:]
+        return cls(int.from_bytes(rest[ID_BYTES:]), id_at(rest))
+
+    def store(self, stream: SequenceDraft, last: int) -> None:
+        """Write this into the stream's item ``LAST_ID``, after that id."""
+        rest = self.greatest_id.to_bytes(ID_BYTES) + self.total.to_bytes(ID_BYTES)
+        stream.draft.put({LAST_ID: last.to_bytes(ID_BYTES) + rest * any(self)})
+
+
+def entries_added(stream: SequenceView) -> int:
+    """Return how many entries a stream has had."""
+    return len(stream) + Removals.of(stream).total
