@@ -9,13 +9,14 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_kvs import slots
 from twisted_kvs.commands import (
     channel_names,
+    consumer_groups,
     excerpts,
     globs,
     meter,
     script_limits,
 )
 from twisted_kvs.commands.scripts import clearing, source
-from twisted_kvs.commands.sequences import sequence
+from twisted_kvs.commands.sequences import consumer_group, sequence
 from twisted_kvs.core import databases, keys, values
 from twisted_kvs.core.crdt import draft
 from twisted_kvs.core.messages import requests
@@ -57,6 +58,10 @@ LIMITS: dict[str, float] = {
     "items of a value while a node of 0.4.0 is a member": draft.ITEMS_MAX,
     "reply of a command in parts": large_commands.REPLY_BYTES_MAX,
     "elements of a list or stream": sequence.LENGTH_MAX,
+    "consumer groups of a stream": consumer_group.GROUPS_MAX,
+    "consumers of a group": consumer_group.CONSUMERS_MAX,
+    "name of a group or consumer": consumer_group.NAME_BYTES_MAX,
+    "entries of a stream in one `XREADGROUP`": consumer_groups.COUNT_MAX,
     "element of a list, or entry of a stream": sequence.ELEMENT_BYTES_MAX,
     "gaps in a list": sequence.GAPS_MAX,
     "blocked clients of a node": blocked.BLOCKED_MAX,
