@@ -31,6 +31,9 @@ from .watching import ChangeFeed
 LOAD_S = 60.0
 """Timeout for each send of a bulk load, and for its answer.  An overloaded node may
 retry one batch for 30 s."""
+GROUP_S, GROUPS_S_MAX = 0.5, 240.0
+"""The additional timeout for each line with a consumer group, and for all.  Such a line
+is short for its work, so the buffers of a socket may hold 100,000 pending entries."""
 PAGE_S = 15.0
 """The additional timeout for a page of a large value, which may have 8 MiB."""
 RESET = b'{"type":"reset"}'
@@ -39,6 +42,7 @@ POSTPONED_MAX = 5000
 and again.  It reads them earlier when about this many wait."""
 LINE_ITEMS_MAX = 1000
 """How many items or elements a line of a bulk load may add to a value."""
+_GROUP = b'"last_delivered_id"'
 _LINES = "Content-Type: application/x-ndjson"
 
 
@@ -48,7 +52,8 @@ class _KeyLine(NamedTuple):
     name: tuple[int, str]
     """The key's database and name."""
     text: bytes
-    lacks_elements: bool
+    is_partial: bool
+    """Whether it lacks elements or consumer groups."""
 
 
 def export(
@@ -79,7 +84,7 @@ def export(
                 f"{decode_key(fields)!r}: they are too large together, or too many"
             )
         name = int(fields.get("db", 0)), decode_key(fields)
-        return _KeyLine(name, line, lacks_elements(fields))
+        return _KeyLine(name, line, lacks_elements(fields) or "group_count" in fields)
 
     def follow(more: dict[str, str]) -> ChangeFeed:
         return ChangeFeed(
@@ -124,7 +129,7 @@ class _Pages:
             lines.append(RESET)
             postponed.clear()
         for line in cast(dict[str, _KeyLine], changes.keys).values():
-            if line.lacks_elements:
+            if line.is_partial:
                 postponed[line.name] = line
             else:
                 postponed.pop(line.name, None)
@@ -138,24 +143,52 @@ class _Pages:
         yield b"\n".join([*lines, encode_fields({"type": "checkpoint", **end}), b""])
 
     def _parts(self, line: _KeyLine) -> Iterator[bytes]:
-        """Fetch a large value, and yield its lines."""
+        """Fetch a large value or a stream with consumer groups, and yield its lines."""
         # A node puts this field last.  Python would round the numbers in it.
         head, mark, hidden = line.text.partition(b',"hidden":')
-        fields, (db, key) = decode_json(head + b"}" * bool(mark)), line.name
+        fields = decode_json(head + b"}" * bool(mark))
         kind, offset = kind_of(fields), 0
         for name in ("length", "kind", "value"):
             del fields[name]
         end: dict[str, Value] = {}
         if kind == "stream":
             end["last_id"] = fields.pop("last_id")
-        pages = ElementPages(
-            self._client._session, key, kind, db=db, prefix=self._prefix
-        )
+        has_groups, ids = fields.pop("group_count", 0), [*end.values()]
 
         def encoded(part: dict[str, Value]) -> bytes:
             text = encode_fields(fields | ({"offset": offset} if offset else {}) | part)
             return text[:-1] + mark + hidden if mark and not offset else text
 
+        for page, is_last in self._pages(line, kind):
+            # The lines of the groups have the last id.
+            last: dict[str, Value] = end if is_last and not has_groups else {}
+            # A stream has a line even without entries.
+            for start in range(0, len(page) or len(last), LINE_ITEMS_MAX):
+                value = shaped(page[start : start + LINE_ITEMS_MAX], kind)
+                yield encoded(encode_value(value, kind) | last)
+                offset += len(value)
+            if has_groups and page:
+                ids[1:] = [page[-1][0]]
+        if has_groups:
+            # After the entries: else a group could pass one that has arrived late.
+            last_id = max(ids, key=lambda text: [*map(int, text.split("-"))])
+            empty = encode_value([], kind) | {"last_id": last_id}
+            for page, _ in self._pages(line, "groups", last_id):
+                group = dict(zip(page[::2], page[1::2], strict=True))
+                yield encoded(empty | ({"group": group} if group else {}))
+                offset += bool(group)
+        if not (offset or end):
+            fields.pop("expires", None)
+            yield encoded({"deleted": True})
+
+    def _pages(
+        self, line: _KeyLine, kind: str, cursor: str = "0"
+    ) -> Iterator[tuple[list[Value], bool]]:
+        """Yield each page of a key, and whether it is the last."""
+        (db, key), session = line.name, self._client._session
+        pages = ElementPages(
+            session, key, kind, db=db, prefix=self._prefix, cursor=cursor
+        )
         while not pages.has_ended:
             page = self._client._run(pages.next(PAGE_S))
             if pages.stale:
@@ -163,15 +196,7 @@ class _Pages:
                     f"the nodes that were asked still lack elements of {key!r}; export "
                     "again when they have caught up"
                 )
-            last: dict[str, Value] = end if pages.has_ended else {}
-            # A stream has a line even without entries.
-            for start in range(0, len(page) or len(last), LINE_ITEMS_MAX):
-                value = shaped(page[start : start + LINE_ITEMS_MAX], kind)
-                yield encoded(encode_value(value, kind) | last)
-                offset += len(value)
-        if not (offset or end):
-            fields.pop("expires", None)
-            yield encoded({"deleted": True})
+            yield page, pages.has_ended
 
 
 def load(
@@ -206,9 +231,9 @@ def load(
         client._run(session.request(call._replace(headers=empty, reads=True)))
     node, connection = client._reach()
     with closing(connection):
-        _send(connection, session.encode(call, node, payload), pieces)
+        limit_s = _send(connection, session.encode(call, node, payload), pieces)
         try:
-            response = connection.response(client._now() + LOAD_S)
+            response = connection.response(client._now() + limit_s)
         except (OSError, BadResponse) as error:
             raise Unanswered(
                 f"the load has ended early ({reason(error)}); some of it is stored"
@@ -227,12 +252,17 @@ def load(
 
 def _send(
     connection: BlockingConnection, request: bytes, pieces: Iterable[bytes]
-) -> None:
+) -> float:
+    """Send a bulk load, and return the timeout for its answer."""
+    extra_s = 0.0
+
     def send(data: bytes) -> bool:
         """Send bytes; return False if the node has answered early, or is gone."""
+        nonlocal extra_s
+        extra_s = min(extra_s + GROUP_S * data.count(_GROUP), GROUPS_S_MAX)
         with suppress(OSError):
             if not connection.is_answered():
-                connection.send(data, LOAD_S)
+                connection.send(data, LOAD_S + extra_s)
                 return True
         return False
 
@@ -240,3 +270,4 @@ def _send(
     chunks = (piece and b"%x\r\n%b\r\n" % (len(piece), piece) for piece in pieces)
     if send(request) and all(map(send, chunks)):
         send(b"0\r\n\r\n")
+    return LOAD_S + extra_s

@@ -20,14 +20,21 @@ class ElementPages:
     """Reads one value of any size page by page, with the command ``KVS.ELEMENTS``."""
 
     def __init__(
-        self, session: Session, key: Text, kind: str, *, db: int, prefix: Text
+        self,
+        session: Session,
+        key: Text,
+        kind: str,
+        *,
+        db: int,
+        prefix: Text,
+        cursor: str = "0",
     ) -> None:
         """:param prefix: one that the session may list; see ``Call.prefix``."""
         self._session, self._kind, self._db, self._prefix = session, kind, db, prefix
         self._key = (
             key.encode(errors="surrogateescape") if isinstance(key, str) else key
         )
-        self._cursor = "0"
+        self._cursor = cursor
         self.has_ended = self.stale = False
 
     def next(self, patience_s: float = 0.0) -> Steps[list[Value]]:

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from itertools import islice, takewhile
 from typing import NamedTuple, cast
 
-from msgspec.msgpack import decode
+from msgspec.msgpack import decode, encode
 
 from twisted_kvs.core.crdt.cells import TAG_BYTES
 from twisted_kvs.core.crdt.contents import (
@@ -36,7 +36,8 @@ from .meter import COMMAND_US_MAX, Meter
 from .pages import PagedItems
 from .portions import PORTION_BYTES, PORTION_ITEMS, Portion, is_portion
 from .replies import RedisError, Reply
-from .sequences.copies import copy_in
+from .sequences.copies import GROUP_COPY, GroupCopy, copies_in, copy_in
+from .sequences.group_pages import group_page
 from .sequences.late import note_read
 from .sequences.stream_ids import ID_BYTES, id_at, id_text, last_id
 from .sequences.tracks import Element
@@ -65,6 +66,9 @@ class Excerpt(NamedTuple):
     """How many elements precede the excerpt.  If any do, writing it appends."""
     after: int = 0
     """How many elements follow the excerpt of a read."""
+    groups: tuple[tuple[bytes, GroupCopy], ...] = ()
+    """In an import: parts of a stream's consumer groups, with their names.  Each counts
+    as an element, so that the next excerpt appends also to a stream without entries."""
 
     @classmethod
     def of(cls, value: bytes) -> Excerpt:
@@ -81,19 +85,20 @@ class Excerpt(NamedTuple):
         ends = [items.get(LAST_ID, b""), *[one.edge for one in lanes]]
         last = max(map(id_at, ends + [position for position, _ in inline[-1:]]))
         return _excerpt(kind, shown, last, after)._replace(
-            before=int(items.get(_BEFORE, 0))
+            before=int(items.get(_BEFORE, 0)), groups=copies_in(items)
         )
 
     @property
     def end(self) -> int:
         """How many elements this excerpt and the earlier ones have."""
-        return self.before + len(self.contents)
+        return self.before + len(self.contents) + len(self.groups)
 
     def pack(self) -> bytes:
         """Encode the excerpt; one with all elements is a valid stored value."""
         tags = [at.to_bytes(TAG_BYTES) for at in range(len(self.contents))]
         counts = {_BEFORE: self.before, _AFTER: self.after}
         items = {name: b"%d" % count for name, count in counts.items() if count}
+        items |= {GROUP_COPY + name: encode(copy) for name, copy in self.groups}
         if self.kind is STREAM:
             items[LAST_ID] = max([self.last_id, *self.ids]).to_bytes(ID_BYTES)
             places = [one.to_bytes(ID_BYTES) for one in self.ids]
@@ -223,16 +228,19 @@ def elements(keyspace: Keyspace, args: Args) -> Reply:
 
     For a list or stream, the cursor has two positions: where to go on, and the end at
     the first call.  So pops do not shift the walk, and pushes do not prolong it.  The
-    first cursor is 0, or two indexes as ``first:last``.
+    first cursor is 0, or two indexes as ``first:last``.  The type ``groups`` reads the
+    consumer groups of a stream.
     """
-    key, kind, cursor = args.key(), _KINDS.get(args.take().upper()), args.take()
-    if kind is None:
-        raise RedisError("ERR the type must be hash, set, zset, list or stream")
+    key, name, cursor = args.key(), args.take().upper(), args.take()
+    if (kind := STREAM if name == b"GROUPS" else _KINDS.get(name)) is None:
+        raise RedisError("ERR the type must be hash, set, zset, list, stream or groups")
     if keyspace.kind(key) is not kind:
         return [b"0", []]
     if kind.is_collection:
         return _next_portion(keyspace, args, key, cursor)
     sequence = keyspace.sequence(key, kind)
+    if name == b"GROUPS":
+        return group_page(sequence, cursor)
     if cursor == b"0" or b":" in cursor:
         low, _, high = cursor.partition(b":")
         wanted = span(integer(low), integer(high or b"-1"), len(sequence))

@@ -24,6 +24,7 @@ from twisted_kvs.commands.portions import read_portion
 from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.commands.store_view import Lua, StoreView
 from twisted_kvs.core.causality import Dot, Name, covers, join, leq
+from twisted_kvs.core.crdt.consumer_groups import count_groups
 from twisted_kvs.core.crdt.contents import has_rows, is_paged, kind_of
 from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import Overloaded, TooLarge, ValueDamaged
@@ -175,12 +176,22 @@ class Lookups:
         return Replied(replies=replies, payload=seen, fresh=fresh, list_reads=made)
 
     def _lacks_pages(self, keys: Iterable[Antichain]) -> bool:
-        """Return whether a head among some siblings comes after missing writes."""
+        """
+        Return whether a head among some siblings comes after missing writes, which may
+        be its pages or its pending entries.
+        """
         durable = self._replica_set.replica.durable
         return durable.closed is not durable.vv and any(
-            is_paged(one.value) and not leq(one.upto, durable.vv)
+            (is_paged(one.value) or count_groups(one.value))
+            and not leq(one.upto, durable.vv)
             for one in chain(*keys)
         )
+
+    def keyspace(self) -> Keyspace:
+        """Open the durable state, for reads that are no use of a key."""
+        view = self._durable_view()
+        view.wall_us = self._wall_us()
+        return Keyspace(view, {}, None)
 
     def _durable_view(self) -> StoreView:
         replica = self._replica_set.replica
@@ -290,7 +301,7 @@ class Lookups:
             Hidden() if one.value is None else Hidden(_intact(one), one.expires)
             for one in versions
             # Commands do not reach the rows of a value that has lost.
-            if not is_paged(one.value)
+            if not (is_paged(one.value) or count_groups(one.value))
             and not (is_sequence(one.value) and Excerpt.of(one.value or b"").after)
         ]
         omitted += len(versions) - len(hidden)

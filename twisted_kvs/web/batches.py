@@ -140,7 +140,10 @@ def parse_writes(fields: parsing.Fields, *, value_bytes_max: int) -> tuple[Write
 def count_items(value: bytes | None) -> int:
     """Return how many fields or members a CRDT has; a write takes time for each."""
     if part := part_of(value):
-        return (part.end - part.before) * (_ELEMENT_ITEMS if needs_rows(value) else 1)
+        groups = part.groups if isinstance(part, Excerpt) else ()
+        rows = sum([len(one.consumers) + len(one.pending) for _, one in groups])
+        count = part.end - part.before + 2 * rows
+        return count * (_ELEMENT_ITEMS if needs_rows(value) else 1)
     return int(merges(value))
 
 

@@ -14,6 +14,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from twisted_kvs.core.causality import Dot
+from twisted_kvs.core.crdt.consumer_groups import count_groups
 from twisted_kvs.core.messages.results import Entry, Examined, FateName, Listed
 from twisted_kvs.core.values import unpack
 
@@ -105,6 +106,8 @@ class KeyState(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 class KeyLine(KeyState, frozen=True, kw_only=True, tag_field="type", tag="key"):
     """A line of the change feed (``GET /v1/watch``): the current state of one key."""
 
+    group_count: Optional[int] = UNSET
+    """How many consumer groups a stream has, if any; the line lacks them."""
     hidden: Optional[list[ValueFields]] = UNSET
     """With ``all=true``: the siblings that have lost, the highest ranked first."""
     omitted: Optional[int] = UNSET
@@ -301,6 +304,8 @@ class ViewUpdated(Success, frozen=True, kw_only=True):
 def line_of(entry: Entry) -> KeyState:
     """Return the state of a key as a line of the feed."""
     line = state_of(entry, KeyLine)
+    if groups := count_groups(entry.value):
+        line = replace(line, group_count=groups)
     if not (entry.hidden or entry.omitted):
         return line
     hidden = [_of_value(one.value, one.expires) for one in entry.hidden]

@@ -16,12 +16,14 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
+from twisted_kvs.commands.excerpts import Excerpt
 from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge, UnsupportedBody
 from twisted_kvs.core.messages.requests import HIDDEN_MAX, Hidden, Write
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 
 from . import parsing
 from .batches import KeyWrite, expiring, parse_value
+from .group_lines import GROUP_BYTES_MAX, GroupPart
 from .kinds import KindName
 from .names import key_of
 
@@ -37,6 +39,9 @@ class BulkLine(KeyWrite, frozen=True):
     offset: Annotated[int, msgspec.Meta(ge=0)] = 0
     """How many fields, members or elements of the value were in earlier lines; above 0,
     this line adds to them."""
+    group: GroupPart | None = None
+    """Adds to a stream a consumer group, or a further part of one.  For ``offset`` it
+    counts as an element."""
     type: str = ""
     etag: msgspec.Raw = msgspec.Raw()
     timestamp: msgspec.Raw = msgspec.Raw()
@@ -121,6 +126,12 @@ def parse_line(text: bytes, *, first: bool, value_bytes_max: int) -> KeyVersions
         )
     if kind != b'"key"':
         raise BadRequest("type must be key, reset or checkpoint")
+    if "group_count" in members:
+        raise BadRequest(
+            "the line lacks the consumer groups of its stream; kvs export copies them"
+        )
+    if (size := len(members.get("group", b""))) > GROUP_BYTES_MAX:
+        raise TooLarge(f"group has {size} bytes; the limit is {GROUP_BYTES_MAX}")
     try:
         item = _LINE.decode(text)
     except msgspec.ValidationError as error:
@@ -135,6 +146,10 @@ def _write_of(key: str, item: KeyWrite, value_bytes_max: int | None) -> Write:
     value = parse_value(item, value_bytes_max, offset=offset)
     if isinstance(value, msgspec.UnsetType):
         raise BadRequest("there is neither value nor deleted: true")
+    if isinstance(item, BulkLine) and item.group:
+        if not (value and item.last_id):
+            raise BadRequest("only a stream with a last_id has a group")
+        value = Excerpt.of(value)._replace(groups=(item.group.parse(),)).pack()
     return expiring(Write(key, value), item)
 
 

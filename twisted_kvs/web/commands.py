@@ -26,6 +26,7 @@ from twisted_kvs.core.messages.requests import WRITES_MAX, Needs, Write
 from twisted_kvs.core.values import is_readable
 
 from .batches import parse_expected
+from .kinds import Bytes
 from .names import Database, key_in
 from .parsing import Fields
 
@@ -33,12 +34,6 @@ COMMANDS_MAX, WORDS_MAX = 1000, 50_000
 """Limits for one ``POST /v1/commands``: the number of Redis commands, and of their
 names and arguments together.  They allow writing the largest hash in one request."""
 _EXPECTED = "expected one for keys, strings, counters, hashes, sets, lists or streams"
-
-
-class Bytes(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """A binary argument or result of a Redis command in ``POST /v1/commands``."""
-
-    base64: bytes
 
 
 Word: TypeAlias = str | int | float | Bytes

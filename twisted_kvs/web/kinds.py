@@ -57,6 +57,12 @@ _ENTRIES = msgspec.json.Decoder(list[tuple[str, list[str]]]).decode
 _RANKED = msgspec.json.Decoder(dict[str, float | Literal["inf", "-inf"]]).decode
 
 
+class Bytes(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
+    """A binary argument or result of a Redis command in ``POST /v1/commands``."""
+
+    base64: bytes
+
+
 class Shown(NamedTuple):
     """A value as HTTP clients get it."""
 

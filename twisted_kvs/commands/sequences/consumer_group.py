@@ -300,8 +300,11 @@ class ConsumerGroup:
 
     def consumers(self) -> list[Consumer]:
         """Return all consumers, sorted by name."""
-        found = map(self._consumers.get, self._consumers.names())
-        return sorted(filter(None, found), key=attrgetter("name"))
+        return sorted(self.consumers_from(b""), key=attrgetter("name"))
+
+    def consumers_from(self, first: bytes) -> Iterator[Consumer]:
+        """Yield the consumers by the hashes of their names, from a hash on."""
+        return filter(None, map(self._consumers.get, self._consumers.names(first)))
 
     def put_consumer(self, consumer: Consumer) -> None:
         """Change a consumer that exists."""

@@ -1,5 +1,6 @@
 """
-Lists and streams as whole values without rows, as RENAME, COPY and MOVE pass them.
+Lists and streams as values without rows, as RENAME, COPY, MOVE and imports pass
+them.
 """
 
 from __future__ import annotations
@@ -16,6 +17,9 @@ from .stream_ids import ID_BYTES, id_at
 
 GROUP_COPY = b"G"
 """Begins the name of an item that is a ``GroupCopy``; the group's name follows."""
+PART_MAX = 250
+"""Limit for the consumers, and for the pending entries, in one part of an export or
+import.  Each may need a row, so a part is as much work as 1,000 large entries."""
 _COPY_US = 1.5
 
 
@@ -53,15 +57,25 @@ def copy_in(sequence: SequenceDraft, content: Content) -> None:
         return
     sequence.draft.put({LAST_ID: items.get(LAST_ID, bytes(ID_BYTES))})
     sequence.extend([(name[1:-TAG_BYTES], items[name]) for name in names])
-    for name in [name for name in items if name[:1] == GROUP_COPY]:
-        copy = msgspec.msgpack.decode(items[name], type=GroupCopy)
-        _add_group(sequence, name[1:], copy)
+    for name, copy in copies_in(items):
+        _add_group(sequence, name, copy)
+
+
+def copies_in(items: Items) -> tuple[tuple[bytes, GroupCopy], ...]:
+    """Return the names and copies of the groups among some items."""
+    return tuple(
+        (name[1:], msgspec.msgpack.decode(content, type=GroupCopy))
+        for name, content in items.items()
+        if name[:1] == GROUP_COPY
+    )
 
 
 def _add_group(stream: SequenceDraft, name: bytes, copy: GroupCopy) -> None:
     group = ConsumerGroup.find(stream, name)
     group = group or ConsumerGroup.create(stream, name, id_at(copy.last), copy.read)
-    for consumer in copy.consumers:
+    # A consumer may have come after an export had listed them.
+    owners = {one.consumer: one.delivered_ms for one in copy.pending.values()}
+    for consumer in copy.consumers + [Consumer(n, at, at) for n, at in owners.items()]:
         if group.find_consumer(consumer.name) is None:
             group.put_consumer(msgspec.structs.replace(consumer, in_rows=0))
     for entry_id, pending in copy.pending.items():

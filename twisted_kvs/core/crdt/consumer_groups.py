@@ -13,8 +13,10 @@ from collections.abc import Sequence
 
 import msgspec
 
-from .cells import STAMP_BYTES
-from .contents import Items
+from twisted_kvs.core.errors import ValueDamaged
+
+from .cells import STAMP_BYTES, TAG_BYTES
+from .contents import Items, ValueKind, content_of
 
 CURSOR, PENDING = b"g", b"p"
 """The first bytes of the names of a group's items.  The hash of the group's name
@@ -22,6 +24,9 @@ follows; then a writer, or the id of a pending entry."""
 GROUP_ROW = "q"
 """Begins the name of a group's row; the incarnation follows."""
 HASH_BYTES, INCARNATION_BYTES = 12, STAMP_BYTES + 3
+_STREAM = ValueKind.STREAM.head
+_CURSOR_MARK = bytes([0xC4, 1 + HASH_BYTES + TAG_BYTES - STAMP_BYTES]) + CURSOR
+"""How the name of a cursor's item begins in MessagePack."""
 
 
 class Cursor(msgspec.Struct, array_like=True, gc=False):
@@ -58,6 +63,17 @@ def cursors_of(items: Items, prefix: bytes = CURSOR) -> list[Cursor]:
         cursor = _unpack_cursor(items[name])
         copies.setdefault(cursor.name, []).append(cursor)
     return [_join(copies[name]) for name in sorted(copies)]
+
+
+def count_groups(value: bytes | None) -> int:
+    """Count the groups of any stored value; most without groups are not decoded."""
+    if not (value and value.startswith(_STREAM) and _CURSOR_MARK in value):
+        return 0
+    try:
+        items = content_of(value).items
+    except ValueDamaged:
+        return 0
+    return len({name[: 1 + HASH_BYTES] for name in items if name[:1] == CURSOR})
 
 
 def _join(copies: Sequence[Cursor]) -> Cursor:
