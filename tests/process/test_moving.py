@@ -52,6 +52,21 @@ def content(host: str, port: int) -> dict[object, object]:
     return found
 
 
+def groups(host: str, port: int, key: str) -> list[object]:
+    """Return each group of a stream, with its consumers and pending entries."""
+    found: list[object] = []
+    with connect(host, port) as client:
+        for group in client.xinfo_groups(key):
+            name = group["name"]
+            found += name, group["last-delivered-id"]
+            found += [one["name"] for one in client.xinfo_consumers(key, name)]
+            for one in client.xpending_range(key, name, "-", "+", 9999):
+                found.append(
+                    one | {"time_since_delivered": one["time_since_delivered"] // 10**6}
+                )
+    return found
+
+
 def is_cluster_up(at: tuple[str, int]) -> bool:
     """Return whether a node of Redis Cluster knows a master for every slot."""
     return b"state:ok" in converse(at, [["CLUSTER", "INFO"]])
@@ -136,6 +151,28 @@ class MovingTests(CommandCase, RedisServersCase):
                 client.xinfo_stream("emptied")["last-generated-id"], b"7-7"
             )
 
+    def test_consumer_groups(self) -> None:
+        """They arrive with their consumers and pending entries, and return the same."""
+        self.begin()
+        old, new = self.server(), self.server()
+        with connect(*old) as client, client.pipeline() as pipe:
+            for n in range(1, 1101):
+                pipe.xadd("log", {"n": n}, f"{n}-0")
+            for key, name in ("log", b"g"), ("log", b"\xff"), ("e", b"g"), ("e", b"h"):
+                pipe.xgroup_create(key, name, 0, mkstream=True)
+            for n in range(260):
+                pipe.xreadgroup("g", b"\xff%d" % n, {"log": ">"}, count=2)
+            pipe.xack("log", "g", "1-0", "2-0", "300-0")
+            pipe.xclaim("log", "g", "late", 0, ["7-0"], idle=5_500_000, retrycount=9)
+            pipe.execute()
+        self.kvs("import", "redis://{}:{}".format(*old))
+        command = ["redis-cli", "-h", new[0], "-p", str(new[1]), "--pipe"]
+        commands = self.kvs("export", "--format", "resp")
+        subprocess.run(command, input=commands, capture_output=True, check=True)
+        for key in "log", "e":
+            for copy in self.ours, new:
+                self.assertEqual(groups(*copy, key), groups(*old, key))
+
     def test_left_out(self) -> None:
         """Each is named, the rest is copied, and the exit status says so."""
         self.begin()
@@ -144,7 +181,7 @@ class MovingTests(CommandCase, RedisServersCase):
             client.mset({"kept": 1, "k" * 4097: 1})
             client.rpush("jobs", b"x" * 9 * MIB)
             client.xadd("log", {"a": 1})
-            client.xgroup_create("log", "readers")
+            client.xgroup_create("log", "g" * 1025)
             client.setrange("huge", 16 * MIB, "x")
             client.hset("wide", mapping={"a": b"x" * 5 * MIB, "b": "kept"})
             other.set("far", 1)
@@ -152,7 +189,7 @@ class MovingTests(CommandCase, RedisServersCase):
         said = self.fails(url, status=5)
         for words in (
             "'jobs' in database 0: the copy ends before an element above",
-            "'log' in database 0: consumer groups are not copied",
+            "'log' in database 0: it has too many consumer groups, or too long names",
             "'huge' in database 0: the value has 16777217 bytes",
             "'wide' in database 0: a field or member is above 4194304 bytes",
             "kk...' in database 0: the key has 4097 bytes",

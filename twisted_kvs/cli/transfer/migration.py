@@ -19,6 +19,7 @@ from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.messages.results import Entry
 from twisted_kvs.web.bodies import KeyLine, state_of, to_json
+from twisted_kvs.web.group_lines import GroupPart
 
 from .backup_files import PIECE_BYTES
 
@@ -51,6 +52,7 @@ class Moved(NamedTuple):
     """For a part of a large value: how many items or elements precede it."""
     goes_on: bool = False
     """Whether another part of the value follows."""
+    group: GroupPart | None = None
 
 
 class LeftOut(NamedTuple):
@@ -144,7 +146,7 @@ class Move:
     def _line(self, outcome: Outcome) -> bytes:
         self._has_found = True
         if isinstance(outcome, Moved):
-            database, name, value, expires, offset, self._goes_on = outcome
+            database, name, value, expires, offset, self._goes_on, group = outcome
             try:
                 key = stored_key(database, name)
             except KVSError as error:
@@ -153,6 +155,8 @@ class Move:
             # With an ETag, as in a backup: KVS_VALUE_BYTES_MAX does not end the load.
             entry = Entry(key, value, min(expires, COUNTER_MAX), "moved")
             line = to_json(state_of(entry, KeyLine))
+            if group:
+                line = b'%b,"group":%b}\n' % (line[:-2], to_json(group)[:-1])
             return b'{"offset":%d,%b' % (offset, line[1:]) if offset else line
         # Values that are too large have one reason, whatever their sizes.
         why = re.sub("(?<=has )[0-9]+|(?<=they are )[0-9]+", "N", outcome.why)

@@ -16,8 +16,8 @@ from twisted_kvs.core.crdt.numbers import spell_score
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.pages.paths import path_of
 
-from .redis_connection import REPLY_BYTES_MAX, Refusal
-from .redis_sequences import FIRST_COUNT, Ask
+from .redis_connection import REPLY_BYTES_MAX, Ask, Refusal
+from .redis_sequences import FIRST_COUNT
 
 SORTED_ITEMS, SORTED_BYTES = 200_000, 16 * 2**20
 """So much is sorted by page at a time.  In the order of Redis, each item would make the

@@ -11,10 +11,10 @@ from __future__ import annotations
 import os
 import re
 import socket
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from io import BufferedReader
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 from urllib.parse import unquote_to_bytes, urlsplit
 
 from twisted_kvs.client.pool import OTHER_NAME, UNTRUSTED, reason
@@ -49,6 +49,8 @@ class Refusal(NamedTuple):
 
 Reply: TypeAlias = "bytes | int | list[Reply] | Refusal | TooLarge | None"
 Words: TypeAlias = Sequence[bytes]
+Ask: TypeAlias = Callable[[Sequence[Words]], Iterator[Any]]
+"""Pipelines commands, and yields their replies."""
 
 
 class RedisUrl(NamedTuple):

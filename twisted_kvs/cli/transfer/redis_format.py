@@ -7,7 +7,8 @@ from itertools import chain
 
 from twisted_kvs.client.backup import RESET
 from twisted_kvs.commands.excerpts import Excerpt, part_of
-from twisted_kvs.commands.sequences.stream_ids import id_text
+from twisted_kvs.commands.sequences.copies import GroupCopy
+from twisted_kvs.commands.sequences.stream_ids import id_at, id_text
 from twisted_kvs.core.crdt.contents import ONLY, ValueKind, content_of
 from twisted_kvs.core.databases import database_and_name
 from twisted_kvs.core.errors import Unanswered
@@ -44,22 +45,54 @@ class _Sequences:
 
     def __init__(self) -> None:
         self._last_id = 0
+        self._groups: set[bytes] = set()
+        self._moved: dict[int, list[int]] = {}
+        """The ids in Redis of the entries that could not keep theirs."""
 
     def commands(self, name: bytes, part: Excerpt) -> Iterator[Words]:
         """Yield the commands that append a part."""
         if not part.before:
-            self._last_id = 0
+            self._last_id, self._groups, self._moved = 0, set(), {}
         if part.kind is ValueKind.LIST:
             yield [b"RPUSH", name, *part.contents]
             return
         for entry_id, (_, fields) in zip(part.ids, part.entries(), strict=True):
             # Both sides of a partition may have used an id; Redis takes it only once.
             self._last_id = max(entry_id, self._last_id + 1)
+            if self._last_id != entry_id:
+                self._moved.setdefault(entry_id, []).append(self._last_id)
             yield [b"XADD", name, id_text(self._last_id), *fields]
         if (last_id := max(part.last_id, 1)) > self._last_id:
             # Unlike XSETID, this also creates a stream without entries.
             yield [b"XADD", name, id_text(last_id), b"", b""]
             yield [b"XDEL", name, id_text(last_id)]
+            self._last_id = last_id
+        for group, copy in part.groups:
+            yield from self._group(name, group, copy)
+
+    def _group(self, name: bytes, group: bytes, copy: GroupCopy) -> Iterator[Words]:
+        if group not in self._groups:
+            self._groups.add(group)
+            # Redis 6.2 does not know ENTRIESREAD.
+            yield [b"XGROUP", b"CREATE", name, group, id_text(id_at(copy.last))]
+        for consumer in copy.consumers:
+            yield [b"XGROUP", b"CREATECONSUMER", name, group, consumer.name]
+        for at, one in copy.pending.items():
+            ids = map(id_text, [id_at(at), *self._moved.get(id_at(at), ())])
+            yield [
+                *(
+                    b"XCLAIM",
+                    name,
+                    group,
+                    one.consumer,
+                    b"0",
+                    *ids,
+                    b"FORCE",
+                    b"JUSTID",
+                ),
+                *(b"TIME", b"%d" % one.delivered_ms),
+                *(b"RETRYCOUNT", b"%d" % one.deliveries),
+            ]
 
 
 def _commands(name: bytes, write: Write, sequences: _Sequences) -> list[Words]:

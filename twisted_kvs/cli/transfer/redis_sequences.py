@@ -7,8 +7,7 @@ still in its place, and the import reports a list that has shifted.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from typing import Any, TypeAlias
+from collections.abc import Iterator
 
 from msgspec.msgpack import encode
 
@@ -19,11 +18,11 @@ from twisted_kvs.commands.streams import STREAM
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.errors import TooLarge
 
-from .redis_connection import RedisLink, Refusal, Words
+from .redis_connection import Ask, Refusal
+from .redis_groups import SourceGroups
 
 FIRST_COUNT = 50
 """The elements of the first page; their size decides that of the next one."""
-Ask: TypeAlias = Callable[[Sequence[Words]], Iterator[Any]]
 
 
 class SourceSequence:
@@ -35,22 +34,17 @@ class SourceSequence:
         :param length: at most so many elements are read, however many are pushed.
         """
         self._ask, self._name, self._kind, self._length = ask, name, kind, length
-        self._last_id = 0
+        self._groups: SourceGroups | None = None
         self.flaws: dict[str, None] = {}
         """Why the copy is not exact; final when ``parts`` is exhausted."""
 
-    def inspect(self, redis: RedisLink) -> None:
+    def inspect(self, ask: Ask) -> None:
         """
-        Read a stream's last id, and note consumer groups, which are not imported.
+        Read a stream's last id, and let ``parts`` read its consumer groups.
 
-        A refusal is ignored.
+        :param ask: yields every error of Redis as a ``Refusal``.
         """
-        reply: Any = next(redis.pipeline([[b"XINFO", b"STREAM", self._name]]))
-        if isinstance(reply, list):
-            facts = dict(zip(reply[::2], reply[1::2], strict=True))
-            self._last_id = parse_id(facts.get(b"last-generated-id", b"0"))
-            if facts.get(b"groups"):
-                self.flaws["consumer groups are not copied"] = None
+        self._groups = SourceGroups(ask, self._name, self.flaws)
 
     def parts(self) -> Iterator[Excerpt]:
         """Yield the elements in order; ``after`` is 0 only in the last excerpt."""
@@ -63,8 +57,15 @@ class SourceSequence:
             size += len(content)
             if entry_id:
                 part.ids.append(entry_id)
+        if self._groups is not None:
+            end = max([self._groups.last_id, *part.ids[-1:]])
+            part = part._replace(last_id=end)
+            for group in self._groups.parts(end):
+                if part.end:
+                    yield part._replace(after=1)
+                part = Excerpt(STREAM, [], [], end, part.end, groups=(group,))
         if part.contents or self._kind is STREAM:
-            yield part._replace(last_id=self._last_id)
+            yield part
 
     def _elements(self) -> Iterator[tuple[int, bytes]]:
         """Yield each element's id, which is 0 in a list, and its content."""

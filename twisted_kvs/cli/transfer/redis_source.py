@@ -17,6 +17,7 @@ from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any, NamedTuple
 
+from twisted_kvs.commands.excerpts import Excerpt
 from twisted_kvs.commands.expiry import EXPIRES_MAX_US
 from twisted_kvs.core.crdt.contents import Content, ValueKind, pack_content
 from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX
@@ -24,6 +25,7 @@ from twisted_kvs.core.databases import DATABASES
 from twisted_kvs.core.errors import BadRequest, TooLarge, Unanswered
 from twisted_kvs.core.values import VALUE_BYTES_MAX, to_stored
 from twisted_kvs.slots import SLOTS
+from twisted_kvs.web.group_lines import GroupPart
 
 from .migration import LeftOut, Moved, Outcome
 from .redis_collections import SourceCollection, items_of
@@ -243,10 +245,13 @@ def _in_parts(
         else:
             source = SourceSequence(ask, name, of.kind, length)
             if of.kind is ValueKind.STREAM:
-                source.inspect(redis)
+                source.inspect(redis.pipeline)
         for part in source.parts():
+            goes_on, group = part.after > 0, None
+            if isinstance(part, Excerpt) and part.groups:
+                group, part = GroupPart.of(*part.groups[0]), part._replace(groups=())
             value, expires = part._replace(after=0).pack(), _expiry(now_us, ttl_ms)
-            yield Moved(database, name, value, expires, part.before, part.after > 0)
+            yield Moved(database, name, value, expires, part.before, goes_on, group)
         for why in source.flaws:
             yield LeftOut(f"a part of {LeftOut.key(database, name, why).what}", why, 0)
 
