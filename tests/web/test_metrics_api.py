@@ -13,6 +13,7 @@ from twisted_kvs.metrics import Outcome, Traffic
 from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.peers.envelope import Signer
 from twisted_kvs.peers.gate import PeerGate
+from twisted_kvs.service.auth_file import AuthFile
 from twisted_kvs.service.group_counts import GroupCounts, PublicPorts
 from twisted_kvs.service.turns import TurnProbe
 from twisted_kvs.slots import WHOLE
@@ -27,6 +28,7 @@ class MetricsCase(ClusterCase):
 
     maxDiff = None
     certificates: Certificates | None = None
+    auth_file: AuthFile | None = None
 
     def open(self, nodes: int = 3, at: int = 0, **tuned: int) -> None:
         """Start a cluster and open a port at one of its nodes."""
@@ -54,6 +56,7 @@ class MetricsCase(ClusterCase):
             activity=self.activity,
             counts=GroupCounts(WHOLE, clock, PublicPorts(clock, None).ask),
             certificates=self.certificates,
+            auth_file=self.auth_file,
         )
 
     def ask(

@@ -25,6 +25,7 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.lua.process import LuaProcess
 
+from .backlogs import Backlogs
 from .feed.watching import Watch
 from .in_flight import InFlight
 from .key_counts import KeyCounter
@@ -121,6 +122,7 @@ class NodeApi(Protocol):
     blocked: BlockedClients
     pubsub: PubSub
     key_counter: KeyCounter
+    backlogs: Backlogs
     lua: LuaProcess
     peers: Peers
     reports: Reports

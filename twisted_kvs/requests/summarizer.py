@@ -2,7 +2,8 @@
 Builds the summaries of large collections in the background, in slices (R47).
 
 Commands wait for some of them.  The others are built ahead, and kept up to date, at the
-primary and at the replica that would take over from it.
+primary and at the replica that would take over from it.  It also shows ``Backlogs``
+the streams that it meets.
 """
 
 from __future__ import annotations
@@ -24,12 +25,15 @@ from twisted_kvs.core.rows import ROWS, head_of, rows_of
 from twisted_kvs.core.versions import visible
 from twisted_kvs.replication.primary import PrimaryOrder
 
+from .backlogs import Backlogs
+
 _NOTED_MAX = 10_000
 """With more changed collections than this, the node searches all rows instead."""
 _WANTED_PAUSE_S, _AHEAD_PAUSE_S = 0.001, 0.003
 """The pauses between slices while commands wait, and while none does."""
 _SLICES = 8
 """A slice reads this part of a step's pages: another client may wait for three."""
+_STREAM = ValueKind.STREAM.head
 _HEAD_LEAVES = 2
 """To find and read a head counts as so many leaves."""
 
@@ -38,10 +42,15 @@ class Summarizer:
     """Completes summaries from the durable state, one slice in a turn."""
 
     def __init__(
-        self, runtime: Runtime, members: Members, replica: Replica, order: PrimaryOrder
+        self,
+        runtime: Runtime,
+        members: Members,
+        replica: Replica,
+        order: PrimaryOrder,
+        backlogs: Backlogs,
     ) -> None:
         self._runtime, self._members, self._order = runtime, members, order
-        self._antichains = replica.antichains
+        self._antichains, self._backlogs = replica.antichains, backlogs
         self._summaries = replica.antichains.summaries
         self._summaries.on_wanted = self._hurry
         self._size = runtime.settings.page_size
@@ -59,6 +68,8 @@ class Summarizer:
             for version in versions:
                 if is_paged(version.value):
                     self._changed[version.key] = None
+                elif version.value and version.value.startswith(_STREAM):
+                    self._backlogs.note(version)
 
     def beat(self) -> None:
         if self._changed or self._unsearched:
@@ -125,6 +136,8 @@ class Summarizer:
         if shown and is_paged(shown.value):
             head = State.of(shown.value)
             return PageTree(key, head, antichains.durable, antichains.durable_rows)
+        if shown:
+            self._backlogs.note(shown)
         self._summaries.drop(key)
         return None
 

@@ -4,7 +4,8 @@
 Each scrape creates the metric families from the plain numbers that the node keeps.
 Each node has a registry of its own: two nodes in one process share nothing.
 
-Invariant: the values of labels are from a fixed set, or members and their sites.
+Invariant: the values of labels are from a fixed set, or members and their sites.  Only
+``backlog_metrics.py`` has others.
 """
 
 from __future__ import annotations
@@ -483,10 +484,10 @@ class _OfGroup(Collector):
 class MetricsApi:
     """Answers with the metrics of a node and its process."""
 
-    def __init__(self, collector: Collector, slot_range: SlotRange = WHOLE) -> None:
+    def __init__(self, *own: Collector, slot_range: SlotRange = WHOLE) -> None:
         """:param slot_range: with groups, every sample has the label ``group``."""
         self._registry = CollectorRegistry()
-        collectors = [collector, ProcessCollector(registry=None)]
+        collectors = [*own, ProcessCollector(registry=None)]
         if slot_range.groups > 1:
             collectors = [_OfGroup(collectors, slot_range.number)]
         for one in collectors:

@@ -16,6 +16,7 @@ from twisted_kvs.service.turns import TurnProbe
 from .activity_api import ActivityApi
 from .answers import Answers
 from .api import Answer
+from .backlog_metrics import BacklogCollector
 from .bodies import to_json
 from .client_api import ClientApi
 from .health_api import HealthApi
@@ -83,11 +84,22 @@ def make_port(
         ready=lambda: obstacle() is None,
         certificates=certificates,
     )
+    client_gate = None
+    if auth_file is not None:
+        client_gate = ClientGate(auth_file.decode, wall_us=node.runtime.wall_us)
+    backlogs = BacklogCollector(node.backlogs)
+    metrics_api = MetricsApi(collector, backlogs, slot_range=counts.slot_range)
+
+    def metrics(request: HttpRequest) -> Answer:
+        """Return all metrics, in the format that the client accepts."""
+        backlogs.shows_names = client_gate is None or client_gate.reads_all(request)
+        return metrics_api.answer(request)
+
     health = HealthApi(obstacle)
     operators = Operators(
         live=health.live,
         ready=health.ready,
-        metrics=MetricsApi(collector, counts.slot_range).answer,
+        metrics=metrics,
         status=status,
         activity=activity.answer,
     )
@@ -104,9 +116,6 @@ def make_port(
         PeerApi(node, gate=gate),
         operators,
     )
-    client_gate = None
-    if auth_file is not None:
-        client_gate = ClientGate(auth_file.decode, wall_us=node.runtime.wall_us)
     return Site(
         routes.match,
         state=state,

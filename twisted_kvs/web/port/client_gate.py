@@ -67,6 +67,16 @@ class ClientGate:
         for key in (request.key,) if names is None else names(request.query):
             token.check_key(key)
 
+    def reads_all(self, request: HttpRequest) -> bool:
+        """Whether the client of a route that needs no token may read all keys."""
+        try:
+            token = self._decode(request.headers.get(b"authorization", b""))
+        except Unauthorized:
+            return False
+        return not token or (
+            token.reads_all and token.expires_s * 1e6 > self._wall_us()
+        )
+
 
 def check_writes(token: AccessToken, writes: Sequence[Write]) -> None:
     """
