@@ -199,6 +199,18 @@ class TableTests(OneNodeCase):
         self.has_rows(["50-0", f"n: 50\nm: {MARKUP}"])
         self.check_page()
 
+    def test_consumer_groups(self) -> None:
+        """A stream shows its groups, and follows every acknowledgement."""
+        kvs = self.open()
+        kvs.run(*(("XADD", "s", n, "n", n) for n in range(1, 204)))
+        kvs.run(["XGROUP", "CREATE", "s", MARKUP, 0])
+        kvs.run(["XREADGROUP", "GROUP", MARKUP, "a", "COUNT", 200, "STREAMS", "s", ">"])
+        self.open_key("s")
+        self.shows("#consumer-groups tbody tr", f"{MARKUP}13200")
+        kvs.run(["XACK", "s", MARKUP, 200])
+        self.shows("#consumer-groups tbody tr", f"{MARKUP}13199")
+        self.check_page()
+
     def test_time_to_live(self) -> None:
         """A TTL is set and removed without a change of the value; 0 is refused."""
         kvs = self.open()

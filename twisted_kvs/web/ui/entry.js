@@ -26,7 +26,9 @@ async function loadKey() {
   const isSettled = state?.key === key && state.versions.every(({ heldBy }) => heldBy.length >= (mine?.replicas.length ?? 0));
   const [now] = isSettled ? await fetchStates([key]) : [];
   const isSame = now && (now.etag ?? null) === state.etag && now.expires === valueOf(state)?.expires;
-  if (isSame && (!state.table || state.table.at === position)) return null;
+  // An acknowledgement may leave the ETag of a stream as it is.
+  const mayAck = state?.table?.groups?.some(({ pending }) => pending > 0);
+  if (isSame && !mayAck && (!state.table || state.table.at === position)) return null;
   if (!isSame) state = await fetchVersions(key);
   const table = await readTable(state);
   return () => {

@@ -91,10 +91,14 @@ async function readStream({ key }, { from = $("find").value.match(/\d{1,19}(-\d{
   const [total, [first], [last], entries] = await runCommands(key, [
     ["XLEN"], ["XRANGE", "-", "+", "COUNT", 1], ["XREVRANGE", "+", "-", "COUNT", 1],
     [...(to ? ["XREVRANGE", to, "-"] : ["XRANGE", from, "+"]), "COUNT", size]]);
+  // The entries are shown even if the groups are too large for one command.
+  const [described] = await runCommands(key, [[["XINFO", "GROUPS"]]])
+    .catch((error) => (error.status === 413 ? [[]] : Promise.reject(error)));
+  const groups = described.map((words) => Object.fromEntries(pairsOf(words)));
   const rows = (to ? entries.toReversed() : entries).map(([id, words]) =>
     [id, words.map((word, index) => word + (index % 2 ? "\n" : ": ")).join("").slice(0, -1)]);
   const [start, end] = [rows[0]?.[0], rows.at(-1)?.[0]];
-  return { rows, total, pages: {
+  return { rows, total, groups, pages: {
     ...(start !== first?.[0] && { First: { from: "-" }, Previous: start && { to: `(${start}` } }),
     ...(end !== last?.[0] && { Next: end && { from: `(${end}` }, Last: { to: "+" } }),
   } };
@@ -117,8 +121,8 @@ async function readTable(state, size) {
     return { kind, at, ...await TABLES[kind].read(state, at, size) };
   } catch (error) {
     if (error.status === 413 && size > 1) return readTable(state, 1);
-    // The key has just got another kind.  After a status below 500 the page would not ask again.
-    throw error.message.includes("WRONGTYPE") ? new Refusal(0, "") : error;
+    // The key has just got another kind, or is gone.  After a status below 500 the page would not ask again.
+    throw /WRONGTYPE|no such key/.test(error.message) ? new Refusal(0, "") : error;
   }
 }
 
@@ -132,7 +136,20 @@ function turnTo(at) {
   run("key", loadKey);
 }
 
+function drawConsumerGroups(groups = []) {
+  const shown = groups.toSorted((one, other) => other.lag - one.lag).slice(0, ROWS_SHOWN);
+  const drawGroup = (group) => html("tr", {},
+    html("td", {}, html("bdi", { class: "value" }, previewBytes(group.name, CELL_BYTES) || "(empty)")),
+    ...[group.consumers, group.lag, group.pending].map((number) => html("td", {}, Number(number).toLocaleString("en"))));
+  $("consumer-groups").hidden = !groups.length;
+  show($("consumer-groups"),
+    html("caption", {}, count(groups.length, "consumer group") + (shown.length < groups.length ? "; these lag the most" : "")),
+    html("thead", {}, html("tr", {}, ...["Group", "Consumers", "Lag", "Pending"].map((title) => html("th", { scope: "col" }, title)))),
+    html("tbody", {}, ...shown.map(drawGroup)));
+}
+
 function drawTable() {
+  drawConsumerGroups(opened?.table?.groups);
   $("members").hidden = !opened?.table;
   $("add-member").hidden = !EDITS[opened?.table?.kind]?.add;
   if (!opened?.table) return show($("rows"));

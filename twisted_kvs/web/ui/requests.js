@@ -50,7 +50,8 @@ const fetchJson = async (...request) => (await ask(...request)).json();
 const inSession = (payload = session) => (payload ? { "KVS-Causal-Payload": payload } : {});
 
 // Runs Redis commands on one key, as a transaction, and returns their replies.  The commands
-// are given without the key.  Strings are raw, in both directions.
+// are given without the key, which follows the name or a list of name and subcommand.
+// Strings are raw, in both directions.
 async function runCommands(key, commands, { node, payload, db = place.db, etag, isWrite } = {}) {
   const name = unescapeBytes(key);
   const encode = (word) => ({ base64: btoa(word) });
@@ -63,7 +64,7 @@ async function runCommands(key, commands, { node, payload, db = place.db, etag, 
     headers: { "Content-Type": "application/json", ...inSession(payload) },
     body: JSON.stringify({
       db: Number(db),
-      commands: commands.map(([command, ...words]) => [command, ...[name, ...words].map(encode)]),
+      commands: commands.map(([command, ...words]) => [command, [name, ...words].map(encode)].flat()),
       // A condition can only name a key that is text.
       if_match: etag && fromUtf8(name) !== null ? { [fromUtf8(name)]: etag } : {},
     }),
