@@ -28,7 +28,7 @@ from . import (
     ranges,
     sets,
     sorting,
-    stream_info,
+    stream_metadata,
     streams,
     strings,
     substrings,
@@ -287,8 +287,8 @@ KEY_COMMANDS = by_name(
     _reads("xrange", -4, streams.xrange, reverse=False),
     _reads("xrevrange", -4, streams.xrange, reverse=True),
     _reads("xread", -4, streams.xread, STREAMS)._replace(timeout=streams.xread_timeout),
-    _merges("xsetid", -3, stream_info.xsetid) | AT_CAP,
-    _reads("xinfo", -2, stream_info.xinfo, SECOND),
+    _merges("xsetid", -3, stream_metadata.xsetid) | AT_CAP,
+    _reads("xinfo", -2, stream_metadata.xinfo, SECOND),
     # Consumer groups.  They work at the cap, so that a full stream drains.
     Command("xgroup", -2, consumer_groups.xgroup, PUT, SECOND, DECISION) | AT_CAP,
     _pops("xreadgroup", -7, consumer_groups.xreadgroup, STREAMS)._replace(
