@@ -48,14 +48,14 @@ LIBRARIES = (
     Library("RQ", r"()rq:queues", ("rq:*",)),
     Library("Huey", r"()huey\.schedule\..+", ("huey.*",)),
     Library("arq", r"()arq:in-progress:.+", ("arq:*",)),
-    Library("Laravel", r"(.{0,60})queues:.+:reserved", ("{}queues:*",)),
+    Library("Laravel", r"().{0,60}queues:.+:reserved", ("*queues:*",)),
     Library(
         "Celery with chords",
         r"()celery-taskset-meta-.+\.j",
         ("celery-taskset-meta-*",),
         needs_only_locks=False,
     ),
-    Library("Gitea", r"().+_unique", ("*_unique",), needs_only_locks=False),
+    Library("Gitea", r"().+_queue_unique", ("*_queue_unique",), needs_only_locks=False),
 )
 _MARKERS = re.compile("|".join([one.marker for one in LIBRARIES])).fullmatch
 _KEYS_MAX = 20
