@@ -55,8 +55,9 @@ PYTHON = str(TOOLS / "python")
 TIMED = "KVS_TIMED_TESTS=1"
 IMAGE = "twisted-kvs:ci"
 IN_DOCKER = ("env", "KVS_CONTAINER_TESTS=1", f"KVS_CONTAINER_IMAGE={IMAGE}")
+GITEA = "gitea=1.25.5"
 SERVERS = (
-    *("gitea=1.25.5", "oauth2-proxy=7.15.1"),
+    *(GITEA, "oauth2-proxy=7.15.1"),
     *("consul=1.7.3", "etcd=3.4.16", "valkey-server=9.1.0"),
 )
 HELM = "kubernetes-helm=4.2.0"
@@ -301,7 +302,7 @@ def gate_apps(session: nox.Session) -> None:
 
 @with_tools
 def queues(session: nox.Session) -> None:
-    """Run job queues through restarts and faults and at two sites, and pretalx."""
+    """Run job queues through faults and at two sites, and pretalx; needs micromamba."""
     python, uv = install_applications(session), TOOLS / "uv"
     install = (uv, "pip", "install", "-q", "-p")
     # Both ask for older releases of packages that the other programs use.
@@ -309,8 +310,9 @@ def queues(session: nox.Session) -> None:
     venv = Path(".nox/pretalx").absolute()
     session.run(uv, "venv", "-q", "--allow-existing", "--python", PYTHON, venv)
     session.run(*install, venv, "pretalx==2025.2.2", "pretalx[redis]")
-    test = "tests.apps.test_queues"
-    run_tests(session, "env", "KVS_QUEUE_TESTS=*", python, *TRIAL, test)
+    install_programs(session, "gitea", GITEA)
+    modules = "tests.apps.test_queues", "tests.apps.test_queue_sites"
+    run_tests(session, "env", "KVS_QUEUE_TESTS=*", python, *TRIAL, *modules)
     programs = "queues/bullmq-ids.py queues/partition.py queues/pretalx.sh"
     run_applications(session, programs, f"PRETALX={venv}/bin/python")
 

@@ -4,6 +4,7 @@ Runs the producers and workers of job queues: the programs in ``queues/``.
 A program finds its node in ``REDIS``.  With the argument "work" it is the library's
 worker, and each job appends its name to the file ``JOBS_LOG``.  With "produce" it
 queues a job for each line "NAME DELAY_S" of its input, and exits at the first error.
+If the name begins with "joined", the job waits for other jobs, if its library can.
 """
 
 from __future__ import annotations

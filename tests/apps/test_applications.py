@@ -39,6 +39,8 @@ INTERPRETERS = {
 PROGRAM_S = 300.0
 NEED_NODES = "partition", "cluster-clients"
 """The programs that one Redis cannot serve."""
+ID_KEYS = "bull:*:id"
+"""For ``queues/bullmq-ids.py``; no other program has such a key."""
 
 
 def find_programs(*patterns: str) -> list[Path]:
@@ -110,7 +112,7 @@ class ApplicationTests(CuttableCase):
             servers = [self.start_redis(names[0])]
             programs = [path for path in programs if path.stem not in NEED_NODES]
         else:
-            servers = self.start_cuttable(names)
+            servers = self.start_cuttable(names, KVS_ID_KEYS=ID_KEYS)
         faults = []
         for number, program in enumerate(programs):
             at = number % len(servers)

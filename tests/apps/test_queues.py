@@ -32,8 +32,10 @@ FLOWING = 2
 """So many jobs of each producer are under way during a fault."""
 REDELIVERY_S = 3.0
 """The primary has undone an unconfirmed pop by then."""
-COUNTING = "channels", "laravel", "rq", "sidekiq"
+COUNTING = "bullmq", "channels", "laravel", "rq", "sidekiq"
 """The libraries that send commands which must not run twice."""
+ONLY_AT_SITES = "gitea"
+"""It is slow to start, so only ``test_queue_sites.py`` runs it."""
 
 
 class QueueCase(CuttableCase):
@@ -41,6 +43,8 @@ class QueueCase(CuttableCase):
 
     skip = None if CHOSEN else "needs other software; KVS_QUEUE_TESTS turns it on"
     command = CUTTABLE
+    supervised: tuple[str, ...] = ()
+    """The libraries whose workers may exit all the same; they are started again."""
 
     def begin(self, sites: str = "", **settings: str) -> list[NodeProcess]:
         """
@@ -100,7 +104,8 @@ class QueueCase(CuttableCase):
         give_up_at = time.monotonic() + JOBS_S
         while True:
             for client in self.clients:
-                if restarts and "work" in client.exited():
+                may_exit = restarts or client.library in self.supervised
+                if may_exit and "work" in client.exited():
                     print(f"{client.name} is started again")
                     client.start("work")
                 if roles := client.exited():
@@ -175,7 +180,7 @@ class HealthyTests(QueueCase):
     def test_each_job_once(self) -> None:
         """Workers at two nodes share the jobs, also the scheduled ones."""
         for node in self.begin()[:2]:
-            self.connect(node, CHOSEN)
+            self.connect(node, without(ONLY_AT_SITES))
         with self.flowing("plain"):
             pass
         self.run_jobs("scheduled", [1, 2])
@@ -184,7 +189,7 @@ class HealthyTests(QueueCase):
     def test_rolling_restart(self) -> None:
         """Each job runs once, and only a worker whose own node stops may exit."""
         *others, own = self.begin()
-        self.connect(own, CHOSEN)
+        self.connect(own, without(ONLY_AT_SITES))
         with self.flowing("restart"):
             for node in others:
                 self.stop(node)
@@ -208,7 +213,7 @@ class FaultTests(QueueCase):
     def test_kill_and_partition(self) -> None:
         """The primary is killed; then the next one is cut off, with its own workers."""
         # arq increments a counter before each job, and exits if that gets UNKNOWN.
-        libraries = without("arq")
+        libraries = without("arq", ONLY_AT_SITES)
         primary, second, third = self.begin()
         self.connect(third, libraries)
         with self.flowing("kill"):
@@ -258,7 +263,8 @@ class UnknownTests(QueueCase):
     def test_workers_go_on(self) -> None:
         """No worker exits, and each job runs."""
         switch = self.directory / "unsure"
-        self.connect(self.begin(UNSURE_WHILE=str(switch))[0], without("arq"))
+        primary = self.begin(UNSURE_WHILE=str(switch))[0]
+        self.connect(primary, without("arq", ONLY_AT_SITES))
         switch.touch()
         for client in self.clients:
             client.put("plain")
@@ -268,25 +274,3 @@ class UnknownTests(QueueCase):
         switch.unlink()
         self.run_jobs("next", [0])
         self.assertEqual([c for c in self.clients if "UNKNOWN" in c.printed()], hit)
-
-
-class SiteTests(QueueCase):
-    """Two distant sites have producers and workers of the same queues."""
-
-    def run_at_both(self, libraries: Sequence[str], **settings: str) -> None:
-        """Start the libraries at both sites, and run jobs that are not delayed."""
-        self.begin("aab", **settings)
-        for node in self.nodes[1:]:
-            self.connect(node, libraries)
-        self.run_jobs("plain", [0] * 6)
-
-    def test_pops(self) -> None:
-        """With KVS_SITE alone, a job that is popped runs once."""
-        self.run_at_both(without("arq"))
-        self.assertEqual(self.repeated(), [])
-
-    def test_locks_and_schedules(self) -> None:
-        """With KVS_REDIS_LOCAL, a job that a lock or a script claims runs once, too."""
-        self.run_at_both(CHOSEN, KVS_REDIS_LOCAL="1")
-        self.run_jobs("scheduled", range(2, 8))
-        self.assertEqual(self.repeated(), [])

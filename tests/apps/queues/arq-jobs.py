@@ -14,7 +14,8 @@ async def _job(context, name):
 
 
 async def _work():
-    await Worker([_job], redis_pool=pool).async_run()
+    # The job of a worker that has exited stays locked 10 s longer; by default 310 s.
+    await Worker([_job], redis_pool=pool, job_timeout=20).async_run()
 
 
 with asyncio.Runner() as runner:

@@ -1,4 +1,9 @@
-"""BullMQ counts its job ids, so a partition loses jobs unless each has a ``jobId``."""
+"""
+BullMQ counts its job ids.  A partition loses no job if the counter is an id key, or if
+each job has a ``jobId``; otherwise it does.
+
+The nodes have ``KVS_ID_KEYS=bull:*:id``, which holds only for the default prefix.
+"""
 
 import asyncio
 from uuid import uuid4
@@ -7,10 +12,15 @@ from bullmq import Queue, Worker
 from common import OTHER_URL, PATIENCE_S, URL, network
 
 JOBS = 3
+PREFIXES = {"id-key": "bull", "own": "other", "neither": "other"}
+
+
+def _options(url, name):
+    return {"connection": url, "prefix": PREFIXES[name]}
 
 
 async def _add(url, name, job):
-    queue = Queue(name, {"connection": url})
+    queue = Queue(name, _options(url, name))
     await queue.add(job, {}, {"jobId": str(uuid4())} if name == "own" else {})
     await queue.close()
 
@@ -18,7 +28,7 @@ async def _add(url, name, job):
 async def _run_all(name):
     ran = asyncio.Queue()
     await _add(URL, name, "last")
-    worker = Worker(name, lambda job, _: ran.put(job.name), {"connection": URL})
+    worker = Worker(name, lambda job, _: ran.put(job.name), _options(URL, name))
     jobs = []
     while (job := await asyncio.wait_for(ran.get(), PATIENCE_S)) != "last":
         jobs.append(job)
@@ -28,13 +38,15 @@ async def _run_all(name):
 
 async def _main():
     network("cut")
-    for name in "counted", "own":
+    for name in PREFIXES:
         for url in [URL, OTHER_URL] * JOBS:
             await _add(url, name, str(uuid4()))
     network("heal")
-    counted, own = await _run_all("counted"), await _run_all("own")
-    assert len(set(counted)) == JOBS, counted
-    assert len(set(own)) == len(own) == 2 * JOBS, own
+    for name in "id-key", "own":
+        jobs = await _run_all(name)
+        assert len(set(jobs)) == len(jobs) == 2 * JOBS, (name, jobs)
+    jobs = await _run_all("neither")
+    assert len(set(jobs)) == JOBS, jobs
 
 
 asyncio.run(_main())

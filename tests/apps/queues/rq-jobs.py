@@ -29,6 +29,8 @@ class _Dooming(Connection):
 def _put(name, delay_s):
     if delay_s:
         queue.enqueue_in(timedelta(seconds=delay_s), note, name)
+    elif name.startswith("joined"):
+        queue.enqueue(note, name, depends_on=queue.enqueue("time.sleep", 0.1))
     else:
         queue.enqueue(note, name, retry=Retry(max=1) if "retried" in name else None)
 

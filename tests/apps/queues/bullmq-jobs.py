@@ -1,0 +1,39 @@
+"""BullMQ, with the ids that it counts itself."""
+
+import asyncio
+import sys
+import time
+
+from bullmq import Queue, Worker
+from common import PATIENT_URL as URL
+from common import main, note
+from redis import ResponseError
+
+OPTIONS = {"connection": URL}
+queue = Queue("jobs", OPTIONS)
+
+
+async def _job(job, _):
+    await asyncio.to_thread(note, job.data)
+
+
+async def _work():
+    worker = Worker("jobs", _job, OPTIONS | {"autorun": False})
+    worker.on("error", lambda error, *_: print(error, file=sys.stderr))
+    await worker.run()
+
+
+def _put(name, delay_s):
+    # The script increments, so a node does not repeat it after a failover.
+    while True:
+        try:
+            return runner.run(queue.add("note", name, {"delay": 1000 * delay_s}))
+        except ResponseError as error:
+            if "UNKNOWN" not in str(error):
+                raise
+            print(error, file=sys.stderr)
+            time.sleep(1)
+
+
+with asyncio.Runner() as runner:
+    main(lambda: runner.run(_work()), _put)

@@ -1,0 +1,157 @@
+"""
+Runs job queues at two distant sites, with the settings that the manual names.
+
+``KVS_QUEUE_TESTS`` chooses the libraries, as in ``test_queues.py``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from tests.process.asking import status
+from tests.process.harness import PROJECT, NodeProcess
+
+from .test_queues import QueueCase, without
+
+SITES = "aab"
+"""The first node has no clients, so that it can be killed."""
+NEED_SETTINGS = "arq", "bullmq", "gitea"
+"""Without settings, even their plain jobs are not safe at several sites."""
+JOINING = "celery", "rq"
+
+
+class Row(NamedTuple):
+    """What the table "Settings for queues" says about a library."""
+
+    ordered_keys: list[str]
+    id_keys: list[str]
+
+
+def read_table() -> dict[str, Row]:
+    """Return the row of each library, by its name in lower case."""
+    page = (PROJECT / "docs/guide/sites.md").read_text("utf-8")
+    section = page.partition("## Settings for queues\n")[2].partition("\n## ")[0]
+    rows: dict[str, Row] = {}
+    for line in re.findall(r"^\|.*", section, re.MULTILINE)[2:]:
+        _, names, ordered, ids, _, _ = line.split("|")
+        row = Row(*(re.findall(r"(?<=[`,])[^`, ]+", cell) for cell in (ordered, ids)))
+        rows |= dict.fromkeys(names.strip().lower().split(", "), row)
+    return rows
+
+
+def patterns_for(libraries: Sequence[str]) -> Row:
+    """Join the rows of some libraries."""
+    rows = [read_table()[library] for library in libraries]
+    return Row(
+        sorted(pattern for row in rows for pattern in row.ordered_keys),
+        sorted(pattern for row in rows for pattern in row.id_keys),
+    )
+
+
+def advice(node: NodeProcess) -> Any:
+    """Return what a node says about its key patterns."""
+    return status(node.name)["key_patterns"]
+
+
+class SiteTests(QueueCase):
+    """Two distant sites have producers and workers of the same queues."""
+
+    supervised = ("arq",)
+
+    def run_at_both(self, libraries: Sequence[str], **settings: str) -> None:
+        """Start the libraries at both sites, and run plain and scheduled jobs once."""
+        self.begin(SITES, **settings)
+        # A replica that restarts goes to the end of the failover order.
+        while (primary := self.primary()) is not self.nodes[0]:
+            self.stop(primary)
+            self.bring_back(primary)
+        for node in self.nodes[1:]:
+            self.connect(node, libraries)
+        self.run_jobs("job", [0, 0, 2, 3, 4])
+
+    def run_joined(self, node: NodeProcess) -> None:
+        """Run a chord of Celery and a dependent job of RQ, from a node's producers."""
+        # One at a time: if two parents end together, RQ leaves a dependent job to its
+        # next maintenance, also with Redis.
+        for client in self.clients:
+            if client.server == self.ports[node] and client.library in JOINING:
+                client.put("joined")
+        self.wait_for(self.missing)
+
+    def get_busy(self) -> None:
+        """Let each producer queue two jobs; wait until the first ones have run."""
+        # A steady flow would load the nodes so much that RQ hardly gets its turn.
+        before = self.runs().total()
+        for client in self.clients:
+            client.put("fault", 2)
+            client.put("fault")
+        self.wait_for(lambda: self.runs().total() - before < len(self.clients) / 2)
+
+    def go_on(self) -> None:
+        """Wait until a new job of each producer has run."""
+        for client in self.clients:
+            client.put("fault")
+        new = {client.queued[-1] for client in self.clients}
+        self.wait_for(lambda: new & self.missing())
+
+    def assert_no_risk(self) -> None:
+        """No node names a library at risk."""
+        for node in self.nodes:
+            self.assertEqual(advice(node)["libraries_at_risk"], [])
+
+    def test_with_the_settings(self) -> None:
+        """Each job runs once; through a cut and a kill, none is lost or stuck."""
+        ordered, ids = map(",".join, patterns_for(without()))
+        self.run_at_both(without(), KVS_ORDERED_KEYS=ordered, KVS_ID_KEYS=ids)
+        for node in self.nodes[1:]:
+            self.run_joined(node)
+        self.assertEqual(self.repeated(), [])
+        self.assert_no_risk()
+        primary, _, far = self.nodes
+        self.get_busy()
+        self.cut_off(far)
+        self.wait_for(lambda: status(far.name)["alive"][1:])
+        self.go_on()
+        self.get_busy()
+        self.cut_off(None)
+        self.assertIs(self.primary(), primary)
+        self.go_on()
+        self.get_busy()
+        self.kill(primary)
+        self.go_on()
+        self.bring_back(primary)
+        self.wait_for(self.missing)
+        self.repeated("fault")
+        self.run_jobs("healed", [2])
+        self.assertEqual(self.repeated("healed"), [])
+        self.assert_no_risk()
+
+    def test_without_settings(self) -> None:
+        """A node advises the manual's patterns, and a job that is popped runs once."""
+        self.begin(SITES)
+        _, near, far = self.nodes
+        self.connect(near, without())
+        self.run_joined(near)
+        wanted = [name for name in without() if any(read_table()[name])]
+
+        def unnamed() -> list[str]:
+            named = " ".join(advice(near)["libraries_at_risk"]).lower().split()
+            return [name for name in wanted if name not in named]
+
+        self.wait_for(unnamed)
+        found = advice(near)
+        self.assertEqual(len(found["libraries_at_risk"]), len(wanted), found)
+        advised = found["advised_ordered_keys"], found["advised_id_keys"]
+        self.assertEqual(Row(*map(sorted, advised)), patterns_for(wanted))
+        if popping := without(*NEED_SETTINGS):
+            self.connect(far, popping)
+        self.run_jobs("plain", [0] * 6)
+        self.assertEqual(self.repeated(), [])
+
+    def test_redis_local(self) -> None:
+        """With KVS_REDIS_LOCAL, a job that a lock or a script claims runs once."""
+        self.run_at_both(without("bullmq", "gitea"), KVS_REDIS_LOCAL="1")
+        self.assertEqual(self.repeated(), [])
+        self.assert_no_risk()
