@@ -111,7 +111,9 @@ class SiteAdvice:
                 mark = key[0] if is_marked(key) else ""
                 if (found := _MARKERS(key, len(mark))) and found.lastindex:
                     library = LIBRARIES[found.lastindex - 1]
-                    if library.name not in self.at_risk:
+                    # Bull uses its keys in scripts; others may have such names, too.
+                    is_real = plan.uses_others or not library.ids
+                    if is_real and library.name not in self.at_risk:
                         self._judge(library, mark, found)
 
     def _judge(self, library: Library, mark: str, found: re.Match[str]) -> None:
