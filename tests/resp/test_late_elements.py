@@ -154,3 +154,47 @@ class LeftTests(LateCase):
         self.heal()
         self.trim(self.lines[1], 0, -4)
         self.assertEqual(self.read(self.lines[1]), "CcBba")
+
+
+class LaggingTests(SitesCase):
+    """The trim runs at a new primary, which lacks elements that were read."""
+
+    def test_nothing_is_trimmed(self) -> None:
+        """Other elements have their indexes there, which the consumer has not read."""
+        for size in 1, 3000:
+            self.spread("abb", 0, k=2, named=False)
+            old, _, proxy = self.lines
+            self.cluster.network.partition(self.names[:1], self.names[1:2])
+            old.ask("RPUSH", "jobs", "a" * size, "b" * size)
+            self.assertEqual(proxy.ask("LINDEX", "jobs", 0), b"a" * size)
+            self.cluster.kill(self.names[0])
+            self.cluster.advance(5)
+            proxy.ask("RPUSH", "jobs", "x", "y", limit_s=9)
+            self.assertEqual(proxy.ask("LTRIM", "jobs", 1, -1, limit_s=9), "OK")
+            self.assertEqual(proxy.ask("LRANGE", "jobs", 0, -1), [b"x", b"y"])
+            # The record has ended, so a list that is only capped makes progress.
+            proxy.ask("LTRIM", "jobs", 1, -1, limit_s=9)
+            self.assertEqual(proxy.ask("LRANGE", "jobs", 0, -1), [b"y"])
+
+    def test_a_failover_without_a_lag(self) -> None:
+        """A new primary that has all that was read trims as the old one would."""
+        for size in 1, 3000:
+            self.spread("abb", 0, k=2, named=False)
+            proxy = self.lines[2]
+            proxy.ask("RPUSH", "jobs", "a" * size, "b" * size, "c")
+            proxy.ask("LRANGE", "jobs", 0, 1)
+            self.cluster.kill(self.names[0])
+            self.cluster.advance(5)
+            proxy.ask("LTRIM", "jobs", 2, -1, limit_s=9)
+            self.assertEqual(proxy.ask("LRANGE", "jobs", 0, -1), [b"c"])
+
+    def test_a_deleted_list(self) -> None:
+        """In a healthy cluster, a read of an earlier list holds up no trim."""
+        self.spread("abb", 0, named=False)
+        line = self.lines[1]
+        for command in "RPUSH jobs a b", "READONLY", "LRANGE jobs 0 1", "DEL jobs":
+            line.ask(*command.split())
+        self.cluster.advance(30)
+        line.ask("RPUSH", "jobs", "x", "y")
+        line.ask("LTRIM", "jobs", 1, -1)
+        self.assertEqual(line.ask("LRANGE", "jobs", 0, -1), [b"y"])

@@ -9,7 +9,7 @@ the client's change to another node.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 
 from msgspec import Struct
 
@@ -52,6 +52,8 @@ class RequestReads(Struct, gc=False):
     """The records as the steps of one request see them."""
 
     _kept: ListReads
+    alive: Callable[[], Container[Name]]
+    """Returns the members that this node believes alive."""
     made: dict[str, ListRead] = {}
     """Those of the steps that have ended, for the client's node."""
     _sent: Mapping[str, ListRead] = {}

@@ -54,4 +54,5 @@ class SiteRules:
 
     def begin_reads(self) -> RequestReads | None:
         """Return the records of reads for one request; a lone node needs none."""
-        return None if self._members.alone else RequestReads(self.list_reads)
+        members = self._members
+        return None if members.alone else RequestReads(self.list_reads, members.alive)

@@ -10,6 +10,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from twisted_kvs.commands.list_reads import RequestReads
+from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES, make_tag
+from twisted_kvs.core.crdt.lanes import ENDLESS
 from twisted_kvs.core.crdt.positions import outermost
 from twisted_kvs.core.messages.requests import Horizons, ListRead
 
@@ -43,11 +45,16 @@ def late_for_trim(
     for known in others:
         if not known.is_trimmed and _late(reads, sequence, known):
             record = _joined(reads, known, record)
-    record = replace(record, replica=reads.me, has_moved=_has_moved(reads, record))
+    # The indexes of the read mean other elements here, so the trim spares them all.
+    is_behind = _is_behind(reads, sequence, record)
+    if not is_behind:
+        record = replace(record, replica=reads.me, has_moved=_has_moved(reads, record))
     # A script or transaction may have just read all that it trims.
     is_read = reads.read_in_step(sequence.key) >= count
     left = 0 if is_read else max(record.count - count, 0)
     reads.put(sequence.key, replace(record, count=left, is_trimmed=True))
+    if is_behind and not is_read:
+        return sequence.unseen({}, ENDLESS, but_of=b"")
     return {} if is_read else _late(reads, sequence, record)
 
 
@@ -60,6 +67,21 @@ def element_as_read(
         if not last.is_trimmed and (late := _late(reads, sequence, last)):
             return sequence.without(late).at(index) or sequence.at(index)
     return sequence.at(index)
+
+
+def _is_behind(reads: RequestReads, sequence: SequenceDraft, record: ListRead) -> bool:
+    """Return whether this replica lacks pushes that an unreachable one has read."""
+    # A list that was deleted since the read has forgotten them, too.  While the two
+    # replicas reach each other, it must be trimmed as in Redis.
+    if record.replica == reads.me or record.replica in reads.alive():
+        return False
+    history = sequence.draft.state.history
+    return not all(
+        history.has_seen(make_tag(first - 1, name))
+        if len(name) == TAG_BYTES - STAMP_BYTES
+        else first <= history.unseen(name)
+        for name, first in record.latest.items()
+    )
 
 
 def _has_moved(reads: RequestReads, record: ListRead) -> bool:
