@@ -50,8 +50,8 @@ PAGES = (
     ),
     _broken(
         "a node that lacks pages claims to have seen its own writes in them",
-        "writer = self._writer if is_complete else second",
-        "writer = self._writer",
+        "writer = self.writer if is_complete else second",
+        "writer = self.writer",
         "MissingPageTests.test_its_own_members_stay",
     ),
     _broken(

@@ -70,7 +70,7 @@ QUEUES = (
     _broken(
         "R43",
         "the primary of each site pops",
-        "if self._store_view.room is None:",
+        "if not self._store_view.may_pop:",
         "if False:",
         sites=True,
     ),
@@ -138,7 +138,7 @@ QUEUES = (
     _broken(
         "R44",
         "a command stays in the queue after its timeout",
-        "(outcome := await self._try(last=True))",
+        "(outcome := await self._try(Needs.WRITES))",
         "(outcome := None)",
     ),
     _broken(

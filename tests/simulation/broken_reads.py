@@ -73,7 +73,7 @@ READS = (
     Mutation(
         "R25",
         "a Redis client that reconnects finds what its new node has",
-        (("recent=not self.used", "recent=False"),),
+        (("recent=not self.used, site", "recent=False, site"),),
     ),
     Mutation(
         "R26",
