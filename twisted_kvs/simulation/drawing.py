@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable, Sequence
 from random import Random
 
 from .fault_kinds import FAULTS, Form, Op
-from .histories import Plan
+from .histories import SETTINGS, Plan
 from .modes import (
     EVICTIONS,
     MERGING,
@@ -42,6 +42,8 @@ _POLICIES = (*["allkeys-lru"] * 3, "allkeys-random", "volatile-lru", "volatile-t
 _PAGE_ITEMS = (0, 0, 0, 1, 1, 2)
 _LAYOUTS = (*["aabb"] * 3, "abc", "abc", "aaabb", "abab", "aab", "abb", "abb", "ab")
 _ROUND_TRIPS_MS = (0, 20, 80, 80, 140, 250, 300)
+_ORDERED_KEYS = (*[()] * 6, ("r?", "m.s?"), ("r?", "x?"), ("0/x?", "m.r?"))
+"""Each leaves some of the keys in ``workloads/redis_races.py`` to the sites."""
 
 
 def draw(
@@ -75,6 +77,7 @@ def draw(
     history = (_long if is_long else _short)(rng, chosen, faults, allowed)
     if "lost-disk" in allowed and not destroys:
         history.insert(0, ("keep_only_copies",))
+    has_orders = (sites and sites.named) or SETTINGS[settings].redis_local
     return Plan(
         seed=seed,
         modes=tuple(mode.name for mode in chosen),
@@ -85,6 +88,7 @@ def draw(
         policy=rng.choice(_POLICIES) if EVICTIONS in chosen else "",
         page_items=rng.choice(_PAGE_ITEMS),
         sites=sites,
+        ordered_keys=rng.choice(_ORDERED_KEYS) if has_orders else (),
         older="updates" in faults,
         faults=tuple(faults) if is_long else (),
         history=tuple(history),

@@ -13,6 +13,7 @@ from zope.interface import implementer
 from twisted_kvs.core.settings import PageSize, Settings
 
 from .fault_kinds import Op
+from .model.jobs import ID_KEYS
 from .modes import GROUPS, MERGING, PLAIN
 from .scenarios.evictions import CAP_BYTES
 from .simulation import Simulation
@@ -25,6 +26,7 @@ _AGAIN = {*_CLIENTS, "busy"} - {
     "advance",
     "delete_and_compact",
     "reconnect_and_read",
+    "take_ids",
     "watch",
 }
 """The operations that are repeated after the faults.  Those left out take long, or are
@@ -107,6 +109,8 @@ class Plan:
     page_items: int = 0
     """The items of a page (R47); 0: as usual, so that all values stay whole."""
     sites: Sites | None = None
+    ordered_keys: tuple[str, ...] = ()
+    """``KVS_ORDERED_KEYS``; the patterns match all keys of a race, or none."""
     older: bool = False
     """Whether the nodes start with the last release."""
     faults: tuple[str, ...] = ()
@@ -135,6 +139,7 @@ class Plan:
         head = [f"{self.nodes} nodes", f"K={self.k}", f"{self.keys} keys"]
         head += self.settings, self.policy, str(self.sites or "")
         head.append(f"pages of {self.page_items}" if self.page_items else "")
+        head.append(" ".join(f"{pattern} ordered" for pattern in self.ordered_keys))
         head += "of the last release" * self.older, f"seed {self.seed}"
         return [", ".join(filter(None, head)), *(f"  {spell(o)}" for o in self.history)]
 
@@ -147,7 +152,9 @@ def run(plan: Plan, observe: Callable[[str], None] | None = None) -> Simulation:
     :raises Violation: if a promise was broken.
     :raises FaultMissing: if a planned fault did not happen.
     """
-    settings = SETTINGS[plan.settings]
+    settings = replace(
+        SETTINGS[plan.settings], id_keys=ID_KEYS, ordered_keys=plan.ordered_keys
+    )
     if plan.policy:
         settings = replace(
             settings, data_bytes_max=CAP_BYTES, eviction_policy=plan.policy

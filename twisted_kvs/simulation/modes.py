@@ -138,6 +138,7 @@ PLAIN = Mode(
 )
 
 _CHANGE_AT_ALL = form("change_crdts_at_all", DRAW, weight=2)
+_IDS_APART = partial(form, "take_ids_apart", NODE, DRAW, weight=4)
 MERGING = Mode(
     name="merging",
     percent=45,
@@ -148,6 +149,7 @@ MERGING = Mode(
         form("move_crdt_session", NODE, NODE, DRAW),
         form("overwrite_crdt", NODE, KEY),
         form("list_crdts", NODE, DRAW),
+        form("take_ids", DRAW),
         form("advance", (1, 3, 50, 700, 2500)),
     ),
     counts=range(4, 10),
@@ -165,8 +167,10 @@ MERGING = Mode(
         form("change_at_removed_member", NODE, KEY, needs="exile", weight=5),
         form("empty_with_dead_member", NODE, NODE, needs="exile", weight=5),
         *_absences("stay_away_merging", weight=4),
+        _IDS_APART((False,), needs="partition"),
+        _IDS_APART((True,), needs="lost-disk partition"),
     ),
-    checkers=("merging",),
+    checkers=("merging", "ids"),
 )
 
 _WORK, _PAUSE = form("work_queue", DRAW), form("advance", (3, 50, 300, 700, 2500))
@@ -187,11 +191,16 @@ QUEUES = Mode(
         form("line_up", DRAW),
         form("clear_queue", NODE, range(4), weight=3),
         form("cancel_job", NODE, NODE, weight=2),
+        form("read_then_trim", NODE, DRAW, weight=4),
         _PAUSE,
     ),
     counts=range(1, 4),
     kinds=(0, 1, 1, 1, 1, 2, 2, 3),
-    scenarios=_absences("stay_away_at_work", weight=3),
+    scenarios=(
+        *_absences("stay_away_at_work", weight=3),
+        form("trim_after_heal", NODE, DRAW, needs="partition", weight=10),
+        form("trim_in_partition", NODE, DRAW, needs="partition", weight=6),
+    ),
     causes=(
         form(
             "restart_at_work", _AFTER_PRIMARY, DRAW, (False, False, True), needs="stop"

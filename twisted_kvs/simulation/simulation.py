@@ -47,6 +47,7 @@ from .testbed import LOOK_S, OPERATIONS, Testbed, spell
 from .violation import checking
 from .workloads.clients import PATIENCE_S, Clients
 from .workloads.crdt_clients import CrdtClients
+from .workloads.ids_and_trims import IdsAndTrims
 from .workloads.overload import Overload
 from .workloads.pubsub import PubSubClients
 from .workloads.queue_clients import QueueClients
@@ -143,6 +144,7 @@ class Simulation:
         )
         self.workers = QueueClients(testbed, self.clients)
         self.queue_faults = QueueFaults(testbed, self.injector, self.workers)
+        self.ids_and_trims = IdsAndTrims(testbed, self.clients, self.injector)
         others = self.crdt_clients, self.workers, self.evictions
         self.absences = AbsenceScenarios(
             testbed, self.clients, self.injector, others=others
@@ -161,6 +163,7 @@ class Simulation:
     def _ends(self, process: Process, keep_disk: bool) -> None:
         self.monitor.ends(process, keep_disk)
         self.workers.lost_with(process)
+        self.ids_and_trims.lost_with(process)
 
     def run(
         self,
@@ -191,8 +194,10 @@ class Simulation:
             self._go_on()
         self._rest()
         self.clients.readers.read_all()
+        self.ids_and_trims.hurry()
         if afterwards and self.monitor.is_strict:
             self._serve_again(afterwards)
+        self.ids_and_trims.conclude()
         if self.workers.calls:
             QueueDrain(self.testbed, self.workers).conclude()
         self.pubsub.check()
@@ -260,6 +265,7 @@ class Simulation:
         self.redis_races.look()
         self.crdt_clients.look()
         self.workers.look()
+        self.ids_and_trims.look()
         now = self.cluster.clock.seconds()
         for session in self.clients.sessions:
             asking = session.asking
@@ -276,6 +282,7 @@ class Simulation:
 
     def _repair(self) -> float:
         """End all faults, and return the time from which the cluster can converge."""
+        self.ids_and_trims.hold()
         self.redis_races.finish()
         self.crdt_clients.finish()
         self.group_splits.finish()

@@ -23,6 +23,7 @@ from twisted_kvs.simulation.checks.monitor import CHECKERS
 from twisted_kvs.simulation.checks.refusals import Requires
 from twisted_kvs.simulation.excuses.events import Cause, Event
 from twisted_kvs.simulation.excuses.reply_limits import reply_limit_s
+from twisted_kvs.simulation.model.jobs import ID_KEYS
 from twisted_kvs.simulation.report import too_lenient, verdict_lines
 from twisted_kvs.simulation.runner import Totals
 from twisted_kvs.simulation.simulation import Simulation
@@ -239,9 +240,10 @@ class CountTests(ExcuseCase):
                 ("split_one", 0, 2),
             ]
         )
-        settings = Settings(page_size=PageSize(items=1))
+        settings = Settings(page_size=PageSize(items=1), id_keys=ID_KEYS)
         far = Simulation(settings, nodes=2, sites=Sites("ab", 80))
         far.step(("renew", 0))
+        far.step(("take_ids", 0))
         far.step(("empty_from_both_sides", 0))
         counts = simulation.testbed.verdicts.counts + far.testbed.verdicts.counts
         counted = {name.partition(":")[0] for name, _ in counts}

@@ -75,7 +75,7 @@ class Executions:
         before, siblings, answered = (
             replaced[key],
             applied(key),
-            _commands(accepted, key),
+            commands_of(accepted, key),
         )
         run = [words for words, _ in answered if words[0] not in READS]
         [write] = [minted(v) for v in siblings if all(v.dot != o.dot for o in before)]
@@ -92,7 +92,7 @@ class Executions:
                 )
 
 
-def _commands(accepted: Accepted, key: str) -> list[tuple[Words, object]]:
+def commands_of(accepted: Accepted, key: str) -> list[tuple[Words, object]]:
     """
     Return the commands of a request that name a key and ran without an error, with
     their replies.  An HTTP write counts as SET or DEL.

@@ -51,6 +51,7 @@ from .facts import Facts
 from .groups import GroupChecks
 from .hidden_siblings import check_hidden, is_hidden
 from .idempotency import IdempotencyChecks
+from .ids import IdChecks
 from .invariants import Invariants, minted
 from .job_log import JobLog
 from .pages import PageChecks
@@ -60,6 +61,7 @@ from .seed_joins import SeedJoinChecks
 from .sessions import Asking, ReadChecks
 from .sites import SiteChecks
 from .stability import StabilityChecks
+from .trims import TrimChecks
 from .unseen import UnseenChecks
 
 CHECKERS = (
@@ -82,6 +84,7 @@ CHECKERS = (
     "answers",
     "staleness",
     "queues",
+    "ids",
     "buffers",
     "versions",
     "membership",
@@ -127,6 +130,8 @@ class Monitor:
         self.stability = StabilityChecks(facts, self._exists, merges=self.merges)
         self.evictions = EvictionChecks(facts, self.note, merges=self.merges)
         self.jobs = JobLog()
+        self.ids = IdChecks(facts, self.evictions.last_at)
+        self.trims = TrimChecks(facts, self.evictions.last_at)
         self.skewed: set[Name] = set()
         """The nodes whose wall clock the simulator has changed."""
         self.slowest_s = 0.0
@@ -168,6 +173,7 @@ class Monitor:
     def _started(self, process: Process) -> None:
         self.timeline.started(process)
         self.evictions.watch(process)
+        self.trims.watch(process)
 
     def ends(self, process: Process, keep_disk: bool) -> None:
         """Take note of a process that is about to end."""
@@ -181,6 +187,8 @@ class Monitor:
         if self.is_strict:
             self.jobs.minted(process, batch, before, self.timeline.now)
             self._executions.minted(process, batch, before)
+            self.ids.minted(process, batch)
+            self.trims.minted(process, batch)
 
     def _committing(self, name: Name, commit: Commit) -> None:
         try:

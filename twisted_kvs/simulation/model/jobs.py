@@ -12,6 +12,8 @@ from twisted_kvs.core.causality import Name
 QUEUE, LINE, MOVED, SCORED = "queue", "line", "moved", "scored"
 """The keys: a list with a backlog, a mostly empty list, the destination of BLMOVE, and
 a sorted set."""
+ID_KEYS = "id.counter", "id.hash"
+"""The keys in ``KVS_ID_KEYS``."""
 _JOB = re.compile(rb"<job (\d+)>")
 
 
@@ -40,6 +42,8 @@ class Act(Enum):
     FINISH = auto()
     """The LREM of a finished job from the list to which BLMOVE had moved it."""
     READ = auto()
+    COUNT = auto()
+    """Takes an id from a counter."""
 
 
 @dataclass(eq=False, slots=True)

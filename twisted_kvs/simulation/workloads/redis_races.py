@@ -4,6 +4,9 @@ Races: Redis clients at all nodes use a key or two concurrently (R30, R31).
 While ``docs/guide/guarantees.md`` promises linearizability,
 ``model/linearizability.py`` must find an order of their commands.  With faults, each
 command is still answered in time, and plain ones without an error.
+
+With sites, a race has an order at one site; or at all of them, if its keys are
+*ordered*: in ``KVS_ORDERED_KEYS`` (R48).
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ import math
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from fnmatch import fnmatchcase
 from itertools import count, dropwhile, takewhile
 from random import Random
 
@@ -48,6 +52,8 @@ from .clients import Clients
 
 PIPELINES, POLLS = 4, 20
 """The pipelines of each client in a race, and the reads of the one that only polls."""
+FAR_PIPELINES, FAR_POLLS = 2, 3
+"""The same for ordered keys, where each request may take a round trip between sites."""
 RACE_S = 600.0
 """The time in which a race must end; each reply has its own limit."""
 OWN_KEYS = ("r0", "r1")
@@ -55,6 +61,8 @@ OWN_KEYS = ("r0", "r1")
 SCRIPTED_KEYS = ("x0", "x1")
 """The keys of Lua scripts.  Commands copy values between them, so a value that is
 written twice shows no repeated request here."""
+LOCAL_KEY = "near"
+"""Never ordered.  One client uses it during each race for ordered keys."""
 _OUTSIDERS = Cause.REMOVED, Cause.NOT_ADDED, Cause.PAUSE
 _INTERRUPTIONS = (*NO_ANSWER, *NO_REPLICA, Cause.STOP, Cause.REMOVED)
 """The faults that may leave a Redis client without a result; ``checks/refusals.py``
@@ -104,7 +112,8 @@ class RedisRaces:
         self.finish()
         clients = self._clients
         rng = Random(f"{draw} {clients.serial}")
-        keys: Sequence[str] = OWN_KEYS if apart else (clients.key(key), OWN_KEYS[0])
+        is_own = apart or self._is_ordered(OWN_KEYS[0])
+        keys: Sequence[str] = OWN_KEYS if is_own else (clients.key(key), OWN_KEYS[0])
         counts = draw % 3 == 2
         keys = (RACED_KEYS if counts else keys)[: rng.randint(1, 2)]
         scripts = CallGenerator(rng, keys, self._serial, counts=counts)
@@ -153,23 +162,31 @@ class RedisRaces:
         self._began, names = self._cluster.clock.seconds(), self._testbed.names
         self._keys = scripts.keys
         members, sites = self._members(), self._monitor.sites
-        if self._cluster.sites:
+        is_ordered = self._is_ordered(scripts.keys[0])
+        if self._cluster.sites and not is_ordered:
             # Some races are at all sites, and have no order.
             beside = beside or rng.choice([*members, None])
             members = [n for n in members if beside and sites.are_together(n, beside)]
-        checked = not self._cluster.settings.redis_local and bool(members)
+        checked = self._has_order() and bool(members)
         if checked and (excuse := self._excuse() if quiet else Cause.PAUSE):
-            checked = self._testbed.verdicts.judges("order", excuse)
+            checked = self._testbed.verdicts.judges(self._checker(), excuse)
         names = members if checked else names
-        stages = [[self._racer(name, scripts.draw(PIPELINES)) for name in names]]
-        pipelines = scripts.draw(PIPELINES, watches=False)
+        size, polls = (FAR_PIPELINES, FAR_POLLS) if is_ordered else (PIPELINES, POLLS)
+        stages = [[self._racer(name, scripts.draw(size)) for name in names]]
+        pipelines = scripts.draw(size, watches=False)
+        if is_ordered:
+            # Its site may lack the opening of the race until it has written.
+            pipelines.insert(0, scripts.opening()[-1])
         stages[0].append(self._racer(rng.choice(names), pipelines, readonly=True))
         if checked:
             sites.let_writes_arrive(scripts.keys)
-            stages[0].append(self._racer(rng.choice(names), scripts.polling(POLLS)))
+            stages[0].append(self._racer(rng.choice(names), scripts.polling(polls)))
             stages.insert(0, [self._racer(rng.choice(names), scripts.opening())])
             stages.append([self._racer(name, scripts.closing()) for name in names])
             self._calls = [racer.calls for stage in stages for _, racer in stage]
+        if is_ordered and self._cluster.sites:
+            local = CallGenerator(rng, [LOCAL_KEY], self._serial).draw(size)
+            stages[checked].append(self._racer(rng.choice(names), local))
         self._stages += stages
         self.look()
         if apart:
@@ -203,6 +220,19 @@ class RedisRaces:
         """Let time pass until the race has ended."""
         if self._connected:
             self._cluster.advance(RACE_S, until=lambda: not self._connected)
+
+    def _is_ordered(self, key: str) -> bool:
+        patterns = self._cluster.settings.ordered_keys
+        return any(fnmatchcase(key, one.removeprefix("0/")) for one in patterns)
+
+    def _has_order(self) -> bool:
+        """Return whether settings and releases give the race an order."""
+        if self._is_ordered(self._keys[0]):
+            return not self._cluster.speaks  # The last release lacks the setting.
+        return not self._cluster.settings.redis_local
+
+    def _checker(self) -> str:
+        return "order: ordered keys" if self._is_ordered(self._keys[0]) else "order"
 
     def _serial(self) -> int:
         self._clients.serial += 1
@@ -312,7 +342,8 @@ class RedisRaces:
             name, call.reply, sent=one.sent, needs=needs, what=call
         )
         plain = all(map(is_plain, one.racer.sent))
-        self._monitor.sites.check_local(name, call, sent=one.sent, plain=plain)
+        if not any(self._is_ordered(word) for c in call.commands for word in c[1:]):
+            self._monitor.sites.check_local(name, call, sent=one.sent, plain=plain)
 
     def _members(self) -> list[Name]:
         """Return the nodes that run, and that are members."""
@@ -346,7 +377,7 @@ class RedisRaces:
                 raise Violation(
                     "order", "a command has no result, and nothing is wrong"
                 )
-        if self._testbed.verdicts.judges("order", excuse):
+        if self._testbed.verdicts.judges(self._checker(), excuse):
             (_, *opened), *others = (calls or [] for calls in executed)
             # The reply to the first call depends on what the keys had before.
             # A DEL of a missing key may have to delete a write that no node can send.
