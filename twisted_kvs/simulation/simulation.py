@@ -38,6 +38,7 @@ from .model.oracle import Write
 from .scenarios.absences import AbsenceScenarios
 from .scenarios.crdt_compaction import CrdtScenarios
 from .scenarios.evictions import CACHE_KEYS, EvictionScenarios
+from .scenarios.ids_and_trims import IdsAndTrims
 from .scenarios.pages import PageScenarios
 from .scenarios.releases import ReleaseScenarios
 from .scenarios.replication import Scenarios
@@ -47,7 +48,6 @@ from .testbed import LOOK_S, OPERATIONS, Testbed, spell
 from .violation import checking
 from .workloads.clients import PATIENCE_S, Clients
 from .workloads.crdt_clients import CrdtClients
-from .workloads.ids_and_trims import IdsAndTrims
 from .workloads.overload import Overload
 from .workloads.pubsub import PubSubClients
 from .workloads.queue_clients import QueueClients

@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 from random import Random
 
+from twisted_kvs.core.causality import Name
 from twisted_kvs.simulation.checks.refusals import Requires
 from twisted_kvs.simulation.checks.trims import Consumed
 from twisted_kvs.simulation.excuses.promises import CONVERGE_S
@@ -17,9 +18,14 @@ from twisted_kvs.simulation.faults.injector import FaultInjector
 from twisted_kvs.simulation.model.jobs import ID_KEYS, Act
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import Violation
-
-from .clients import Clients
-from .queue_clients import SIZES, Move, Script, ScriptedClients, call_of
+from twisted_kvs.simulation.workloads.clients import Clients
+from twisted_kvs.simulation.workloads.queue_clients import (
+    SIZES,
+    Move,
+    Script,
+    ScriptedClients,
+    call_of,
+)
 
 PAUSES_S = (0, 0.02, 0.15, 0.6, 1.5, 4)
 FAILOVER_S = 4.0
@@ -129,13 +135,23 @@ class IdsAndTrims(ScriptedClients):
             if not (count := len(read.jobs)):
                 continue
             yield work_s
-            if rng.random() < 0.25:
+            if rng.random() < 0.25 and (others := self._beside(read.node)):
                 consumed.has_moved = True
-                yield Move(rng.randrange(60))
+                yield Move(rng.choice(others))
             span = f"0 {-count - 1}" if left else f"{count} -1"
             yield (trim := call_of(Act.CLEAR, key, f"LTRIM {key} {span}"))
             if trim.error:
                 return  # It may still run, after the next read.
+
+    def _beside(self, node: Name | None) -> list[int]:
+        """Return the other nodes that have the same primary in a healthy cluster."""
+        sites, names = self._cluster.sites, self._testbed.names
+        if node is None or (self._cluster.settings.redis_local and not sites):
+            return []
+        together = self._monitor.sites.are_together
+        return [
+            at for at, one in enumerate(names) if one != node and together(one, node)
+        ]
 
     def conclude(self) -> None:
         """Let the clients finish in the healed cluster, and judge the lists."""
