@@ -7,6 +7,7 @@ from twisted.logger import capturedLogs, formatEvent
 
 from tests.resp.test_sites import LOCAL_S, PLAIN, SitesCase
 from twisted_kvs.cli.admin.status_table import status_table
+from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.view import ID_STEP, View
 
 BULL_ADDS = "EVAL", "return redis.call('INCR', KEYS[1])", 2
@@ -70,7 +71,7 @@ class IdTests(SitesCase):
 
     def test_offsets(self) -> None:
         """They differ, and stay when members come and go, also in a partition."""
-        names = [f"10.0.{n // 250}.{n % 250}:80" for n in range(ID_STEP + 50)]
+        names = [Name(f"10.0.{n // 250}.{n % 250}:80") for n in range(ID_STEP + 50)]
         view = View.start(names[:3])
         sides = [view.change(name, present=True) for name in names[3:5]]
         merged = sides[0].join(sides[1]).change(names[0], present=False)
@@ -161,8 +162,9 @@ class BlockedReadTests(SitesCase):
             self.lines[2].send("XREAD", "BLOCK", 9000, "STREAMS", "log", "$")
             self.cluster.advance(0.1)
             added = self.lines[1].ask("XADD", "log", "*", "a", 1)
-            reply = self.lines[2].answer(limit_s=LOCAL_S)
-            self.assertEqual(reply, [[b"log", [[added, [b"a", b"1"]]]]])
+            self.cluster.advance(LOCAL_S)
+            reply = [[b"log", [[added, [b"a", b"1"]]]]]
+            self.assertEqual(self.lines[2].received(), [reply])
 
     def test_entries_of_another_site(self) -> None:
         """They wake the reader when they arrive."""

@@ -33,6 +33,7 @@ from tests.simulation.broken_reads import READS
 from tests.simulation.broken_repairs import REPAIRS
 from tests.simulation.broken_requests import REQUESTS
 from tests.simulation.broken_rules import RULES
+from tests.simulation.broken_site_keys import SITE_KEYS
 from tests.simulation.broken_site_links import SITE_LINKS
 from tests.simulation.broken_sites import SITES
 from tests.simulation.broken_steps import STEPS
@@ -49,6 +50,7 @@ MUTATIONS = (
     *PAGES,
     *GROUPS,
     *SITES,
+    *SITE_KEYS,
     *SITE_LINKS,
     *PRELOADS,
     *PACING,

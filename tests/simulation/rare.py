@@ -37,6 +37,7 @@ SCENARIOS = {
     "rejoin_with_empty_disk": "a removed node may join",
 }
 """Each scenario, and words of the mutation that it is for."""
+_TRIMS = "; advance 2500; ".join(f"trim_after_heal {n} {n}" for n in range(8))
 WRITTEN = {
     **{words: f"{scenario} 0 0" for scenario, words in SCENARIOS.items()},
     "shortest renewal": (
@@ -161,6 +162,16 @@ WRITTEN = {
     ),
     "does not name its value": "advance 2000; evict_beside_slow_clock 0 0",
     "pasts beside an eviction": "advance 2000; evict_beside_slow_clock 0 0",
+    "share an offset": "take_ids_apart 0 0 False",
+    "ignores ordered keys": "race 0 0 False; race 1 0 False; script 0 False",
+    "without its data increments": "take_ids_apart 0 0 True",
+    "a trim spares nothing": _TRIMS,
+    "spares no element in a row": _TRIMS,
+    "does not send its record": _TRIMS,
+    "keeps no record": _TRIMS,
+    "lacks what was read": "; heal; advance 2500; ".join(
+        f"trim_in_partition 2 {draw}" for draw in range(4)
+    ),
     "keeps foreign graves": (
         "use_any_group 0 0 0; use_any_group 0 0 1; advance 200; batch 0 0 0; "
         "advance 200; delete_and_compact 0 0; delete_and_compact 0 1; "
