@@ -71,6 +71,18 @@ class SweepTests(PagesCase):
         self.heal()
         self.assert_members("b", "c", *MANY)
 
+    def test_a_tree_begins_while_it_is_away(self) -> None:
+        """The empty pages of that tree hide the members that a delete has removed."""
+        self.add(0, *MANY)
+        self.cut_off()
+        self.cluster.advance(SWEPT_S)
+        self.ask(0, "DEL k")
+        self.add(0, *"uvwxyz")
+        self.add(2, "g")
+        self.cluster.advance(3 * SWEPT_S)
+        self.heal()
+        self.assert_members(*"guvwxyz")
+
     def test_pages_arrive_without_their_head(self) -> None:
         """The replica that seals has never seen the value, which was deleted."""
         self.injector.partition(0b001)

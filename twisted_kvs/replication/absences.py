@@ -10,6 +10,7 @@ takes their place.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from math import inf
 from typing import NamedTuple
 
 from twisted.logger import Logger
@@ -125,7 +126,8 @@ class AbsenceCompaction:
     def _clock_us(self, name: Name) -> int:
         told_us = self._replica_set.of(name).wall_us
         silent_s = self._runtime.now() - self._members.peer(name).heard_at
-        return told_us and told_us + int(silent_s * 1e6)
+        # A message that came before the view named its sender has no time.
+        return told_us and told_us + int(silent_s * 1e6) if silent_s < inf else 0
 
     def slices(self, absence: Absence, *, seals: bool) -> Iterator[int]:
         """

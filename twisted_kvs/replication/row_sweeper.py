@@ -277,7 +277,7 @@ class RowSweeper:
                 if hurries:
                     rest = pages_of(head_of(key), name) + "~"
                     break
-                self._sweep_page(key, head.pages, number, unused)
+                self._sweep_page(key, head.pages, unused)
             elif numbers and is_named and not has_expired:
                 stop = runs[bisect_right(runs, number) | 1]
                 if stop - number > SLICE_ROWS // 10 * len(numbers):
@@ -319,10 +319,13 @@ class RowSweeper:
         goes = may_go and self._end_wait(key, own, orphan.found_at, number, gone)
         return was_counted and not goes
 
-    def _sweep_page(
-        self, key: str, pages: PageTree, number: int, gone: list[str]
-    ) -> None:
-        """Add a page to ``gone`` if it shows no item, and hides none of another."""
+    def _sweep_page(self, key: str, pages: PageTree, gone: list[str]) -> None:
+        """
+        Add a page to ``gone`` if it shows no item, and hides none of another.
+
+        It waits for absent members even if its tree is new: it may hide what they have
+        in a tree that was deleted.
+        """
         replica, (_, path) = (
             self._replica_set.replica,
             parse_page_name(key[len(rows_of(pages.key)) :]),
@@ -339,7 +342,7 @@ class RowSweeper:
             written_us = max([one.ts for one in replica.antichains.applied(key)])
             if written_us >= replica.editor.kept_from_us or not replica.may_seal:
                 self._note(key, replica.durable.vv)
-            elif self._end_wait(key, key, EMPTY, number, gone) and over:
+            elif self._end_wait(key, key, EMPTY, 0, gone) and over:
                 # The pages over it may be leaves now.
                 self._note(rows_of(pages.key), replica.durable.vv)
 
