@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from math import inf
+
 from tests.eviction.capped import VALUE, CappedCase
 from twisted_kvs.core.queries.listing import DELETED_MAX
 from twisted_kvs.core.rows import is_internal
@@ -33,6 +35,14 @@ class AbsenceTests(CappedCase):
         self.assertLess(sum(is_internal(key) for key, _ in self.disk.listed("")), 25)
         self.heal()
         self.assertEqual(self.ask_other("LRANGE", "jobs", 0, -1), [b"job"] * 20)
+
+    def test_a_member_without_a_time(self) -> None:
+        """Compaction goes on if its only message came before the view named it."""
+        self.node(0).members.peer(self.names[2]).heard_at = -inf
+        before = self.disk.usage.data
+        self.fill("page", 20, "EX", 1)
+        self.cluster.advance(20)
+        self.assertEqual(self.disk.usage.data, before)
 
     def test_tombstones_refuse_no_write(self) -> None:
         """Not even if they take more than the cap."""

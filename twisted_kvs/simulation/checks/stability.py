@@ -242,6 +242,9 @@ class StabilityChecks:
             excuse = excuse or find(_GONE, since=since)
             # The disk of the last serving replica may have been lost long ago.
             excuse = excuse or find([Cause.LOST_DISK], since=self._last_served_at)
+        if unreached:
+            # It goes on with its own disk, and cannot tell that this is an old copy.
+            excuse = excuse or find([Cause.OLD_DISK], since=since, node=process.name)
         boot_id, first_owed = self._first_owed.get(
             process.name, (process.boot_id, owed)
         )

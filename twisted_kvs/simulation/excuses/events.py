@@ -287,6 +287,7 @@ class Timeline:
         name, speaks = process.name, process.node.runtime.speaks
         if process.disk not in self._disks and process.disk.serial:
             self.destroy(Cause.OLD_DISK)
+            self.note(Cause.OLD_DISK, name)
         self._disks.add(process.disk)
         if speaks < self._speaks.get(name, speaks):
             self.note(Cause.ROLLBACK, name)
