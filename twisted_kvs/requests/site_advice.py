@@ -48,14 +48,14 @@ LIBRARIES = (
     Library("RQ", r"()rq:queues", ("rq:*",)),
     Library("Huey", r"()huey\.schedule\..+", ("huey.*",)),
     Library("arq", r"()arq:in-progress:.+", ("arq:*",)),
-    Library("Laravel", r"(.{0,60})queues:.+:reserved", ("{}queues:*",)),
+    Library("Laravel", r"().{0,60}queues:.+:reserved", ("*queues:*",)),
     Library(
         "Celery with chords",
         r"()celery-taskset-meta-.+\.j",
         ("celery-taskset-meta-*",),
         needs_only_locks=False,
     ),
-    Library("Gitea", r"().+_unique", ("*_unique",), needs_only_locks=False),
+    Library("Gitea", r"().+_queue_unique", ("*_queue_unique",), needs_only_locks=False),
 )
 _MARKERS = re.compile("|".join([one.marker for one in LIBRARIES])).fullmatch
 _KEYS_MAX = 20
@@ -111,7 +111,9 @@ class SiteAdvice:
                 mark = key[0] if is_marked(key) else ""
                 if (found := _MARKERS(key, len(mark))) and found.lastindex:
                     library = LIBRARIES[found.lastindex - 1]
-                    if library.name not in self.at_risk:
+                    # Bull uses its keys in scripts; others may have such names, too.
+                    is_real = plan.uses_others or not library.ids
+                    if is_real and library.name not in self.at_risk:
                         self._judge(library, mark, found)
 
     def _judge(self, library: Library, mark: str, found: re.Match[str]) -> None:
