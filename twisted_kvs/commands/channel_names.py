@@ -10,6 +10,9 @@ from twisted_kvs.core.errors import BadRequest, Forbidden, TooLarge
 from .globs import fixed_bytes
 
 NAME_BYTES_MAX = 1024
+SHARD = b"__shardchannel__:"
+"""Shard channels, those of SPUBLISH and SSUBSCRIBE, are kept and sent with this prefix.
+No pattern matches them."""
 _OF_EVENTS = (b"__keyspace@", b"__keyevent@")
 _OF_KEY = re.compile(rb"__keyspace@[0-9]+__:")
 _OF_SENTINELS = re.compile(rb"[+-][a-z][a-z-]*|__sentinel__:[a-z]*")
@@ -32,10 +35,18 @@ def hears_events(name: bytes, *, pattern: bool) -> bool:
     )
 
 
+def channel_of(command: str, name: bytes) -> bytes:
+    """Return the channel that a name stands for in a pub/sub command."""
+    of_shard = command in {"spublish", "ssubscribe", "sunsubscribe"}
+    return SHARD + name if of_shard else name
+
+
 def check_name(name: bytes) -> None:
-    """Raise ``TooLarge`` if a pub/sub channel name or pattern is too long."""
+    """Raise an error if a client's channel name or pattern is too long, or reserved."""
     if len(name) > NAME_BYTES_MAX:
         raise TooLarge(f"the limit for a channel or pattern is {NAME_BYTES_MAX} bytes")
+    if name.startswith(SHARD):
+        raise BadRequest(f"channels that begin with {SHARD.decode()} are reserved")
 
 
 def check_listener(token: AccessToken | None, name: bytes, *, pattern: bool) -> None:
@@ -47,7 +58,7 @@ def check_listener(token: AccessToken | None, name: bytes, *, pattern: bool) -> 
     if token is None or _OF_SENTINELS.fullmatch(name):
         return
     token.check_right("read")
-    begins = fixed_bytes(name) if pattern else name
+    begins = fixed_bytes(name) if pattern else name.removeprefix(SHARD)
     if of_key := _OF_KEY.match(begins):
         begins = begins[of_key.end() :]
     elif hears_events(name, pattern=pattern):

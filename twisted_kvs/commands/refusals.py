@@ -15,7 +15,6 @@ _NOT_BUILT = (
 )
 _DUMPS = "values are not stored in the format of Redis; use COPY, or kvs export"
 _SCRIPTS = "there are no functions or modules; use a script with EVAL"
-_CHANNELS = "channels have no shards; use PUBLISH and SUBSCRIBE"
 _ART = "nodes draw no pictures; INFO has the version"
 _SAVING = "a node syncs each write to its disk; for a backup, use kvs export --output"
 _STOPPING = "stop the node with SIGTERM"
@@ -37,7 +36,6 @@ _GROUPS = {
     ),
     _DUMPS: b"DUMP RESTORE RESTORE-ASKING",
     _SCRIPTS: b"FUNCTION FCALL FCALL_RO MODULE",
-    _CHANNELS: b"SPUBLISH SSUBSCRIBE SUNSUBSCRIBE",
     _ART: b"LOLWUT",
     _SAVING: b"SAVE BGSAVE BGREWRITEAOF LASTSAVE",
     _STOPPING: b"SHUTDOWN",

@@ -10,11 +10,11 @@ from twisted_kvs.core.crdt.contents import Items, ValueKind
 from twisted_kvs.core.crdt.numbers import spell_score
 from twisted_kvs.core.crdt.ranking import entry_of
 
-from .args import SYNTAX, Args
+from .args import SYNTAX, Args, wrong_count
 from .floats import score, scores, texts_of
 from .keyspace import ItemsDraft, Keyspace
 from .meter import ITEM_US
-from .replies import RedisError, Reply
+from .replies import RedisError, Reply, Shape, Shaped
 
 ZSET = ValueKind.ZSET
 _FLAGS = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
@@ -129,9 +129,13 @@ def zscore(keyspace: Keyspace, args: Args) -> Reply:
 def zrank(keyspace: Keyspace, args: Args, *, reverse: bool) -> Reply:
     """ZRANK, ZREVRANK: return the rank of a member in a sorted set."""
     key, name = args.key(), args.take()
+    if len(args) > 1:
+        raise wrong_count(args.name)
+    scored = bool(args.options({b"WITHSCORE": 0}))
     items = keyspace.items(key, ZSET)
     if name not in items:
-        return None
-    ranking = keyspace.ranking(key)
-    place = ranking.rank(entry_of(name, float(items[name])))
-    return len(ranking) - 1 - place if reverse else place
+        return Shaped(Shape.MISSING, []) if scored else None
+    ranking, points = keyspace.ranking(key), float(items[name])
+    place = ranking.rank(entry_of(name, points))
+    rank = len(ranking) - 1 - place if reverse else place
+    return [rank, points] if scored else rank

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 
 from twisted_kvs.cluster.turn_budget import TurnBudget
-from twisted_kvs.commands.channel_names import check_name, hears_events
+from twisted_kvs.commands.channel_names import SHARD, hears_events
 from twisted_kvs.commands.globs import Matcher, matcher
 from twisted_kvs.commands.replies import Pushed, RedisError, Reply
 from twisted_kvs.core.messages.peer import CountSubscribers, SubscriberCounts
@@ -52,12 +52,7 @@ class Channels:
         return len(self._patterns)
 
     def check(self, names: Collection[bytes], *, pattern: bool) -> None:
-        """
-        Raise an error if a name is invalid, or the node would have too many channels or
-        patterns with these subscriptions.
-        """
-        for name in names:
-            check_name(name)
+        """Raise an error if the node would have too many channels or patterns."""
         table = self._patterns if pattern else self._names
         most, what = (PATTERNS_MAX, "patterns") if pattern else (NAMES_MAX, "channels")
         if len(table) + sum(name not in table for name in names) > most:
@@ -121,10 +116,11 @@ class Channels:
         :param past: a causal payload; the subscribers' later reads see its writes.
         """
         await self._turn.keep()
-        heard = 0
+        heard, name = 0, channel.removeprefix(SHARD)
         if listeners := self._names.get(channel):
-            heard += await self._tell(listeners, [b"message", channel, text], past)
-        for pattern, matches in list(self._matchers.items()):
+            kind = b"message" if name == channel else b"smessage"
+            heard += await self._tell(listeners, [kind, name, text], past)
+        for pattern, matches in list(self._matchers.items() if name == channel else ()):
             await self._turn.keep()
             if matches(channel) and (listeners := self._patterns.get(pattern)):
                 message: list[Reply] = [b"pmessage", pattern, channel, text]
@@ -148,10 +144,11 @@ class Channels:
         """Count this node's subscribers for a PUBSUB command."""
         table = self._patterns if question.of_patterns else self._names
         matches = matcher(question.matching)
+        of_shards = (question.names or [question.matching])[0].startswith(SHARD)
         counts, size = {}, 0
         for name in question.names or list(table):
             await self._turn.keep()
-            if name in table and matches(name):
+            if name in table and matches(name) and name.startswith(SHARD) == of_shards:
                 counts[name] = len(table[name])
                 size += len(name)
                 if size > LISTED_BYTES_MAX:

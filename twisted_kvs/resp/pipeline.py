@@ -44,7 +44,7 @@ class PipelineBatch:
         client, plans = self._client, self.steps.plans
         shared = client.shared
         name = args[0].upper()
-        if name == b"PUBLISH" and not plans and client.is_plain:
+        if name in {b"PUBLISH", b"SPUBLISH"} and not plans and client.is_plain:
             self.publishes = True
             self.commands.append(args)
             return True

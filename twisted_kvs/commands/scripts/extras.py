@@ -7,7 +7,7 @@ The commands without keys that Lua scripts can call, such as TIME and KEYS.
 from __future__ import annotations
 
 from twisted_kvs.commands.args import SYNTAX, Args, database_of, integer, wrong_count
-from twisted_kvs.commands.channel_names import check_speaker
+from twisted_kvs.commands.channel_names import channel_of, check_speaker
 from twisted_kvs.commands.command import Command, Trait, by_name
 from twisted_kvs.commands.globs import fixed_bytes, matcher, needle
 from twisted_kvs.commands.keys import type_
@@ -87,7 +87,7 @@ def _publish(keyspace: Keyspace, args: Args) -> Reply:
     channel, text = args.rest()
     args.of(args.name, [text]).value()  # It has the limit of a value.
     check_speaker(keyspace.access.token, channel)
-    keyspace.scripts.publish(channel, text)
+    keyspace.scripts.publish(channel_of(args.name, channel), text)
     return 0
 
 
@@ -106,6 +106,8 @@ EXTRAS = by_name(
     Command("keys", 2, _keys) | Trait.FLUSHES,
     Command("scan", -2, _scan) | Trait.FLUSHES,
     Command("publish", 3, _publish, needs=Needs.WRITES) | Trait.AT_CAP,
+    Command("spublish", 3, _publish, needs=Needs.WRITES) | Trait.AT_CAP,
+    *_of_connections("ssubscribe", "sunsubscribe", "waitaof"),
     *_of_connections("multi", "exec", "discard", "unwatch", "wait", "script"),
     *_of_connections("auth", "hello", "client", "config", "cluster", "quit", "reset"),
     *_of_connections("subscribe", "psubscribe", "unsubscribe", "punsubscribe"),

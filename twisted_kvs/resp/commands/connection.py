@@ -25,7 +25,7 @@ from twisted_kvs.resp.client import RedisClient
 
 from .subscriptions import check_rights, leave_all
 
-VERSION = "7.0.0"
+VERSION = "7.2.0"
 """The Redis version that the node reports; clients choose commands by it."""
 NAME_BYTES_MAX = 100
 _CLIENT_TYPES = (b"normal", b"pubsub", b"master", b"replica", b"slave")
@@ -185,7 +185,9 @@ def client_(client: RedisClient, args: Args) -> Reply:
             if token is not None:
                 token.check_right("admin")
             return _unblock(client.shared.clients.get(integer(number)), *how)
-        case ((b"NO-EVICT" | b"NO-TOUCH"), [_]):
+        case ((b"NO-EVICT" | b"NO-TOUCH"), [state]):
+            if state.upper() not in {b"ON", b"OFF"}:
+                raise RedisError(SYNTAX)
             return OK
         case name, _ if why := _MISSING.get(name):
             raise RedisError(f"ERR CLIENT {name.decode()} is not supported: {why}")
@@ -271,9 +273,9 @@ def _line(client: RedisClient) -> bytes:
         "idle": 0,
         "flags": "P" if client.subscribed else "b" if client.interrupt else "N",
         "db": client.database,
-        "sub": len(client.channels),
+        "sub": len(client.channels) - client.shard_channels,
         "psub": len(client.patterns),
-        "ssub": 0,
+        "ssub": client.shard_channels,
         "multi": -1 if client.queue is None else len(client.queue),
         "resp": client.protocol,
         "user": "default",

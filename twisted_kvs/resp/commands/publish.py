@@ -1,11 +1,11 @@
-"""The pub/sub commands PUBLISH and PUBSUB (R36)."""
+"""The pub/sub commands PUBLISH, SPUBLISH and PUBSUB (R36)."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
 from twisted_kvs.commands.args import Args
-from twisted_kvs.commands.channel_names import check_listener, check_name, check_speaker
+from twisted_kvs.commands.channel_names import SHARD, channel_of, check_listener, check_name, check_speaker
 from twisted_kvs.commands.globs import literal
 from twisted_kvs.commands.replies import RedisError, Reply, Status
 from twisted_kvs.core.errors import TooLarge
@@ -20,6 +20,9 @@ _HELP = (
     "    Count the different patterns that have subscribers.",
     "NUMSUB [<channel> ...]",
     "    Count the subscribers of each channel, without those of patterns.",
+    "SHARDCHANNELS [<pattern>]",
+    "SHARDNUMSUB [<channel> ...]",
+    "    The same for the channels of SSUBSCRIBE.",
 )
 
 
@@ -36,28 +39,32 @@ def check_message(client: RedisClient, words: Sequence[bytes]) -> None:
 
 
 async def publish(client: RedisClient, args: Args) -> Reply:
-    """PUBLISH: send a message to the subscribers at all nodes; return their number."""
+    """PUBLISH, SPUBLISH: send a message to the subscribers at all nodes; count them."""
     channel, text = args.rest()
     check_message(client, (channel, text))
-    return await client.shared.shards.publish(channel, text)
+    return await client.shared.shards.publish(channel_of(args.name, channel), text)
 
 
 async def pubsub(client: RedisClient, args: Args) -> Reply:
     """PUBSUB: describe the subscriptions at all nodes, as far as the token allows."""
     token, count = client.token(), client.shared.shards.count
     allowed = literal(token.prefix if token else "") + b"*"
-    match args.take().upper(), args.rest():
-        case b"CHANNELS", ([] | [_]) as patterns:
+    action = args.take().upper()
+    mark = SHARD if action.startswith(b"SHARD") else b""
+    match action, args.rest():
+        case b"CHANNELS" | b"SHARDCHANNELS", ([] | [_]) as patterns:
             pattern = patterns[0] if patterns else allowed
             check_name(pattern)
             check_listener(token, pattern, pattern=True)
-            return [*sorted(await count(CountSubscribers(matching=pattern)))]
-        case b"NUMSUB", names:
+            found = await count(CountSubscribers(matching=mark + pattern))
+            return [name.removeprefix(mark) for name in sorted(found)]
+        case b"NUMSUB" | b"SHARDNUMSUB", names:
             for name in names:
                 check_name(name)
                 check_listener(token, name, pattern=False)
-            counts = await count(CountSubscribers(names=names)) if names else {}
-            return [part for name in names for part in (name, counts.get(name, 0))]
+            question = CountSubscribers(names=[mark + name for name in names])
+            counts = await count(question) if names else {}
+            return [x for name in names for x in (name, counts.get(mark + name, 0))]
         case b"NUMPAT", []:
             check_name(allowed)
             check_listener(token, allowed, pattern=True)

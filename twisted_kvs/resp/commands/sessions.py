@@ -31,6 +31,13 @@ async def wait(client: RedisClient, args: Args) -> Reply:
     )
 
 
+async def wait_aof(client: RedisClient, args: Args) -> Reply:
+    """WAITAOF: as WAIT, since a replica has a write only when it is on its disk."""
+    if args.integer() not in {0, 1}:
+        raise RedisError("ERR value is out of range, value must between 0 and 1")
+    return [1, await wait(client, args)]
+
+
 async def move_session(client: RedisClient, args: Args) -> Reply:
     """
     KVS.SESSION: carry a session to another node.

@@ -1,11 +1,11 @@
-"""The pub/sub commands SUBSCRIBE, PSUBSCRIBE, UNSUBSCRIBE and PUNSUBSCRIBE."""
+"""The pub/sub commands SUBSCRIBE and UNSUBSCRIBE, also for patterns and shards."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
 from twisted_kvs.commands.args import Args
-from twisted_kvs.commands.channel_names import check_listener
+from twisted_kvs.commands.channel_names import SHARD, channel_of, check_listener, check_name
 from twisted_kvs.commands.replies import (
     Pushed,
     RedisError,
@@ -18,9 +18,9 @@ from twisted_kvs.resp.client import RedisClient
 
 
 async def subscribe(client: RedisClient, args: Args, *, pattern: bool = False) -> Reply:
-    """SUBSCRIBE and PSUBSCRIBE: subscribe the client to channels or patterns."""
+    """SUBSCRIBE, SSUBSCRIBE and PSUBSCRIBE: subscribe to channels or patterns."""
     token, hub = client.token(), client.shared.channels
-    names = args.rest()
+    names = channels_of(args.name, args.rest())
     mine = client.patterns if pattern else client.channels
     new = set(names).difference(mine)
     if len(client.channels) + len(client.patterns) + len(new) > CHANNELS_MAX:
@@ -37,9 +37,17 @@ async def subscribe(client: RedisClient, args: Args, *, pattern: bool = False) -
         await hub.join(name, client.deliver, pattern=pattern)
         if not client.subscribed:
             streams.used += 1
+        client.shard_channels += name.startswith(SHARD) and name not in mine
         mine[name] = None
         replies.append(_told(client, args, name))
     return Several(replies)
+
+
+def channels_of(command: str, names: list[bytes]) -> list[bytes]:
+    """Check the names in a pub/sub command, and return the channels they stand for."""
+    for name in names:
+        check_name(name)
+    return [channel_of(command, name) for name in names]
 
 
 def check_rights(token: AccessToken, names: Iterable[bytes], *, pattern: bool) -> None:
@@ -49,24 +57,29 @@ def check_rights(token: AccessToken, names: Iterable[bytes], *, pattern: bool) -
 
 
 def unsubscribe(client: RedisClient, args: Args, *, pattern: bool = False) -> Reply:
-    """UNSUBSCRIBE and PUNSUBSCRIBE: end the named subscriptions, or all of the kind."""
+    """UNSUBSCRIBE and its forms: end the named subscriptions, or all of the kind."""
     mine = client.patterns if pattern else client.channels
     replies: list[Reply] = []
-    for name in args.rest() or list(mine):
+    names = [channel_of(args.name, name) for name in args.rest()]
+    of_shards = bool(channel_of(args.name, b""))
+    for name in names or [one for one in mine if one.startswith(SHARD) == of_shards]:
         _leave(client, name, pattern=pattern)
         replies.append(_told(client, args, name))
     return Several(replies or [_told(client, args, None)])
 
 
 def _told(client: RedisClient, args: Args, name: bytes | None) -> Reply:
-    count = len(client.channels) + len(client.patterns)
-    return Pushed([args.name.encode(), name, count])
+    count = client.shard_channels
+    if not channel_of(args.name, b""):
+        count = len(client.channels) + len(client.patterns) - count
+    return Pushed([args.name.encode(), name and name.removeprefix(SHARD), count])
 
 
 def _leave(client: RedisClient, name: bytes, *, pattern: bool) -> None:
     mine = client.patterns if pattern else client.channels
     if name in mine:
         del mine[name]
+        client.shard_channels -= name.startswith(SHARD)
         client.shared.channels.leave(name, client.deliver, pattern=pattern)
         if not client.subscribed:
             client.shared.state.streams.give_back(1)

@@ -53,7 +53,10 @@ _OF_CLIENTS: dict[bytes, Command[RedisClient, Reply | Later]] = by_name(
     Command(
         "punsubscribe", -1, partial(unsubscribe, pattern=True), runs=Runs.SUBSCRIBED
     ),
+    Command("ssubscribe", -2, subscribe, runs=_JOINS),
+    Command("sunsubscribe", -1, unsubscribe, runs=Runs.SUBSCRIBED),
     Command("publish", 3, publish.publish),
+    Command("spublish", 3, publish.publish),
     Command("pubsub", -2, publish.pubsub),
     Command("script", -2, scripts.script),
     Command("time", 1, server.time),
@@ -68,6 +71,7 @@ _OF_CLIENTS: dict[bytes, Command[RedisClient, Reply | Later]] = by_name(
     Command("asking", 1, cluster.asking),
     Command("role", 1, sentinel.role),
     Command("wait", 3, sessions.wait, runs=Runs.WAITING),
+    Command("waitaof", 4, sessions.wait_aof, runs=Runs.WAITING),
     Command("kvs.session", -1, sessions.move_session, runs=Runs.WAITING),
     Command("readonly", 1, partial(sessions.choose_reads, here=True)),
     Command("readwrite", 1, partial(sessions.choose_reads, here=False)),
