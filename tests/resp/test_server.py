@@ -49,10 +49,6 @@ class ReportTests(OneNodeCase):
             self.assertEqual(re.findall(rb" flags=(\w+)", lines), flags)
         self.assert_refused(self.ask("CLIENT", "LIST", "TYPE", "x"), "Unknown client")
 
-    def test_client_side_caching(self) -> None:
-        """A client that asks for it learns why it is missing."""
-        self.assert_refused(self.ask("CLIENT", "TRACKING", "on"), "do not track reads")
-
     def test_node(self) -> None:
         """INFO, CONFIG, TIME, ROLE and COMMAND describe the node."""
         text = self.ask("INFO", "server")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from twisted_kvs.core.databases import database_and_name
 from twisted_kvs.core.keys import stored_key
 
 from .args import Args, database_of
@@ -14,6 +15,11 @@ _SAME = "ERR source and destination objects are the same"
 def exists(keyspace: Keyspace, args: Args) -> Reply:
     """EXISTS, TOUCH: return how many of the named keys exist."""
     return sum(map(keyspace.has, args.keys()))
+
+
+def used(keyspace: Keyspace, args: Args) -> Reply:
+    """KVS.USED: return the names of the keys that the step has used so far (R51)."""
+    return [database_and_name(key)[1] for key in keyspace.loaded()]
 
 
 def type_(keyspace: Keyspace, args: Args) -> Reply:

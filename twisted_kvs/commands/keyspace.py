@@ -265,6 +265,10 @@ class Keyspace:
         """Return the visible version of a key, unless this request has written it."""
         return None if self._edit(key) else self._version(key)
 
+    def loaded(self) -> list[str]:
+        """Return the keys that this step has looked up."""
+        return list(self._antichains)
+
     def keys(self, prefix: str, choose: KeyFilter) -> list[str]:
         """Return, sorted, the existing keys that match a Lua script's KEYS or SCAN."""
         self.access.check_listing(prefix)

@@ -305,7 +305,8 @@ RESTORE = Command("kvs.restore", 2, pops.restore, PUT, UNNAMED, DECISION) | AT_C
 SERVE = Command("kvs.serve", 1, pops.serve, PUT, UNNAMED, DECISION) | AT_CAP
 _part = partial(evaluate_part, commands=KEY_COMMANDS)
 CLEAR = Command("kvs.clear", -3, _part, BATCH, UNNAMED, DECISION) | AT_CAP
-NODE_COMMANDS = by_name(CONFIRM, RESTORE, SERVE, CLEAR)
+USED = Command("kvs.used", 1, keys.used, keys=UNNAMED)
+NODE_COMMANDS = by_name(CONFIRM, RESTORE, SERVE, CLEAR, USED)
 """The commands that nodes send to the primary, and clients cannot (R30, R43, R44)."""
 
 

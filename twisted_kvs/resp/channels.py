@@ -68,7 +68,7 @@ class Channels:
         await self._turn.keep()
         of_events = hears_events(name, pattern=pattern)
         if of_events:
-            await self.notifications.start()
+            await self.notifications.feed.start()
         table = self._patterns if pattern else self._names
         try:
             if name not in table:
@@ -81,7 +81,7 @@ class Channels:
             table[name][deliver] = None
         finally:
             if of_events and not self._of_events:
-                self.notifications.stop()
+                self.notifications.feed.stop()
 
     def leave(self, name: bytes, deliver: Deliver, *, pattern: bool) -> None:
         """Unsubscribe a client from a channel or pattern."""
@@ -95,7 +95,7 @@ class Channels:
         if hears_events(name, pattern=pattern):
             self._of_events -= 1
             if not self._of_events:
-                self.notifications.stop()
+                self.notifications.feed.stop()
 
     def listeners(self, name: bytes) -> list[tuple[Deliver, list[bytes]]]:
         """

@@ -43,6 +43,8 @@ class PipelineBatch:
         """
         client, plans = self._client, self.steps.plans
         shared = client.shared
+        if client.tracker is not None and client.tracker.caching:
+            return False  # CLIENT CACHING holds for one command.
         name = args[0].upper()
         if name in {b"PUBLISH", b"SPUBLISH"} and not plans and client.is_plain:
             self.publishes = True

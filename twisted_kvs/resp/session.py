@@ -28,7 +28,7 @@ from twisted_kvs.core.messages.requests import (
     Selection,
     Write,
 )
-from twisted_kvs.core.messages.results import Changed, Listed, Rejected, Result
+from twisted_kvs.core.messages.results import Changed, Listed, Rejected, Replied, Result
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.versions import Version, visible
@@ -215,6 +215,10 @@ class RedisSession:
         client_left: Callable[[], bool] | None = None,
     ) -> list[Reply]:
         result = await self._node.steps.request(plans, routing, self.past, client_left)
+        return await self.outcomes(result)
+
+    async def outcomes(self, result: Replied | Changed) -> list[Reply]:
+        """Add the result of a request to the session, and return its outcomes."""
         self.learn(result.payload)
         if isinstance(result, Changed) and result.executed:
             self.written = including(self.written, result.executed.last)

@@ -203,7 +203,8 @@ class WatchOptions(
     """How long to wait for a change if there is none (long polling)."""
     events: ExpiryPlace | None = None
     """If set, pages carry keyspace events instead of entries, and ``expired`` events
-    continue from this cursor (R36)."""
+    continue from this cursor (R36).  With ``all``, they also have an entry for each
+    changed key, and ``reset`` if changes may be missing (R51)."""
 
 
 EVERYTHING = WatchOptions()

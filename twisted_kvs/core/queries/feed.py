@@ -148,6 +148,13 @@ class Feed:
         """
         return self._since is not None and not leq(self._since.seen, vv)
 
+    def continues(self, durable: Frontier) -> bool:
+        """Return whether a node knows all changes since the checkpoint."""
+        since = self._since
+        if since is None or self.lacks(durable.vv):
+            return False
+        return leq(durable.horizon, since.done)
+
     @property
     def checkpoint(self) -> Checkpoint | None:
         """

@@ -33,6 +33,7 @@ from twisted_kvs.core.messages.requests import (
 from twisted_kvs.core.messages.results import Entry, Rejected, Watched
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Checkpoint, Payload, join_payloads
 from twisted_kvs.core.queries.feed import Feed, FeedPage, Place, from_reader
+from twisted_kvs.core.versions import etag
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.requests.causal_fetch import CausalFetch
@@ -185,7 +186,7 @@ class Watches:
     def read(self, feed: Feed, payload: Payload, options: WatchOptions) -> Watched:
         """Return a reader's next page; readers at the same position share one."""
         if options.events is not None:
-            return self._read_events(feed, options.events)
+            return self._read_events(feed, options.events, all_changes=options.all)
         now, begin, hidden = self.runtime.now(), feed.place, options.hidden
         key = feed.prefix, options.values, options.all, hidden, _identity(begin)
         replica, shared = self.replica_set.replica, self._pages.get(key)
@@ -212,16 +213,22 @@ class Watches:
             self._pages.put(key, SharedPage(begin, end, page, now + SHARED_S))
         return page
 
-    def _read_events(self, feed: Feed, place: ExpiryPlace) -> Watched:
+    def _read_events(
+        self, feed: Feed, place: ExpiryPlace, *, all_changes: bool
+    ) -> Watched:
         replica, since = self.replica_set.replica, feed.checkpoint
+        has_gap = not feed.continues(replica.durable)
         page = feed.read(replica.antichains, replica.durable)
         events, place = self.events.read(page, (since or page.checkpoint).done, place)
         # Not the vector of all writes heard of: Redis clients would wait for writes
         # that no node has.
         vector = join(replica.durable.closed, page.upto)
         return Watched(
-            reset=False,
-            entries=[],
+            reset=all_changes and has_gap,
+            entries=[
+                Entry(key, etag=etag([one.dot for one in siblings]))
+                for key, siblings in (page.keys if all_changes else ())
+            ],
             events=events,
             place=place,
             checkpoint=self._tokens.checkpoint(page.checkpoint),
@@ -287,7 +294,9 @@ class Watches:
         targets = self._forwarder.targets()
         if options.events is not None:
             # Only a replica that has readers remembers its changes.
-            targets.sort()
+            targets.sort(
+                key=lambda name: (self._forwarder.sites.is_distant(name), name)
+            )
         request = KeyRequest(
             operation=Operation.WATCH,
             writes=(),
@@ -450,7 +459,9 @@ class Watch:
             may_reset=False,
             events=page.place or self._options.events,
         )
-        due = now >= self._told_at + CHECKPOINT_S
+        # Tracking must know that the feed is up to date (R51).
+        tracks = self._options.all and self._options.events is not None
+        due = tracks or now >= self._told_at + CHECKPOINT_S
         if self._is_live and page.live and not lines and not due:
             return None
         self._is_live, self._told_at = page.live, now

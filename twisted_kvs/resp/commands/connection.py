@@ -21,19 +21,16 @@ from twisted_kvs.commands.replies import (
     Verbatim,
 )
 from twisted_kvs.core.errors import Unauthorized
-from twisted_kvs.resp.client import RedisClient
+from twisted_kvs.resp.client import Later, RedisClient
 
 from .subscriptions import check_rights, leave_all
+from .tracking import caching, tracking, tracking_info
 
 VERSION = "7.2.0"
 """The Redis version that the node reports; clients choose commands by it."""
 NAME_BYTES_MAX = 100
 _CLIENT_TYPES = (b"normal", b"pubsub", b"master", b"replica", b"slave")
 _MISSING = {
-    **dict.fromkeys(
-        (b"TRACKING", b"TRACKINGINFO", b"CACHING", b"GETREDIR"),
-        "nodes do not track reads; turn off client-side caching, or use notifications",
-    ),
     **dict.fromkeys(
         (b"PAUSE", b"UNPAUSE"),
         "no client holds up another one; CLIENT KILL closes a connection",
@@ -149,7 +146,7 @@ def reset(client: RedisClient, args: Args) -> Reply:
     return Status("RESET")
 
 
-def client_(client: RedisClient, args: Args) -> Reply:
+def client_(client: RedisClient, args: Args) -> Reply | Later:
     """CLIENT: list or close connections, or get and set the details of this one."""
     token = client.token()
     match args.take().upper(), args.rest():
@@ -185,6 +182,14 @@ def client_(client: RedisClient, args: Args) -> Reply:
             if token is not None:
                 token.check_right("admin")
             return _unblock(client.shared.clients.get(integer(number)), *how)
+        case b"TRACKING", [state, *options]:
+            return tracking(client, state, options)
+        case b"CACHING", [word]:
+            return caching(client.tracker, word)
+        case b"GETREDIR", []:
+            return client.tracker.redirect if client.tracker else -1
+        case b"TRACKINGINFO", []:
+            return tracking_info(client.tracker)
         case ((b"NO-EVICT" | b"NO-TOUCH"), [state]):
             if state.upper() not in {b"ON", b"OFF"}:
                 raise RedisError(SYNTAX)
@@ -277,6 +282,7 @@ def _line(client: RedisClient) -> bytes:
         "psub": len(client.patterns),
         "ssub": client.shard_channels,
         "multi": -1 if client.queue is None else len(client.queue),
+        "redir": client.tracker.redirect if client.tracker else -1,
         "resp": client.protocol,
         "user": "default",
         "lib-name": client.library.get(b"lib-name", b"").decode(),

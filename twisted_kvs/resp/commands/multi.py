@@ -27,6 +27,8 @@ WATCHED_MAX = 10_000
 BRACKETS = (b"MULTI", b"DISCARD")
 """Commands that are never refused for overload: the next ones would run at once instead
 of being queued, or the reverse."""
+_BEFORE_MULTI = (b"TRACKING", b"CACHING")
+"""EXEC would run these subcommands of CLIENT after the reads that they are for."""
 
 
 def multi(client: RedisClient, args: Args) -> Reply:
@@ -47,6 +49,8 @@ def enqueue(client: RedisClient, call: RedisCall) -> None:
     # Without a token, only the length of a key can be wrong.
     if (token or length > NAME_BYTES_MAX) and len(call.words) <= QUEUED_WORDS_MAX:
         call.allowed(token)
+    if call.command.name == "client" and call.words[0].upper() in _BEFORE_MULTI:
+        raise RedisError(f"ERR send CLIENT {call.words[0].decode()} before MULTI")
     if call.command.run is publish:
         check_message(client, call.words)
     if (source := source_of(call)) and _shortens(client):

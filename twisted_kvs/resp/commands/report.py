@@ -45,6 +45,7 @@ def _clients(client: RedisClient) -> Fields:
         "maxclients": shared.node.settings.connections_max,
         "blocked_clients": len(shared.node.blocked),
         "pubsub_clients": sum([one.subscribed for one in shared.clients.values()]),
+        "tracking_clients": len(shared.tracking.trackers),
     }
 
 
@@ -101,6 +102,7 @@ def _stats(client: RedisClient) -> Fields:
         "keyspace_misses": kinds[Kind.GET].statuses[404],
         "pubsub_channels": len(shared.channels) - patterns,
         "pubsub_patterns": patterns,
+        "tracking_total_keys": len(shared.tracking.readers),
     }
 
 

@@ -5,7 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from twisted_kvs.commands.args import Args
-from twisted_kvs.commands.channel_names import SHARD, channel_of, check_listener, check_name
+from twisted_kvs.commands.channel_names import (
+    SHARD,
+    channel_of,
+    check_listener,
+    check_name,
+)
 from twisted_kvs.commands.replies import (
     Pushed,
     RedisError,
@@ -86,7 +91,8 @@ def _leave(client: RedisClient, name: bytes, *, pattern: bool) -> None:
 
 
 def leave_all(client: RedisClient) -> None:
-    """End all subscriptions of a client."""
+    """End all subscriptions of a client, and its tracking."""
+    client.stop_tracking()
     for name in list(client.channels):
         _leave(client, name, pattern=False)
     for name in list(client.patterns):

@@ -1,0 +1,103 @@
+"""Reads the keyspace events of the change feed (R26, R36) for Redis clients."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from msgspec.structs import replace
+from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.messages.requests import NOW, ExpiryPlace, WatchOptions
+from twisted_kvs.core.messages.results import Watched
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.requests.feed.watching import Watch
+
+RETRY_S = 0.1
+
+
+class FeedReader:
+    """Follows the feed while it is wanted, at a replica or a proxy."""
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        node: NodeApi,
+        tell: Callable[[Watched], Awaitable[None]],
+        *,
+        all_changes: bool = False,
+    ) -> None:
+        """
+        :param tell: takes each page.
+        :param all_changes: whether pages also name the changes that have no event.
+        """
+        self._node, self._tell = node, tell
+        self._from_now = self._watch_options = WatchOptions(
+            since=NOW, values=False, all=all_changes, events=ExpiryPlace()
+        )
+        self._is_wanted = False
+        self._watch: Watch | None = None
+        self._reading: Deferred[None] | None = None
+
+    async def start(self) -> None:
+        """
+        Report all changes from now on, until ``stop``.
+
+        :raises KVSError: if the feed cannot be read.
+        """
+        if self._watch is None:
+            await self._open()
+        self._is_wanted = True
+        if self._reading is None:
+            self._reading = ensureDeferred(self._read()).addErrback(self._failed)
+
+    def stop(self) -> None:
+        """Close the change feed."""
+        self._is_wanted = False
+        if self._reading is not None:
+            self._reading.cancel()
+        self._close()
+        self._watch_options = self._from_now
+
+    def _close(self) -> None:
+        watch, self._watch = self._watch, None
+        if watch is not None:
+            watch.close()
+
+    async def _open(self) -> None:
+        watch = await self._node.watch(self._watch_options, EMPTY_PAYLOAD, ends=False)
+        if self._watch is None:
+            self._watch = watch
+        else:
+            watch.close()
+
+    async def _read(self) -> None:
+        """Read the feed; continue at its last checkpoint if it ends."""
+        while self._is_wanted:
+            try:
+                if self._watch is None:
+                    await self._open()
+                assert self._watch is not None
+                page = await self._watch.next()
+            except KVSError:
+                page = None
+            if page is None:
+                self._close()
+                await deferLater(self._node.runtime.clock, RETRY_S)
+            else:
+                place = page.place or ExpiryPlace()
+                self._watch_options = replace(
+                    self._from_now, since=page.checkpoint, events=place
+                )
+                await self._tell(page)
+
+    def _failed(self, failure: Failure) -> None:
+        self._reading = None
+        self._close()
+        if not failure.check(CancelledError):
+            self._log.failure("internal error in notifications", failure)
