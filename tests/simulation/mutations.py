@@ -36,6 +36,7 @@ from tests.simulation.broken_rules import RULES
 from tests.simulation.broken_site_links import SITE_LINKS
 from tests.simulation.broken_sites import SITES
 from tests.simulation.broken_steps import STEPS
+from tests.simulation.broken_tracking import TRACKING
 from tests.simulation.mutation import Mutation
 from tests.simulation.rare import history_for
 from twisted_kvs.simulation.world.cluster import Died
@@ -45,6 +46,7 @@ MUTATIONS = (
     *REQUESTS,
     *READS,
     *STEPS,
+    *TRACKING,
     *MERGES,
     *PAGES,
     *GROUPS,

@@ -92,6 +92,7 @@ PLAIN = Mode(
         _RACE,
         _SCRIPT,
         _PUBLISH,
+        form("cache", CLIENT, NODE, NODE, KEY),
         form("renew", KEY),
         form("delete", CLIENT, NODE, KEY),
         form("delete_and_compact", CLIENT, KEY),

@@ -45,6 +45,7 @@ from .scenarios.returned_writes import ReturnScenarios
 from .scenarios.ttl_renewal import RenewalScenarios
 from .testbed import LOOK_S, OPERATIONS, Testbed, spell
 from .violation import checking
+from .workloads.caching_clients import CachingClients
 from .workloads.clients import PATIENCE_S, Clients
 from .workloads.crdt_clients import CrdtClients
 from .workloads.overload import Overload
@@ -105,6 +106,7 @@ class Simulation:
         self.redis_races = RedisRaces(testbed, self.clients)
         self.reconnecting = ReconnectingClients(testbed, self.clients)
         self.pubsub = PubSubClients(testbed, self.redis_races)
+        self.caching_clients = CachingClients(testbed, self.clients)
         self.overload = Overload(testbed, self.clients, self.redis_races)
         self.injector = FaultInjector(testbed, self.clients)
         self.scenarios = Scenarios(testbed, self.clients, self.injector)
@@ -257,6 +259,7 @@ class Simulation:
         """
         self.monitor.look()
         self.monitor.sites.look()
+        self.caching_clients.look()
         self.redis_races.look()
         self.crdt_clients.look()
         self.workers.look()
@@ -276,6 +279,7 @@ class Simulation:
 
     def _repair(self) -> float:
         """End all faults, and return the time from which the cluster can converge."""
+        self.caching_clients.finish()
         self.redis_races.finish()
         self.crdt_clients.finish()
         self.group_splits.finish()

@@ -1,0 +1,171 @@
+"""
+Redis clients that cache keys until their node invalidates them (R51).
+
+They stay while the next operations of a history write and inject faults.  A cached
+value is *outdated* if the copy that serves the feed shows another one.  For a proxy
+that may be any copy, so all of them must.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from functools import partial
+
+from twisted_kvs.core.values import DAMAGED, from_stored, merges
+from twisted_kvs.core.versions import visible
+from twisted_kvs.resp.tracking import CHECK_S
+from twisted_kvs.simulation.excuses.events import Cause
+from twisted_kvs.simulation.testbed import LOOK_S, Testbed, operation
+from twisted_kvs.simulation.violation import Violation
+from twisted_kvs.simulation.world.cluster import Process
+from twisted_kvs.simulation.world.redis_client import (
+    RefusedCommand,
+    SimulatedRedisClient,
+    encode_command,
+)
+
+from .clients import Clients
+
+OUTDATED_S = 2 * CHECK_S + 1.0
+"""The promised bound, and a second for a page or reply that is on its way."""
+STAY_S, READS = 3.0, 8
+"""A client leaves after this time, once none of its values is outdated.  It reads an
+invalidated key again at once, but only so often."""
+
+
+@dataclass(slots=True, eq=False)
+class _Cache:
+    process: Process
+    line: SimulatedRedisClient
+    until: float
+    awaited: deque[str] = field(default_factory=deque)
+    """The key of each unanswered command; empty for other commands than GET."""
+    reads: int = 0
+    values: dict[str, object] = field(default_factory=dict)
+    outdated_at: dict[str, float] = field(default_factory=dict)
+    looked_at: float = 0.0
+
+
+class CachingClients:
+    """Clients with CLIENT TRACKING, and the check of their caches."""
+
+    def __init__(self, testbed: Testbed, clients: Clients) -> None:
+        self._testbed, self._clients = testbed, clients
+        self._cluster = testbed.cluster
+        self._caches: list[_Cache] = []
+
+    @operation
+    def cache(self, client: int, node: int, other: int, key: int) -> None:
+        """A client caches all keys, while another one writes at some node."""
+        process = self._testbed.main(self._testbed.at(node))
+        if process is None or process.paused_at is not None:
+            return
+        line = SimulatedRedisClient(self._cluster, process.ports.redis)
+        cache = _Cache(process, line, self._cluster.clock.seconds() + STAY_S)
+        self._caches.append(cache)
+        self._send(cache, "", "HELLO", "3")
+        self._send(cache, "", "CLIENT", "TRACKING", "ON")
+        self._read(cache, self._clients.keys)
+        self._clients.put(client, other, key)
+        # The pull for a first command (R25) would delay those of the next operation.
+        self._cluster.advance(
+            OUTDATED_S, until=lambda: not cache.awaited or cache not in self._caches
+        )
+
+    def look(self) -> None:
+        """Let the clients receive, and check their caches."""
+        for cache in list(self._caches):
+            if not self._stays(cache):
+                self._leave(cache)
+
+    def finish(self) -> None:
+        """Wait until no cached value is outdated; then the clients leave."""
+
+        def are_current() -> bool:
+            return not any(map(self._outdated, self._caches))
+
+        if not are_current():
+            self._cluster.advance(2 * OUTDATED_S, until=are_current)
+        for cache in list(self._caches):
+            self._leave(cache)
+
+    def _leave(self, cache: _Cache) -> None:
+        self._caches.remove(cache)
+        process, hang_up = cache.process, cache.line.hang_up
+        runs = process in self._cluster.processes
+        if runs and not self._cluster.network.held_up(process.boot_id, hang_up):
+            hang_up()
+
+    def _stays(self, cache: _Cache) -> bool:
+        process, now = cache.process, self._cluster.clock.seconds()
+        if process not in self._cluster.processes:
+            return False
+        if process.paused_at is not None:
+            cache.outdated_at.clear()
+            return True
+        if cache.line.closed or not self._receive(cache):
+            return False
+        if now < cache.looked_at + LOOK_S:
+            return True
+        cache.looked_at, earlier = now, cache.outdated_at
+        cache.outdated_at = {k: earlier.get(k, now) for k in self._outdated(cache)}
+        for key, since in cache.outdated_at.items():
+            if now - since > OUTDATED_S:
+                value = cache.values[key]
+                what = f"a client of {process.name} still caches {key} = {value!r}"
+                raise Violation("caches", what)
+        return now < cache.until or bool(cache.outdated_at)
+
+    def _receive(self, cache: _Cache) -> bool:
+        """Apply replies and invalidations; return False if tracking was refused."""
+        for reply in cache.line.received():
+            if isinstance(reply, list):
+                keys = [name.decode() for name in reply[1] or ()] or list(cache.values)
+                self._testbed.verdicts.count("caches")
+                for key in keys:
+                    cache.values.pop(key, None)
+                    cache.outdated_at.pop(key, None)
+                self._read(cache, keys)
+                continue
+            key, is_refused = cache.awaited.popleft(), isinstance(reply, RefusedCommand)
+            if is_refused and not key:
+                return False
+            if key and not is_refused:
+                cache.values[key] = reply
+        return True
+
+    def _read(self, cache: _Cache, keys: Sequence[str]) -> None:
+        for key in keys[: READS - cache.reads]:
+            cache.reads += 1
+            self._send(cache, key, "GET", key)
+
+    def _send(self, cache: _Cache, key: str, *words: str) -> None:
+        cache.awaited.append(key)
+        write = partial(cache.line.write, encode_command(*words))
+        if not self._cluster.network.held_up(cache.process.boot_id, write):
+            write()
+
+    def _outdated(self, cache: _Cache) -> list[str]:
+        serves = cache.process.node.standing.serves
+        copies = [cache.process] if serves else self._cluster.processes
+        copies = [one for one in copies if one.node.members.is_replica]
+        return [
+            key
+            for key, value in cache.values.items()
+            if not any(self._may_show(one, key, value) for one in copies)
+        ]
+
+    def _may_show(self, process: Process, key: str, value: object) -> bool:
+        version = visible(process.node.replica.antichains.durable(key))
+        if version is None or version.value is None:
+            return value is None
+        if version.value == DAMAGED or merges(version.value):
+            return True
+        stored, expires = from_stored(version.value), version.expires
+        # With a wrong clock, replicas disagree on whether the value has expired.
+        if expires and self._testbed.timeline.find([Cause.WRONG_CLOCK], since=0):
+            return value in (stored, None)
+        has_expired = 0 < expires <= process.node.runtime.wall_us()
+        return value == (None if has_expired else stored)
