@@ -28,7 +28,8 @@ from twisted_kvs.requests import pubsub
 from twisted_kvs.requests.queues import blocked
 from twisted_kvs.resp import channels, large_commands, large_scripts, reader, tracing
 from twisted_kvs.resp import connection as redis_connection
-from twisted_kvs.resp.commands import listings, multi, sessions
+from twisted_kvs.resp.commands import listings, multi, sessions, tracking
+from twisted_kvs.resp.tracking import TRACKED_BYTES_MAX
 from twisted_kvs.web import batches, bulk_lines, client_api, commands, parsing
 from twisted_kvs.web.port import connection as http_connection
 from twisted_kvs.web.port import readers
@@ -111,6 +112,8 @@ LIMITS: dict[str, float] = {
     "messages queued for another node": pubsub.QUEUE_BYTES_MAX,
     "unread messages of a subscriber": redis_connection.MESSAGES_BYTES_MAX,
     "names that a node lists for `PUBSUB`": channels.LISTED_BYTES_MAX,
+    "tracked keys at a node": TRACKED_BYTES_MAX,
+    "prefixes of a tracking client": tracking.PREFIXES_MAX,
     "client connections": DEFAULTS.connections_max,
     "client requests in progress": DEFAULTS.requests_in_flight_max,
     "streams and subscribers": DEFAULTS.streams_max,
