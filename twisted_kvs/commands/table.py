@@ -233,8 +233,8 @@ KEY_COMMANDS = by_name(
     _merges("zrangestore", -5, ranges.zrangestore, TWO),
     _reads("zscore", 3, zsets.zscore),
     _reads("zmscore", -3, zsets.zmscore) | MANY_ITEMS,
-    _reads("zrank", 3, zsets.zrank, reverse=False),
-    _reads("zrevrank", 3, zsets.zrank, reverse=True),
+    _reads("zrank", -3, zsets.zrank, reverse=False),
+    _reads("zrevrank", -3, zsets.zrank, reverse=True),
     _reads("zcard", 2, items.size, kind=ZSET),
     _reads("zscan", -3, items.scan, kind=ZSET),
     _reads("zrandmember", -2, items.pick, kind=ZSET, option=b"WITHSCORES"),
@@ -318,7 +318,8 @@ RESTORE = Command("kvs.restore", 2, pops.restore, PUT, UNNAMED, DECISION) | AT_C
 SERVE = Command("kvs.serve", 1, pops.serve, PUT, UNNAMED, DECISION) | AT_CAP
 _part = partial(evaluate_part, commands=KEY_COMMANDS)
 CLEAR = Command("kvs.clear", -3, _part, BATCH, UNNAMED, DECISION) | AT_CAP
-NODE_COMMANDS = by_name(CONFIRM, RESTORE, SERVE, CLEAR)
+USED = Command("kvs.used", 1, keys.used, keys=UNNAMED)
+NODE_COMMANDS = by_name(CONFIRM, RESTORE, SERVE, CLEAR, USED)
 """The commands that nodes send to the primary, and clients cannot (R30, R43, R44)."""
 
 
