@@ -54,8 +54,8 @@ class SiteRules:
 
     def entry_offset(self) -> int | None:
         """Return the offset for the ids of a stream; a lone node needs none."""
-        members = self._members
-        return None if members.alone else members.view.id_offset(members.me)
+        view, me = self._members.view, self._members.me
+        return None if self._members.alone else view.id_offset(me)
 
     def begin_reads(self) -> RequestReads | None:
         """Return the records of reads for one request; a lone node needs none."""
