@@ -54,6 +54,13 @@ class TrimTests(LateCase):
             self.trim(self.lines[at], len(left))
             self.assertEqual(self.read(self.lines[at]), "")
 
+    def test_sort(self) -> None:
+        """It counts as a read."""
+        self.lines[1].ask("SORT", "jobs", "BY", "nosort")
+        self.heal()
+        self.trim(self.lines[1], 3)
+        self.assertEqual(self.read(self.lines[1]), "abBcC")
+
     def test_several_trims(self) -> None:
         """Each spares the late elements, until as many were trimmed as read."""
         self.read(self.lines[1])

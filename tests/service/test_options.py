@@ -303,6 +303,30 @@ class EveryOption(SynchronousTestCase):
         self.assertFalse(parsed().settings.redis_local)
         self.assertTrue(parsed(KVS_REDIS_LOCAL="1").settings.redis_local)
 
+    def test_key_patterns(self) -> None:
+        """Blanks, quotes around the list and empty places do not count."""
+        settings = parsed(KVS_ORDERED_KEYS=r"' a\ , 3/b*,,[x\,y]?, 3/b*'").settings
+        self.assertEqual(settings.ordered_keys, ("a\\ ", "3/b*", r"[x\,y]?"))
+        self.assertEqual(parsed("--id-keys=*:id").settings.id_keys, ("*:id",))
+
+    def test_malformed_patterns(self) -> None:
+        """The message names the setting, the pattern, and what was expected."""
+        for text, words in {
+            "16/*": "a database from 0 to 15",
+            "3/": "after the database",
+            "3": "written as 3/*",
+            "a,[b": "got '[b', expected a ] for each [",
+            "a\\": "after the last",
+            "a* b*": "commas between",
+            "a* # ids": "no comment",
+            "$PREFIX:*": "no shell variable",
+            "a" * 1025: "at most 1024 bytes",
+            ",".join(f"k{n}" for n in range(101)): "at most 100",
+        }.items():
+            stop = self.assertRaises(SystemExit, parsed, KVS_ID_KEYS=text)
+            self.assertIn("KVS_ID_KEYS", str(stop))
+            self.assertIn(words, str(stop))
+
     def test_spread(self) -> None:
         """Spreading is off, unless it is asked for; the option wins both ways."""
         self.assertFalse(parsed().settings.spread)

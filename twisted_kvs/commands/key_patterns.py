@@ -17,7 +17,8 @@ from twisted_kvs.core.errors import BadConfiguration
 from .globs import PATTERN_BYTES_MAX, expression
 
 PATTERNS_MAX = 100
-_LISTED = re.compile(r"(?:\\.|[^,])+", re.DOTALL)
+_WORD = r"(?:\\.|[^,\s])+"
+_LISTED = re.compile(rf"{_WORD}(?:\s+{_WORD})*", re.DOTALL)
 _DATABASE = re.compile(r"(?:([0-9]+)/)?(.*)", re.DOTALL)
 _ESCAPED, _CLASS = re.compile(r"\\."), re.compile(r"\[[^]]*\]")
 
@@ -28,8 +29,7 @@ def parse_patterns(text: str) -> tuple[str, ...]:
 
     :raises BadConfiguration: if one is malformed.
     """
-    stripped = [word.strip() for word in _LISTED.findall(text)]
-    patterns = tuple(dict.fromkeys(filter(None, stripped)))
+    patterns = tuple(dict.fromkeys(_LISTED.findall(text)))
     if len(patterns) > PATTERNS_MAX:
         raise BadConfiguration(
             f"got {len(patterns)} patterns, expected at most {PATTERNS_MAX}"
@@ -47,11 +47,16 @@ def _fault(pattern: str) -> str | None:
     database, glob = _split(pattern)
     bare = _CLASS.sub("_", _ESCAPED.sub("_", glob))
     faults = {
-        f"a database from 0 to {DATABASES - 1}": (database or 0) >= DATABASES,
+        f"a database from 0 to {DATABASES - 1}, or a \\ before the number": (
+            database or 0
+        )
+        >= DATABASES,
         "a pattern after the database, as in 3/*": not glob,
         "a pattern; a whole database is written as 3/*": pattern.isdigit(),
-        "a ] for each [": "[" in bare,
+        "a ] for each [, and a \\ before a comma in it": "[" in bare,
         "a character after the last \\": "\\" in bare,
+        "no comment; it needs a line of its own": " #" in bare,
+        "no shell variable; put a \\ before a $ in a key": "$" in bare,
         "commas between patterns; put a \\ before a space, ; or quote in a key": any(
             one in bare for one in " ;'\""
         ),
@@ -67,7 +72,7 @@ def _split(pattern: str) -> tuple[int | None, str]:
 
 def quote(name: str) -> str:
     """Return the pattern that matches only this name."""
-    return re.sub(r"""[*?[\\, ;'"]|^[0-9]""", r"\\\g<0>", name)
+    return re.sub(r"""[*?[\\, ;$'"]|^[0-9]""", r"\\\g<0>", name)
 
 
 class KeyPatterns:

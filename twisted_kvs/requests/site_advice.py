@@ -136,7 +136,8 @@ class SiteAdvice:
             )
             self._log.warn(
                 "clients write keys of {library}, which can lose or repeat jobs at "
-                "several sites; set at all nodes: {lines}",
+                "several sites; set at all nodes: {lines} (kvs status has the lines "
+                "for all libraries)",
                 library=library.name,
                 lines=" ".join(lines),
             )

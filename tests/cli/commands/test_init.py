@@ -87,6 +87,16 @@ class InitTests(SynchronousTestCase):
         self.assertIn("nothing written", self.init("a", "paris=d"))
         self.assertIn("resembles paris", self.init("pariss=f"))
 
+    def test_key_patterns(self) -> None:
+        """All nodes get them, also later ones; a malformed one is refused."""
+        self.assertIn("a ] for each [", self.init("a", "--id-keys", "[a", status=2))
+        ordered = "--ordered-keys", "bull:*", "--ordered-keys", r"3/*,a\,b"
+        self.init("a", "--id-keys", "bull:*:id", *ordered)
+        self.init("b")
+        settings = self.node("b_8080").settings
+        self.assertEqual(settings.id_keys, ("bull:*:id",))
+        self.assertEqual(settings.ordered_keys, ("bull:*", "3/*", r"a\,b"))
+
     def test_bad_sites(self) -> None:
         """A site that is missing, malformed or changed is refused."""
         self.init("berlin=a")

@@ -28,7 +28,7 @@ from typing import Annotated
 
 import msgspec
 
-from twisted_kvs.commands.key_patterns import parse_patterns
+from twisted_kvs.commands.key_patterns import parse_patterns, setting_lines
 from twisted_kvs.core.auth.access_tokens import (
     RIGHTS,
     AccessToken,
@@ -491,20 +491,18 @@ def _settings(
     """
     Return the content of a node's ``node.env``.
 
-    Values have no quotes: Docker would keep them, and no value needs them.
+    Docker keeps quotes, so only key patterns have them: systemd would drop backslashes.
     """
     membership = [f"K={plan.replicas}", f"VIEW={','.join(plan.view)}"]
     if node not in plan.view:
         membership = [f"KVS_JOIN={','.join(members)}"]
-    ordered = ",".join(plan.ordered_keys)
     lines = [
         "# For kvs serve --env-file, systemd's EnvironmentFile and docker --env-file.",
         "# With the latter two, the working directory must be that of this file.",
         f"IPPORT={node}",
         *membership,
         *([f"KVS_SITE={site}"] if site else []),
-        *([f"KVS_ID_KEYS={','.join(plan.id_keys)}"] if plan.id_keys else []),
-        *([f"KVS_ORDERED_KEYS={ordered}"] if ordered else []),
+        *setting_lines(plan.id_keys, plan.ordered_keys),
         *([f"KVS_GROUPS={plan.groups}"] if plan.groups > 1 else []),
         *([f"KVS_REDIS_LISTEN={redis_port}"] if redis_port else []),
         f"KVS_SECRET_FILE={SECRET}",

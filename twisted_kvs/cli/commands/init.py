@@ -26,9 +26,9 @@ from twisted_kvs.slots import COUNTS
 PORT_DEFAULT = 8080
 
 
-def _patterns(text: str) -> tuple[str, ...]:
+def _patterns(_: object, __: object, texts: Sequence[str]) -> tuple[str, ...] | None:
     try:
-        return parse_patterns(text)
+        return parse_patterns(",".join(texts)) or None
     except BadConfiguration as error:
         raise click.BadParameter(str(error)) from None
 
@@ -72,13 +72,15 @@ def _patterns(text: str) -> tuple[str, ...]:
 @click.option(
     "--id-keys",
     metavar="PATTERNS",
-    type=_patterns,
+    multiple=True,
+    callback=_patterns,
     help="Counters, such as 'bull:*:id', whose numbers no two nodes share.",
 )
 @click.option(
     "--ordered-keys",
     metavar="PATTERNS",
-    type=_patterns,
+    multiple=True,
+    callback=_patterns,
     help="Keys and databases, such as 'bull:*,3/*', whose Redis commands have one "
     "order at all sites.",
 )
