@@ -160,6 +160,77 @@ class BlockingTests(RedisCase):
             self.assert_refused(line.answer(), "NOGROUP")
 
 
+class OvertakenWriteTests(RedisCase):
+    """A node has got the push of a write, and cannot pull those of a third node."""
+
+    def setUp(self) -> None:
+        self.start(3, k=3, redis_local=True)
+        self.lines = [self.connect(at) for at in range(3)]
+        self.cluster.advance(1)
+
+    def cut(self, *links: tuple[int, int]) -> None:
+        """Cut links, each in one direction."""
+        faults = self.cluster.network.faults
+        faults.cuts |= {(self.names[one], self.names[other]) for one, other in links}
+
+    def heal(self) -> None:
+        self.cluster.network.heal()
+        self.cluster.advance(8)
+
+    def add_behind_gap(self) -> None:
+        """Add entries of which the primary lacks the rows of the second node."""
+        self.cut((1, 0), (0, 1), (0, 2))
+        for at, letter in (1, "a"), (2, "b"):
+            add(self.lines[at], letter * 3000)
+            self.cluster.advance(0.05)
+
+    def test_a_new_group(self) -> None:
+        """It gets the entries whose rows were on their way when it was created."""
+        self.add_behind_gap()
+        self.assertEqual(ask(self.lines[0], *CREATE), "OK")
+        self.heal()
+        self.assertEqual(read(self.lines[0]), "ab")
+
+    def test_a_delivery(self) -> None:
+        """It waits for the rows of earlier entries."""
+        ask(self.lines[0], *CREATE)
+        self.cluster.advance(1)
+        self.add_behind_gap()
+        self.assertEqual(read(self.lines[0]), "")
+        self.heal()
+        self.assertEqual(read(self.lines[0]), "ab")
+
+    def test_a_claim(self) -> None:
+        """A pending entry stays, although a new primary lacks the entry itself."""
+        self.patch(consumer_group, "HEAD_ITEMS_MAX", 0)
+        first, second, third = self.lines
+        ask(first, *CREATE)
+        self.cluster.advance(1)
+        self.cut((0, 2), (2, 0))
+        network, carries = self.cluster.network, self.cluster.network.carries
+        only_pushes = self.patch(
+            network,
+            "carries",
+            lambda *link: (
+                carries(*link) and network.last_sent[link] not in {"Pull", "Exchange"}
+            ),
+        )
+        ids = add(first, "a")
+        read(first)
+        self.cluster.kill(self.names[0])
+        ask(second, "XAUTOCLAIM", "s", "g", "bob", 0, 0)
+        self.cluster.advance(0.1)
+        self.cut((1, 2), (2, 1))
+        only_pushes.restore()
+        self.cluster.advance(6)
+        self.assertEqual(pending(third), ids)
+        self.assertEqual(ask(third, "XAUTOCLAIM", "s", "g", "eve", 0, 0)[2], [])
+        again = "XREADGROUP", "GROUP", "g", "bob", "STREAMS", "s", 0
+        self.assertEqual(ask(third, *again), [[b"s", []]])
+        self.heal()
+        self.assertEqual(pending(second), ids)
+
+
 class SiteTests(SitesCase):
     """Two sites, or the two sides of a partition; the entries are in the head."""
 

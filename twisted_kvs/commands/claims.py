@@ -99,12 +99,6 @@ class _Claim:
         return id_text(entry_id) if self.only_ids else entries_of(self.args, [entry])[0]
 
 
-def _may_come(keyspace: Keyspace) -> bool:
-    """Whether an entry that is not found may still be on its way to this node."""
-    view = keyspace.rows.store_view
-    return view.lacks_rows and not view.has_all()
-
-
 def xclaim(keyspace: Keyspace, args: Args) -> Reply:
     """XCLAIM: give pending entries to another consumer, and return them."""
     group = _group(keyspace, args, [args.take(), args.take()], changes=True)
@@ -125,7 +119,7 @@ def xclaim(keyspace: Keyspace, args: Args) -> Reply:
     for entry_id in ids:
         pending = group.find_pending(entry_id)
         if (entry := entry_with_id(args, group.stream, entry_id)) is None:
-            if pending and not _may_come(keyspace):
+            if pending and not group.may_come(entry_id):
                 claim.drop(group, entry_id)
         elif claim.is_due(pending) if pending else forces:
             claimed.append(claim.take(group, entry, pending or Pending(b"", 0, 1)))
@@ -183,7 +177,7 @@ def xautoclaim(keyspace: Keyspace, args: Args) -> Reply:
         is_due = claim.is_due(pending)
         if is_due or not kept or entry_id < kept:
             entry = entry_with_id(args, group.stream, entry_id)
-            if entry is None and not _may_come(keyspace):
+            if entry is None and not group.may_come(entry_id):
                 claim.drop(group, entry_id)
                 deleted.append(id_text(entry_id))
             elif entry is not None and is_due:

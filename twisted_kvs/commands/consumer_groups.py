@@ -246,7 +246,9 @@ def _deliver_again(
         if args.meter.copied_bytes >= REPLY_BYTES_MAX and replies:
             break
         if (entry := entry_with_id(args, group.stream, entry_id)) is None:
-            replies.append([id_text(entry_id), NO_ARRAY])
+            # Clients acknowledge an entry that is shown as deleted.
+            if not group.may_come(entry_id):
+                replies.append([id_text(entry_id), NO_ARRAY])
             continue
         keyspace.pops.check_may_pop()
         again = Pending(consumer, keyspace.wall_us // 1000, pending.deliveries + 1)

@@ -158,10 +158,15 @@ class ConsumerGroup:
         self._place(last, read)
 
     def _place(self, last: int, read: int | None) -> None:
-        cursor = self.cursor
-        cursor.horizons = self.stream.horizons_at(after(last))
+        cursor, stream = self.cursor, self.stream
+        cursor.horizons = stream.horizons_at(after(last))
+        may_come = stream.lacks_rows and not stream.rows.store_view.has_all()
+        if may_come and last < last_id(stream):
+            # An entry whose row is still on its way may have a later id.
+            seen = stream.horizons()
+            cursor.horizons = {n: min(at, seen[n]) for n, at in cursor.horizons.items()}
         cursor.last, cursor.read = last.to_bytes(ID_BYTES), read
-        cursor.floor = cursor.last if last > last_id(self.stream) else b""
+        cursor.floor = cursor.last if last > last_id(stream) else b""
         self._save()
 
     def _save(self) -> None:
@@ -209,6 +214,12 @@ class ConsumerGroup:
 
     def is_in_row(self, entry_id: int) -> bool:
         return self._pending.get(entry_id.to_bytes(ID_BYTES)) is not None
+
+    def may_come(self, entry_id: int) -> bool:
+        """Whether a pending entry that the stream lacks may still be on its way."""
+        view = self.stream.rows.store_view
+        # A claim may write only the row, which can then arrive before the head.
+        return not view.has_all() and (view.lacks_rows or self.is_in_row(entry_id))
 
     def pending(
         self, first: int = 0, consumer: bytes | None = None
@@ -266,9 +277,9 @@ class ConsumerGroup:
         name, draft = entry_id.to_bytes(ID_BYTES), self._changing.draft
         item, state = PENDING + self._hash + name, draft.state
         self._drop_row(name)
-        has_room = (
-            len(state.items) < HEAD_ITEMS_MAX and state.history.size < HEAD_BYTES_MAX
-        )
+        # Small pages, as in the simulator, also mean a small head.
+        most = min(HEAD_ITEMS_MAX, 4 * self.stream.rows.store_view.page_size.items)
+        has_room = len(state.items) < most and state.history.size < HEAD_BYTES_MAX
         if has_room or item in state.items:
             draft.put({item: msgspec.msgpack.encode(pending)})
         else:
