@@ -22,6 +22,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.simulation.broken_consumer_groups import CONSUMER_GROUPS
 from tests.simulation.broken_crdts import MERGES
 from tests.simulation.broken_evictions import ABSENCES, EVICTIONS
 from tests.simulation.broken_groups import GROUPS
@@ -57,6 +58,7 @@ MUTATIONS = (
     *PRELOADS,
     *PACING,
     *QUEUES,
+    *CONSUMER_GROUPS,
     *EVICTIONS,
     *ABSENCES,
     *REPAIRS,

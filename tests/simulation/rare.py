@@ -38,6 +38,7 @@ SCENARIOS = {
 }
 """Each scenario, and words of the mutation that it is for."""
 _TRIMS = "; advance 2500; ".join(f"trim_after_heal {n} {n}" for n in range(8))
+_STREAMS = "work_stream 0 1; advance 2500; work_stream 1 2; work_stream_apart 0 3"
 WRITTEN = {
     **{words: f"{scenario} 0 0" for scenario, words in SCENARIOS.items()},
     "shortest renewal": (
@@ -172,6 +173,12 @@ WRITTEN = {
     "lacks what was read": "; heal; advance 2500; ".join(
         f"trim_in_partition 2 {draw}" for draw in range(4)
     ),
+    "does not move the cursor": _STREAMS,
+    "goes by the last delivered id": "; advance 2500; ".join(
+        f"work_stream_apart {n} {n}" for n in range(6)
+    ),
+    "forgets the pending entry": _STREAMS,
+    "XACK leaves the item": _STREAMS,
     "keeps foreign graves": (
         "use_any_group 0 0 0; use_any_group 0 0 1; advance 200; batch 0 0 0; "
         "advance 200; delete_and_compact 0 0; delete_and_compact 0 1; "

@@ -132,6 +132,8 @@ class Plan:
             again += [("race", self.seed + n, 0, False) for n in range(races)]
         if any(op[0] == "work_queue" for op in self.history) and self.seed % 2:
             again += [(n, self.seed) for n in ("work_queue", "work_off", "line_up")]
+        if any(str(op[0]).startswith("work_stream") for op in self.history):
+            again += [("work_stream", 0, self.seed)] * (self.seed % 3 > 0)
         return [*again, *_ALWAYS_AGAIN]
 
     def lines(self) -> list[str]:

@@ -193,6 +193,7 @@ QUEUES = Mode(
         form("clear_queue", NODE, range(4), weight=3),
         form("cancel_job", NODE, NODE, weight=2),
         form("read_then_trim", NODE, DRAW, weight=4),
+        form("work_stream", NODE, DRAW, weight=4),
         _PAUSE,
     ),
     counts=range(1, 4),
@@ -201,6 +202,7 @@ QUEUES = Mode(
         *_absences("stay_away_at_work", weight=3),
         form("trim_after_heal", NODE, DRAW, needs="partition", weight=10),
         form("trim_in_partition", NODE, DRAW, needs="partition", weight=6),
+        form("work_stream_apart", NODE, DRAW, needs="partition", weight=12),
     ),
     causes=(
         form(

@@ -55,6 +55,7 @@ from .workloads.queue_clients import QueueClients
 from .workloads.queue_drain import QueueDrain
 from .workloads.reconnecting import ReconnectingClients
 from .workloads.redis_races import RedisRaces
+from .workloads.stream_clients import StreamClients
 from .world.cluster import Died, Process
 from .world.inspection import is_idle, still_kept
 from .world.sites import Sites
@@ -145,7 +146,10 @@ class Simulation:
             quiet_periods=self.quiet_periods,
         )
         self.workers = QueueClients(testbed, self.clients)
-        self.queue_faults = QueueFaults(testbed, self.injector, self.workers)
+        self.streams = StreamClients(testbed, self.clients)
+        self.queue_faults = QueueFaults(
+            testbed, self.injector, self.workers, self.streams
+        )
         self.ids_and_trims = IdsAndTrims(testbed, self.clients, self.injector)
         others = self.crdt_clients, self.workers, self.evictions
         self.absences = AbsenceScenarios(
@@ -166,6 +170,7 @@ class Simulation:
         self.monitor.ends(process, keep_disk)
         self.workers.lost_with(process)
         self.ids_and_trims.lost_with(process)
+        self.streams.lost_with(process)
 
     def run(
         self,
@@ -197,11 +202,12 @@ class Simulation:
         self._rest()
         self.clients.readers.read_all()
         self.ids_and_trims.hurry()
+        self.streams.hurry()
         if afterwards and self.monitor.is_strict:
             self._serve_again(afterwards)
         self.ids_and_trims.conclude()
-        if self.workers.calls:
-            QueueDrain(self.testbed, self.workers).conclude()
+        if self.workers.calls or self.streams.calls:
+            QueueDrain(self.testbed, self.workers, self.streams).conclude()
         self.pubsub.check()
         self._find_corruption()
         for name in planned:
@@ -269,6 +275,7 @@ class Simulation:
         self.crdt_clients.look()
         self.workers.look()
         self.ids_and_trims.look()
+        self.streams.look()
         now = self.cluster.clock.seconds()
         for session in self.clients.sessions:
             asking = session.asking
@@ -286,6 +293,7 @@ class Simulation:
     def _repair(self) -> float:
         """End all faults, and return the time from which the cluster can converge."""
         self.ids_and_trims.hold()
+        self.streams.hold()
         self.caching_clients.finish()
         self.redis_races.finish()
         self.crdt_clients.finish()
@@ -448,7 +456,7 @@ class Simulation:
             assert not node.replica_set.hash_mismatches, (
                 "equal VV, different data (R17)"
             )
-            if self.workers.calls:
+            if self.workers.calls or self.streams.calls:
                 continue  # Blocked clients go on asking, and pops are still undone.
             assert node.in_flight.count == 0
             assert node.receiver.receiving is None

@@ -10,7 +10,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.rows import RECEIPTS
 from twisted_kvs.core.versions import Antichain
 from twisted_kvs.requests.write.batch import OpenBatch
-from twisted_kvs.simulation.model.jobs import jobs_in
+from twisted_kvs.simulation.model.jobs import STREAM, jobs_in
 from twisted_kvs.simulation.world.cluster import Process
 
 
@@ -23,6 +23,8 @@ class JobLog:
         """When its pop was undone (R43)."""
         self.primaries: dict[int, list[Name]] = {}
         """The nodes that have popped it or put it back, in order."""
+        self.stream_writes: dict[str, list[tuple[float, Name]]] = {}
+        """When and where each stream was written."""
 
     def minted(
         self,
@@ -43,5 +45,8 @@ class JobLog:
                 for number in jobs_in(receipt):
                     self.put_back.setdefault(number, []).append(now)
                     moved.append(number)
+        for key, _, _ in batch.values:
+            if key.startswith(STREAM):
+                self.stream_writes.setdefault(key, []).append((now, process.name))
         for number in moved:
             self.primaries.setdefault(number, []).append(process.name)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import count
+from random import Random
 
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import SETTLED_S
@@ -10,6 +11,7 @@ from twisted_kvs.simulation.excuses.reply_limits import FAILOVER_S
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import checking
 from twisted_kvs.simulation.workloads.queue_clients import QueueClients
+from twisted_kvs.simulation.workloads.stream_clients import StreamClients
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 from .injector import FaultInjector
@@ -19,10 +21,15 @@ class QueueFaults:
     """The operations that only histories with job queues have."""
 
     def __init__(
-        self, testbed: Testbed, injector: FaultInjector, clients: QueueClients
+        self,
+        testbed: Testbed,
+        injector: FaultInjector,
+        clients: QueueClients,
+        streams: StreamClients,
     ) -> None:
         self._testbed, self._injector, self._clients = testbed, injector, clients
         self._cluster, self._numbers = testbed.cluster, count()
+        self._streams = streams
 
     @operation
     def restart_at_work(self, after_primary: int, draw: int, drains: bool) -> None:
@@ -51,6 +58,20 @@ class QueueFaults:
         self._clients.work_queue(draw)
         self._cluster.advance(draw % 5)
         self._injector.restore(node)
+
+    @operation
+    def work_stream_apart(self, node: int, draw: int) -> None:
+        """Both sides of a partition use a stream, which may have an earlier backlog."""
+        rng, streams = Random(draw), self._streams
+        if key := streams.new_stream(rng):
+            if rng.random() < 0.7:
+                streams.connect(node, streams.produce(Random(draw), key, creates=True))
+                self._cluster.advance(0.05 + 3 * self._cluster.network.round_trip_s)
+            self._injector.partition(1 << node % len(self._testbed.names))
+            self._cluster.advance(SETTLED_S)
+            streams.begin(key, node, rng)
+            self._cluster.advance(rng.choice((0.1, 0.7)))
+            self._injector.heal()
 
     @operation
     def hold_primary(self, milliseconds: int) -> None:

@@ -14,6 +14,9 @@ QUEUE, LINE, MOVED, SCORED = "queue", "line", "moved", "scored"
 a sorted set."""
 ID_KEYS = "id.counter", "id.hash"
 """The keys in ``KVS_ID_KEYS``."""
+STREAM = "stream"
+"""Begins the key of each stream."""
+_ENTRY_ID = re.compile(rb"\d+-\d+")
 _JOB = re.compile(rb"<job (\d+)>")
 
 
@@ -38,9 +41,13 @@ class Act(Enum):
     """A transaction that reads elements of a list and removes them.  Unlike a pop, it
     is not undone if its reply is lost."""
     CLEAR = auto()
-    """Removes elements without reading them: DEL or LTRIM."""
+    """Removes elements without reading them: DEL or LTRIM.  Or XGROUP DESTROY."""
     FINISH = auto()
     """The LREM of a finished job from the list to which BLMOVE had moved it."""
+    CREATE = auto()
+    """Creates a consumer group."""
+    CLAIM = auto()
+    ACK = auto()
     READ = auto()
     COUNT = auto()
     """Takes an id from a counter."""
@@ -65,6 +72,8 @@ class QueueCall:
     answered: bool = False
     """Whether it has got a reply that is no error."""
     error: str = ""
+    reply: object = None
+    """The reply to its last command."""
     missed: bool = False
     """Whether its reply is 0, as when LREM has found nothing to remove."""
     jobs: list[int] = field(default_factory=list)
@@ -74,6 +83,22 @@ class QueueCall:
         names = " ".join([words[0].decode() for words in self.commands])
         result = self.error or ("answered" if self.answered else "no reply")
         return (
-            f"{names} {self.key} {self.jobs} of client {self.connection} at "
-            f"{self.node} ({self.sent:.3f} to {self.ended:.3f} s, {result})"
+            f"{names} {self.key} {self.jobs or ids_in(self)} of client "
+            f"{self.connection} at {self.node} "
+            f"({self.sent:.3f} to {self.ended:.3f} s, {result})"
         )
+
+
+def ids_in(call: QueueCall) -> list[str]:
+    """Return the ids of the stream entries that a call has got, or acknowledges."""
+
+    def within(found: object) -> list[str]:
+        if isinstance(found, list):
+            return [entry for one in found for entry in within(one)]
+        if isinstance(found, bytes) and _ENTRY_ID.fullmatch(found):
+            return [found.decode()]
+        return []
+
+    if call.act is Act.CLAIM and isinstance(call.reply, list):
+        return within(call.reply[1])
+    return within(call.commands if call.act is Act.ACK else call.reply)

@@ -148,7 +148,7 @@ class ScriptedClients:
             errors = [one for one in client.replies if isinstance(one, RefusedCommand)]
             call.answered, call.error = not errors, str(errors[0]) if errors else ""
             call.jobs = call.jobs or jobs_in(client.replies)
-            call.missed = client.replies == [0]
+            call.reply, call.missed = client.replies[-1], client.replies == [0]
             self._end_call(client)
 
     def _end_call(self, client: _Worker) -> None:

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 
-from twisted_kvs.core.rows import RECEIPTS, ROWS, head_of
+from twisted_kvs.core.crdt.consumer_groups import GROUP_ROW
+from twisted_kvs.core.rows import RECEIPTS, ROWS, head_of, rows_of
+from twisted_kvs.simulation.checks.consumer_groups import ConsumerGroupChecks
 from twisted_kvs.simulation.checks.monitor import PUSHES
 from twisted_kvs.simulation.checks.queues import SERVED_S, SERVED_TRIPS, QueueChecks
 from twisted_kvs.simulation.excuses.events import Cause
@@ -15,6 +18,7 @@ from twisted_kvs.simulation.violation import Violation, checking
 from twisted_kvs.simulation.world.cluster import Process
 
 from .queue_clients import QueueClients, Script, call_of
+from .stream_clients import StreamClients
 
 TIDY_S = 40.0
 """The longest wait for a healed cluster to undo unanswered pops, or to sweep rows."""
@@ -22,27 +26,37 @@ _LISTS = QUEUE, LINE, MOVED
 
 
 class QueueDrain:
-    """The last steps of a history with job queues (R42 to R44)."""
+    """The last steps of a history with job queues (R42 to R44, R50)."""
 
-    def __init__(self, testbed: Testbed, workers: QueueClients) -> None:
-        self.testbed, self.workers = testbed, workers
+    def __init__(
+        self, testbed: Testbed, workers: QueueClients, streams: StreamClients
+    ) -> None:
+        self.testbed, self.workers, self.streams = testbed, workers, streams
         self.cluster, self.names = testbed.cluster, testbed.names
 
     def conclude(self) -> None:
         """:raises Violation: if a promise for queues was broken."""
         monitor, trip_s = self.testbed.monitor, self.cluster.network.round_trip_s
+        self.streams.finish()
         self.workers.finish(linger_s=SERVED_S + SERVED_TRIPS * trip_s)
         self.cluster.advance(LOOK_S + trip_s)
         self._await(lambda: self._unsettled() or self._left(RECEIPTS, seals=False))
         self._compare_replicas()
         self.workers.connect(self.testbed.primary(), self._drain())
+        for key in self.streams.deletes:
+            self.streams.connect(self.testbed.primary(), self.streams.drain(key))
         self.workers.finish()
+        self.streams.finish()
         if self.cluster.settings.push_queue_versions_max < PUSHES:
             # Such small buffers drop most pushes, so writes travel by gossip.
             trip_s += self.cluster.settings.gossip_interval_s
-        if monitor.is_strict:
-            QueueChecks(
-                self.workers.calls,
+        records = [(QueueChecks, self.workers.calls)]
+        for key in self.streams.deletes:
+            calls = [call for call in self.streams.calls if call.key == key]
+            records.append((ConsumerGroupChecks, calls))
+        for checks, calls in records if monitor.is_strict else ():
+            checks(
+                calls,
                 monitor.verdicts,
                 faults=monitor.faults,
                 log=monitor.jobs,
@@ -51,6 +65,10 @@ class QueueDrain:
             ).check()
         monitor.verdicts.count("queues: nothing left")
         self._await(lambda: self._left(ROWS + RECEIPTS, seals=True))
+        for key, deletes in self.streams.deletes.items():
+            monitor.verdicts.count("queues: groups, nothing left")
+            prefix = rows_of(key) + ("" if deletes else GROUP_ROW)
+            self._await(partial(self._rows_left, prefix))
 
     def _await(self, obstacle: Callable[[], object]) -> None:
         """
@@ -93,6 +111,14 @@ class QueueDrain:
                 if key[0] in kinds and is_kept and head_of(key) in (*_LISTS, SCORED):
                     return f"{process.name} keeps {key!r}"
         return None
+
+    def _rows_left(self, prefix: str) -> list[tuple[str, str]]:
+        return [
+            (process.name, one.version.key)
+            for process in self._replicas()
+            for one in process.disk.content.records
+            if one.version.key.startswith(prefix)
+        ]
 
     def _compare_replicas(self) -> None:
         """Check that all replicas show the same lists, and that LLEN counts them."""

@@ -1,0 +1,83 @@
+"""
+Checks the promise of ``docs/reference/streams.md`` against the calls of clients (R50).
+
+An entry is known by its id, since a repeated ``XADD`` may add a job twice.  The last
+calls of a stream read the rest of it, list its pending entries and all its entries, and
+remove it or its group.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from twisted_kvs.simulation.excuses.events import Cause
+from twisted_kvs.simulation.model.jobs import Act, QueueCall, ids_in
+
+from .queues import QueueChecks
+
+
+class ConsumerGroupChecks(QueueChecks):
+    """Judges the calls of one stream; a delivery has the excuses of a pop."""
+
+    def check(self) -> None:
+        *_, pending, listed, removal = self._calls
+        for call in self._of(Act.PUSH, Act.POP, Act.CLAIM, Act.ACK):
+            if not call.error.startswith("NOGROUP"):
+                self._check_no_error(call)
+        removals = [one for one in self._of(Act.CLEAR) if one is not removal]
+        if listed.key in self._evicted_at or any(
+            one.commands[0][0] == b"DEL" for one in removals
+        ):
+            return
+        self._check_ids(listed)
+        if not removals:
+            self._check_deliveries(ids_in(listed), set(ids_in(pending)))
+
+    def _holds(
+        self, part: str, holds: object, what: str, excuse: Cause | None = None
+    ) -> None:
+        self._demand(f"groups, {part}", holds, excuse, what, *self._calls)
+
+    def _check_ids(self, listed: QueueCall) -> None:
+        """Check that the stream has each acknowledged entry, under an id of its own."""
+        added = Counter([one for call in self._of(Act.PUSH) for one in ids_in(call)])
+        stored = Counter(ids_in(listed))
+        for entry in added | stored:
+            self._holds("none skipped", stored[entry], f"{entry} is lost")
+            is_unique = max(added[entry], stored[entry]) == 1
+            self._holds("ids", is_unique, f"two entries have the id {entry}")
+
+    def _check_deliveries(self, entries: list[str], pending: set[str]) -> None:
+        for entry in entries:
+            reads, claims, acks = (
+                [call for call in self._of(act) if entry in ids_in(call)]
+                for act in (Act.POP, Act.CLAIM, Act.ACK)
+            )
+            # An entry whose reply was lost is only pending.
+            is_given = reads or claims or entry in pending
+            self._holds("none skipped", is_given, f"{entry} was never delivered")
+            if not acks:
+                what = f"{entry} is neither acknowledged nor pending"
+                self._holds("pending", entry in pending, what)
+            if reads:
+                excuse = self._split_near(min(reads, key=lambda one: one.ended))
+                what = f"{entry} was delivered twice"
+                self._holds("once", len(reads) == 1, what, excuse)
+                if any(map(_has_ended_all, acks)) and not (claims or self._is_unsure()):
+                    what = f"{entry} was acknowledged, and is pending"
+                    self._holds("once", entry not in pending, what, excuse)
+
+    def _is_unsure(self) -> bool:
+        """Return whether a claim may have taken entries that no reply shows."""
+        return any(not c.answered or self._repeated(c) for c in self._of(Act.CLAIM))
+
+    def _split_near(self, read: QueueCall) -> Cause | None:
+        """Return a fault that may have kept a delivery from a later primary."""
+        written = self._log.stream_writes.get(read.key, [])
+        later = sorted({node for at, node in written if at >= read.sent})
+        excuses = self._splits(read.ended, {read.node, *later}, later)
+        return next(filter(None, excuses), None)
+
+
+def _has_ended_all(ack: QueueCall) -> bool:
+    return ack.reply == len(ids_in(ack))
