@@ -45,6 +45,24 @@ class QueueCase(FailoverCase):
         self.assertEqual(self.connect(self.other).ask("LRANGE", key, 0, -1), elements)
 
 
+class ClockTests(OneNodeCase):
+    """A real clock goes on between two readings."""
+
+    def test_the_timeout_falls_between_them(self) -> None:
+        """The client gets nil, and no timer is set to the past."""
+        runtime, readings = self.node(0).runtime, count()
+        seconds, call_later = runtime.now, runtime.clock.callLater
+
+        def checked(delay_s: float, *others: Any) -> Any:
+            self.assertGreaterEqual(delay_s, 0)
+            return call_later(delay_s, *others)
+
+        object.__setattr__(runtime, "now", lambda: seconds() + next(readings) / 10_000)
+        self.patch(runtime.clock, "callLater", checked)
+        for tenths_of_ms in range(1, 80):
+            self.assertIsNone(self.ask("BLPOP", "jobs", f"{tenths_of_ms / 9973}"))
+
+
 class BlockingTests(QueueCase):
     """The clients of all nodes wait in one queue."""
 

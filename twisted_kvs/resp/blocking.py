@@ -118,9 +118,8 @@ class BlockingCommand:
                     raise
             if self._client.input_ended or self._client.has_left():
                 self.interrupt()
-            if self._served is None and now() < self._deadline:
-                pause_s = min(pause_s, self._deadline - now())
-                await self._pause(pause_s)
+            if self._served is None and (left_s := self._deadline - now()) > 0:
+                await self._pause(min(pause_s, left_s))
             if self._served is not None or now() >= self._deadline - 1e-6:
                 break
         if self._served is None:
