@@ -1,4 +1,4 @@
-"""Lists as job queues: the cost of a backlog, the delay of a blocked client, Celery."""
+"""Job queues: the cost of a backlog, the delay of a blocked client, Celery."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .redis import primary_first
 from .report import Row, row, shown
 from .wire import RedisLine, pipeline
 
-CPU_TARGET, DELAY_TARGET_MS = 1.5, 5.0
+CPU_TARGET, STREAM_TARGET, DELAY_TARGET_MS = 1.5, 2.0, 5.0
 JOB = "x" * 1000
 JOBS_PER_PUSH = 200
 SETTLE_S = 3.0
@@ -29,6 +29,15 @@ Commands = Sequence[tuple[bytes, int]]
 PUSH = pipeline([f"LPUSH jobs {JOB}"])
 PUSH_AND_POP = (PUSH, 1), (pipeline(["BRPOP jobs 10"]), 5)
 TWO_SETS = [(pipeline([f"SET {key} {JOB}"]), 1) for key in "ab"]
+ENTRY, ENTRIES_PER_SCRIPT = "x" * 100, 250
+FILL = (
+    "string.gsub(string.rep('.',ARGV[1]),'.',"
+    f"function()redis.call('XADD','events','*','job','{ENTRY}')end)"
+)
+"""A script without spaces, at which ``pipeline`` would divide it."""
+XADD = pipeline([f"XADD events * job {ENTRY}"])
+XREADGROUP = pipeline(["XREADGROUP GROUP g ada COUNT 1 STREAMS events >"])
+THREE_SETS = [(pipeline([f"SET {key} {ENTRY}"]), 1) for key in "abc"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,6 +60,7 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     yield _delay("replica", nodes[0], nodes[1], plan)
     for backlog in sorted({10, plan.backlog}):
         yield from _cost(nodes, backlog, plan)
+        yield _stream_cost(nodes, backlog, plan)
     if find_spec("celery") is None:
         raise NotInstalled("celery")
     yield _celery(nodes[0], start_redis(sandbox), plan)
@@ -114,6 +124,40 @@ def _cost(nodes: list[Node], backlog: int, plan: Plan) -> Iterator[Row]:
         max(sizes),
         unit=" MiB",
         besides=f"the primary first: {', '.join(map(shown, sizes))}",
+    )
+
+
+def _stream_cost(nodes: list[Node], backlog: int, plan: Plan) -> Row:
+    """Fill a stream, and compare the CPU time of an entry with that of three SETs."""
+    with closing(RedisLine(nodes[0].redis)) as line:
+        line.succeed(pipeline(["DEL events", "XGROUP CREATE events g 0 MKSTREAM"]), 2)
+        for left in range(backlog, 0, -ENTRIES_PER_SCRIPT):
+            line.succeed(
+                pipeline([f"EVAL {FILL} 0 {min(left, ENTRIES_PER_SCRIPT)}"]), 1
+            )
+    time.sleep(SETTLE_S)
+    stream_ms, sets_ms = [], []
+    for _ in range(plan.turns):
+        before = sum(node.cpu_s() for node in nodes)
+        with closing(RedisLine(nodes[0].redis)) as line:
+            for _ in range(plan.jobs):
+                line.succeed(XADD, 2)
+                entry = line.succeed(XREADGROUP, 13)[7].decode()
+                line.succeed(pipeline([f"XACK events g {entry}"]), 1)
+        time.sleep(SETTLE_S)
+        spent_s = sum(node.cpu_s() for node in nodes) - before
+        stream_ms.append(1000 * spent_s / plan.jobs)
+        sets_ms.append(_cpu_ms(nodes, THREE_SETS, plan.jobs))
+    ratios = [one / other for one, other in zip(stream_ms, sets_ms, strict=True)]
+    return row(
+        f"queues.stream_cpu_{backlog}",
+        f"CPU of XADD, XREADGROUP and XACK, one connection, {backlog} entries waiting",
+        median(ratios),
+        unit=" x three SETs",
+        at_most=STREAM_TARGET,
+        besides=f"{spread(ratios)}; {shown(median(stream_ms))} ms against "
+        f"{shown(median(sets_ms))} ms, three replicas together",
+        samples={"stream_ms": stream_ms, "sets_ms": sets_ms},
     )
 
 

@@ -8,18 +8,20 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 from tests.process.asking import status
 from tests.process.harness import PROJECT, NodeProcess
 
-from .test_queues import QueueCase, without
+from .test_queues import ON_STREAMS, QueueCase, without
 
 SITES = "aab"
 """The first node has no clients, so that it can be killed."""
 NEED_SETTINGS = "arq", "bullmq", "gitea"
 """Without settings, even their plain jobs are not safe at several sites."""
 JOINING = "celery", "rq"
+on_lists = partial(without, *ON_STREAMS)
 
 
 class Row(NamedTuple):
@@ -103,8 +105,8 @@ class SiteTests(QueueCase):
 
     def test_with_the_settings(self) -> None:
         """Each job runs once; through a cut and a kill, none is lost or stuck."""
-        ordered, ids = map(",".join, patterns_for(without()))
-        self.run_at_both(without(), KVS_ORDERED_KEYS=ordered, KVS_ID_KEYS=ids)
+        ordered, ids = map(",".join, patterns_for(on_lists()))
+        self.run_at_both(on_lists(), KVS_ORDERED_KEYS=ordered, KVS_ID_KEYS=ids)
         for node in self.nodes[1:]:
             self.run_joined(node)
         self.assertEqual(self.repeated(), [])
@@ -132,9 +134,9 @@ class SiteTests(QueueCase):
         """A node advises the manual's patterns, and a job that is popped runs once."""
         self.begin(SITES)
         _, near, far = self.nodes
-        self.connect(near, without())
+        self.connect(near, on_lists())
         self.run_joined(near)
-        wanted = [name for name in without() if any(read_table()[name])]
+        wanted = [name for name in on_lists() if any(read_table()[name])]
 
         def unnamed() -> list[str]:
             named = " ".join(advice(near)["libraries_at_risk"]).lower().split()
@@ -145,13 +147,13 @@ class SiteTests(QueueCase):
         self.assertEqual(len(found["libraries_at_risk"]), len(wanted), found)
         advised = found["advised_ordered_keys"], found["advised_id_keys"]
         self.assertEqual(Row(*map(sorted, advised)), patterns_for(wanted))
-        if popping := without(*NEED_SETTINGS):
+        if popping := on_lists(*NEED_SETTINGS):
             self.connect(far, popping)
         self.run_jobs("plain", [0] * 6)
         self.assertEqual(self.repeated(), [])
 
     def test_redis_local(self) -> None:
         """With KVS_REDIS_LOCAL, a job that a lock or a script claims runs once."""
-        self.run_at_both(without("bullmq", "gitea"), KVS_REDIS_LOCAL="1")
+        self.run_at_both(on_lists("bullmq", "gitea"), KVS_REDIS_LOCAL="1")
         self.assertEqual(self.repeated(), [])
         self.assert_no_risk()

@@ -32,6 +32,7 @@ FLOWING = 2
 """So many jobs of each producer are under way during a fault."""
 REDELIVERY_S = 3.0
 """The primary has undone an unconfirmed pop by then."""
+ON_STREAMS = "docket", "faststream", "messenger", "taskiq"
 COUNTING = "bullmq", "channels", "laravel", "rq", "sidekiq"
 """The libraries that send commands which must not run twice."""
 ONLY_AT_SITES = "gitea"
@@ -264,7 +265,7 @@ class UnknownTests(QueueCase):
         """No worker exits, and each job runs."""
         switch = self.directory / "unsure"
         primary = self.begin(UNSURE_WHILE=str(switch))[0]
-        self.connect(primary, without("arq", ONLY_AT_SITES))
+        self.connect(primary, without("arq", ONLY_AT_SITES, *ON_STREAMS))
         switch.touch()
         for client in self.clients:
             client.put("plain")

@@ -153,6 +153,18 @@ class BlockingTests(RedisCase):
         self.cluster.advance(1)
         self.assertEqual(sum(len(line.received()) for line in self.workers), 1)
 
+    def test_a_lost_reply(self) -> None:
+        """The entry stays pending, and goes to the next consumer without a claim."""
+        self.cluster.kill(self.names[2])
+        [added] = add(self.producer, "a")
+        self.assertEqual(
+            (pending(self.producer), self.workers[1].received()), ([added], [])
+        )
+        reply = self.workers[1].answer(limit_s=12)
+        self.assertEqual(reply, [[b"s", [[added, [b"job", b"a"]]]]])
+        self.cluster.advance(12)
+        self.assertEqual((read(self.producer), pending(self.producer)), ("", [added]))
+
     def test_the_group_ends(self) -> None:
         """They get an error."""
         self.producer.ask("XGROUP", "DESTROY", "s", "g")

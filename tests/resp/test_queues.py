@@ -5,10 +5,13 @@ Pops and blocked clients through closed connections, failovers and sites (R43, R
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import count
+from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.python.monkey import MonkeyPatcher
 
+from tests.resp.redis_case import OneNodeCase
 from tests.resp.test_failover import FailoverCase
 from tests.resp.test_lists import internal_keys, jobs
 from tests.resp.test_sites import LOCAL_S, SitesCase

@@ -15,7 +15,7 @@ def _tested(says: str, old: str, new: str, test: str) -> Mutation:
 
 
 CONSUMER_GROUPS = (
-    _simulated("a delivery does not move the cursor", "group.advance(entries)", "pass"),
+    _simulated("a delivery does not move the cursor", "group.advance(new)", "pass"),
     _simulated(
         "a group goes by the last delivered id",
         "rest.walk(after(id_at(floor)) if floor else None)",

@@ -8,13 +8,14 @@ does it (R43).  A command that finds nothing to do stays in its site.
 
 from __future__ import annotations
 
-from itertools import islice
+from itertools import chain, islice
 
 from twisted_kvs.core.keys import stored_key
 
 from .args import Args, integer, quoted, wrong_count
 from .keyspace import Keyspace
 from .pops import NO_ARRAY
+from .receipts import Receipt
 from .replies import OK, RedisError, Reply, Shape, Shaped, Status
 from .sequences.consumer_group import Consumer, ConsumerGroup, Pending
 from .sequences.stream_ids import ID_MAX, Removals, id_at, id_text, last_id, parse_id
@@ -217,17 +218,27 @@ def _deliver(
 ) -> list[Reply]:
     """:param wanted: whether the entries become pending, and how many at most."""
     (acks, count), entries, size = wanted, [], 0
-    for one in islice(group.undelivered(), count):
+    returned = list(islice(group.returned(), count))
+    for one in islice(chain(returned, group.undelivered()), count):
         entries.append(one)
         if (size := size + len(one.content)) >= REPLY_BYTES_MAX:
             break
     note_consumer(keyspace, group, consumer, is_active=bool(entries))
-    if entries:
-        keyspace.pops.check_may_pop()
-        group.advance(entries)
-        pending = Pending(consumer, keyspace.wall_us // 1000, 1)
-        for one in entries if acks else ():
-            group.put_pending(id_at(one.position), pending)
+    if not entries:
+        return []
+    keyspace.pops.check_may_pop()
+    if new := entries[len(returned) :]:
+        group.advance(new)
+    ids = [id_at(one.position) for one in entries]
+    if acks:
+        for entry_id in ids:
+            group.put_pending(entry_id, Pending(consumer, keyspace.wall_us // 1000, 1))
+        key, names = group.stream.key, (group.cursor.name, consumer)
+        receipt = Receipt([*map(id_text, ids)], group=names)
+        keyspace.pops.keep_receipt(key, keyspace.draft(key, STREAM), receipt)
+    else:
+        for entry_id in ids[: len(returned)]:
+            group.drop_pending(entry_id)
     return entries_of(args, entries)
 
 

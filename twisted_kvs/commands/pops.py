@@ -23,6 +23,8 @@ from .lists import LIST
 from .ranges import pop_members
 from .receipts import Receipt, unpack_receipt
 from .replies import OK, RedisError, Reply, Shape, Shaped
+from .sequences.consumer_group import ConsumerGroup
+from .sequences.stream_ids import parse_id
 from .waiting import WouldBlock
 
 ZSET = ValueKind.ZSET
@@ -192,6 +194,13 @@ def restore(keyspace: Keyspace, args: Args) -> Reply:
     has_expired = kind is None and 0 < receipt.expires <= keyspace.wall_us
     if has_expired or kind not in (None, receipt.kind):
         return 0
+    if receipt.group is not None:
+        name_of_group, consumer = receipt.group
+        stream = keyspace.changing(key, ValueKind.STREAM)
+        group = ConsumerGroup.find(stream, name_of_group)
+        return (
+            group.give_back(map(parse_id, receipt.contents), consumer) if group else 0
+        )
     if receipt.moved and not _take_back(keyspace, *receipt.moved):
         return 0
     is_new = not keyspace.has(key)

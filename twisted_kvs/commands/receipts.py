@@ -29,7 +29,7 @@ _ELEMENT_BYTES = 100
 
 
 class Receipt(msgspec.Struct, array_like=True, gc=False):
-    """What pops have taken from one end of a list, or from a sorted set."""
+    """What pops have taken from one end of a list, a sorted set or a stream."""
 
     contents: list[bytes]
     """The elements or members, in the order in which they were popped."""
@@ -44,10 +44,14 @@ class Receipt(msgspec.Struct, array_like=True, gc=False):
     """The client's node."""
     repeatable: bool = False
     """Whether a retry with the client's ``Idempotency-Key`` may fetch the elements."""
+    group: tuple[bytes, bytes] | None = None
+    """For XREADGROUP: the group and the consumer; ``contents`` are the ids."""
 
     @property
     def kind(self) -> ValueKind:
         """The type of the key that was popped."""
+        if self.group is not None:
+            return ValueKind.STREAM
         return ValueKind.ZSET if self.scores else ValueKind.LIST
 
 
@@ -102,7 +106,8 @@ class Pops(msgspec.Struct, gc=False):
         receipt.origin = wait.ticket.node if wait else view.origin
         receipt.repeatable = view.repeatable and not wait
         name, last = next(reversed(self.receipts.items()), ("", receipt))
-        if (head_of(name), last.left, last.kind) != (key, receipt.left, receipt.kind):
+        source = key, receipt.left, receipt.kind, receipt.group
+        if (head_of(name), last.left, last.kind, last.group) != source:
             self._room = 0
         for at, content in enumerate(receipt.contents):
             if self._room <= 0:

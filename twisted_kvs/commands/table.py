@@ -293,7 +293,8 @@ KEY_COMMANDS = by_name(
     Command("xgroup", -2, consumer_groups.xgroup, PUT, SECOND, DECISION) | AT_CAP,
     _pops("xreadgroup", -7, consumer_groups.xreadgroup, STREAMS)._replace(
         timeout=consumer_groups.xreadgroup_timeout
-    ),
+    )
+    | RECEIPTED,
     _merges("xack", -4, consumer_groups.xack) | AT_CAP,
     _reads("xpending", -3, claims.xpending),
     _pops("xclaim", -6, claims.xclaim),

@@ -12,7 +12,7 @@ import heapq
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import cached_property
-from itertools import groupby, islice, takewhile
+from itertools import chain, groupby, islice, takewhile
 from operator import attrgetter
 from typing import Generic, TypeVar
 
@@ -25,6 +25,7 @@ from twisted_kvs.core.crdt.consumer_groups import (
     HASH_BYTES,
     INCARNATION_BYTES,
     PENDING,
+    RETURNED,
     Cursor,
     cursors_of,
     hash_of,
@@ -34,7 +35,7 @@ from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.rows import rows_of
 
 from .sequence import SequenceDraft, SequenceView
-from .stream_ids import ID_BYTES, ID_MAX, after, entries_added, id_at, last_id
+from .stream_ids import ID_BYTES, ID_MAX, after, between, entries_added, id_at, last_id
 from .tracks import Element
 
 GROUPS_MAX, CONSUMERS_MAX, NAME_BYTES_MAX = 1000, 5000, 1024
@@ -44,6 +45,7 @@ HEAD_ITEMS_MAX, HEAD_BYTES_MAX = 128, 12 * 1024
 COUNTED_MAX = 500
 """Up to this many pending entries in rows are counted one by one.  Beyond, the numbers
 in the rows of the consumers count, which a merge can make wrong."""
+_RETURNED_MAX = 8000
 _Record = TypeVar("_Record")
 
 
@@ -147,7 +149,9 @@ class ConsumerGroup:
 
     def destroy(self) -> None:
         """Remove the group; its rows are left to the sweeper."""
-        self._changing.draft.remove(self._items(CURSOR) + self._items(PENDING))
+        self._changing.draft.remove(
+            [*chain(*map(self._items, (CURSOR, PENDING, RETURNED)))]
+        )
 
     # The cursor.
 
@@ -189,6 +193,21 @@ class ConsumerGroup:
         # The cursor must not pass an entry whose row is still on its way.
         has_all = self.stream.rows.store_view.has_all
         return takewhile(lambda _: not rest.lacks_rows or has_all(), walked)
+
+    def returned(self) -> Iterator[Element]:
+        """Yield the pending entries that their consumers have not got."""
+        for entry_id in sorted([id_at(n[-ID_BYTES:]) for n in self._items(RETURNED)]):
+            yield from between(self.stream, entry_id, entry_id)
+
+    def give_back(self, ids: Iterable[int], consumer: bytes) -> int:
+        """Undo a delivery, as far as it is still pending; return how many entries."""
+        own = [i for i in ids if (p := self.find_pending(i)) and p.consumer == consumer]
+        # Beyond this size the head would be refused; a claim finds the others.
+        own = own[: max(_RETURNED_MAX - len(self.stream.items), 0)]
+        if own:
+            names = [RETURNED + self._hash + one.to_bytes(ID_BYTES) for one in own]
+            self._changing.draft.put(dict.fromkeys(names, b""))
+        return len(own)
 
     def advance(self, entries: list[Element]) -> None:
         """Count the first entries of ``undelivered`` as delivered."""
@@ -294,6 +313,9 @@ class ConsumerGroup:
         return self._drop_row(name) or is_in_head
 
     def _drop_row(self, name: bytes) -> bool:
+        """Remove what a pending entry has beside its item; return whether a row."""
+        if (returned := RETURNED + self._hash + name) in self.stream.items:
+            self._changing.draft.remove([returned])
         if (found := self._pending.get(name)) is not None:
             self._pending.drop(name)
             self._count_row(found.consumer, -1)

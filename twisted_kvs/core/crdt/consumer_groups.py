@@ -18,9 +18,10 @@ from twisted_kvs.core.errors import ValueDamaged
 from .cells import STAMP_BYTES, TAG_BYTES
 from .contents import Items, ValueKind, content_of
 
-CURSOR, PENDING = b"g", b"p"
+CURSOR, PENDING, RETURNED = b"g", b"p", b"r"
 """The first bytes of the names of a group's items.  The hash of the group's name
-follows; then a writer, or the id of a pending entry."""
+follows; then a writer, or the id of a pending entry.  One is *returned* if its consumer
+has not got it, so that the group gets it again."""
 GROUP_ROW = "q"
 """Begins the name of a group's row; the incarnation follows."""
 HASH_BYTES, INCARNATION_BYTES = 12, STAMP_BYTES + 3
