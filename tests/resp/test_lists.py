@@ -211,7 +211,6 @@ class OneNodeTests(OneNodeCase):
             ("TYPE s", "stream"),
         )
         self.assert_refused(self.ask("XADD", "s", "60", "f", "v"), "equal or smaller")
-        self.assert_refused(self.ask("XGROUP", "CREATE", "s", "g", "$"), "use a list")
 
 
 class MergeTests(FailoverCase):

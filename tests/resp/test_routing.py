@@ -39,8 +39,10 @@ _EXAMPLES = {
     "linsert": "k AFTER 1 1",
     "xtrim": "k MAXLEN 1",
     "xread": "STREAMS k k 0 0",
+    "xreadgroup": "GROUP streams c STREAMS k k > >",
+    "xgroup": "CREATE k g 0",
 }
-_SUBCOMMANDS = {"object": "ENCODING", "memory": "USAGE"}
+_SUBCOMMANDS = {"object": "ENCODING", "memory": "USAGE", "xinfo": "GROUPS"}
 
 
 def example(command: Command[Any, Any]) -> list[Any]:

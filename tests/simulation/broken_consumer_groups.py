@@ -28,6 +28,12 @@ CONSUMER_GROUPS = (
     ),
     _simulated("XACK leaves the item", "self._changing.draft.remove([item])", "pass"),
     _tested(
+        "a lost delivery is not undone",
+        "returned = list(islice(group.returned(), count))",
+        "returned = []",
+        "BlockingTests.test_a_lost_reply",
+    ),
+    _tested(
         "the ids of entries have no offset",
         "(offset := keyspace.rows.store_view.entry_offset())",
         "(offset := None)",

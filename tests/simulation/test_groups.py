@@ -250,7 +250,7 @@ class FamilyTests(ExcuseCase):
 
     def test_every_moment_is_awaited(self) -> None:
         """Each state that is worth a split is drawn, with a scenario leading to it."""
-        ops = [op for seed in range(300) for op in draw(seed, ["groups"]).history]
+        ops = [op for seed in range(1000) for op in draw(seed, ["groups"]).history]
         self.assertEqual(
             {op[1] for op in ops if op[0] == "split_at_state"}, set(MOMENTS)
         )

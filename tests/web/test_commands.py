@@ -121,7 +121,7 @@ class CommandTests(test_kinds.KindCase):
             (["INCR n"], "Expected `array`"),
             ([["INCR", None]], "$.commands[0][1]"),
             ([["INCR", {"base64": "?"}]], "base64"),
-            ([INCR, ["XACK", "k", 1]], "commands[1]: unknown command 'XACK'"),
+            ([INCR, ["GEOPOS", "k"]], "commands[1]: unknown command 'GEOPOS'"),
             ([["EVAL", "return 1", 0]], "unknown command"),
             ([["INCR", {"base64": "/w=="}]], "not valid UTF-8"),
             ([["WATCH", "k"]], "unknown command"),

@@ -13,6 +13,7 @@ write delays one read and not all (hole H12).
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import filterfalse
@@ -101,7 +102,10 @@ class CausalFetch:
         try:
             await fetch.run()
         finally:
-            fetch.stop()
+            # The garbage collector closes this coroutine for a simulated node that was
+            # killed, and ``stop`` would resume it.
+            if not isinstance(sys.exception(), GeneratorExit):
+                fetch.stop()
 
     def _expanded(self, vector: VersionVector) -> VersionVector:
         return self.replica_set.replica.durable.retired.unpack(vector)
