@@ -2,12 +2,10 @@
 
 import asyncio
 import sys
-import time
 
 from bullmq import Queue, Worker
 from common import PATIENT_URL as URL
-from common import main, note
-from redis import ResponseError
+from common import main, note, repeating
 
 OPTIONS = {"connection": URL}
 queue = Queue("jobs", OPTIONS)
@@ -24,16 +22,8 @@ async def _work():
 
 
 def _put(name, delay_s):
-    # The script increments, so a node does not repeat it after a failover.
-    while True:
-        try:
-            return runner.run(queue.add("note", name, {"delay": 1000 * delay_s}))
-        except ResponseError as error:
-            if "UNKNOWN" not in str(error):
-                raise
-            print(error, file=sys.stderr)
-            time.sleep(1)
+    runner.run(queue.add("note", name, {"delay": 1000 * delay_s}))
 
 
 with asyncio.Runner() as runner:
-    main(lambda: runner.run(_work()), _put)
+    main(lambda: runner.run(_work()), repeating(_put))

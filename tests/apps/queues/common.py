@@ -9,6 +9,8 @@ import os
 import sys
 import time
 
+from redis import ResponseError
+
 URL = f"redis://{os.environ['REDIS']}"
 PATIENT_URL = f"{URL}?socket_timeout=30"
 """The 5 s of redis-py 8 are too short for a failover on a busy machine."""
@@ -26,6 +28,22 @@ def note(name):
     time.sleep(0.1)
     with open(os.environ["JOBS_LOG"], "a") as log:
         log.write(f"{name}\n")
+
+
+def repeating(put):
+    """Wrap a producer whose script increments: a new primary does not repeat that."""
+
+    def patiently(*order):
+        while True:
+            try:
+                return put(*order)
+            except ResponseError as error:
+                if "UNKNOWN" not in str(error):
+                    raise
+                print(error, file=sys.stderr)
+                time.sleep(1)
+
+    return patiently
 
 
 def main(work, put):

@@ -4,7 +4,7 @@ import asyncio
 from datetime import UTC, datetime, timedelta
 
 from common import PATIENT_URL as URL
-from common import main, note
+from common import main, note, repeating
 from docket import Docket, Worker
 
 
@@ -26,4 +26,4 @@ async def _put(name, delay_s):
         await docket.add(job, datetime.now(UTC) + timedelta(seconds=delay_s))(name)
 
 
-main(lambda: asyncio.run(_work()), lambda *order: asyncio.run(_put(*order)))
+main(lambda: asyncio.run(_work()), repeating(lambda *order: asyncio.run(_put(*order))))
