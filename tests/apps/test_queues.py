@@ -211,6 +211,9 @@ class HealthyTests(QueueCase):
 class FaultTests(QueueCase):
     """No job is lost or stuck, and the workers at live nodes go on."""
 
+    # It exits if another consumer, or its own first try, has acknowledged a message.
+    supervised = ("messenger",)
+
     def test_kill_and_partition(self) -> None:
         """The primary is killed; then the next one is cut off, with its own workers."""
         # arq increments a counter before each job, and exits if that gets UNKNOWN.
