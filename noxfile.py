@@ -275,11 +275,10 @@ def install_applications(session: nox.Session) -> str:
     return python
 
 
-def install_synapse(session: nox.Session) -> None:
-    """Put Synapse on the path; in the shared venv its hiredis would change redis-py."""
-    venv, uv = Path(".nox/synapse").absolute(), TOOLS / "uv"
+def install_server(session: nox.Session, name: str, *packages: str) -> None:
+    """Put a server on the path; in the shared venv it would change other packages."""
+    venv, uv = Path(".nox", name).absolute(), TOOLS / "uv"
     session.run(uv, "venv", "-q", "--allow-existing", "--python", PYTHON, venv)
-    packages = "matrix-synapse==1.163.2", "matrix-synapse[redis]"
     session.run(uv, "pip", "install", "-q", "-p", venv / "bin/python", *packages)
     session.env["PATH"] = f"{session.env.get('PATH') or os.environ['PATH']}:{venv}/bin"
 
@@ -341,7 +340,11 @@ def apps(session: nox.Session) -> None:
     programs = "php/* ruby/* tools/*"
     if which("micromamba"):
         install_programs(session, "servers", *SERVERS)
-        install_synapse(session)
+        synapse = "matrix-synapse==1.163.2", "matrix-synapse[redis]"
+        install_server(session, "synapse", *synapse)
+        # prefect-redis imports orjson without asking for it.
+        prefect = "prefect==3.9.9", "prefect-redis==0.3.2", "orjson"
+        install_server(session, "prefect", *prefect)
         programs += " servers/*"
         switch = ("KVS_APP_TESTS=1", "KVS_PROCESS_TESTS=1")
         moving = ("tests.apps.test_exports", "tests.process.test_moving")
