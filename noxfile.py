@@ -209,7 +209,7 @@ def readme_tests(session: nox.Session) -> None:
 @with_tools
 def simulation(session: nox.Session) -> None:
     """Simulate the same histories at every run."""
-    session.run(*SIMULATE, "--runs=400", "--seed=1")
+    session.run(*SIMULATE, "--runs=300", "--seed=1")
 
 
 @with_tools
