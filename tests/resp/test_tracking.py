@@ -178,6 +178,35 @@ class AccessTests(TrackingCase, OneNodeCase):
         self.assert_dropped(line)
         self.assertTrue(line.closed)
 
+    def redirect(self, prefix: str) -> Line:
+        """Return a RESP2 subscriber that gets the invalidation of ``cart/1``."""
+        target, line = self.log_in("shop", prefix), self.log_in("shop", "cart/")
+        number = target.ask("CLIENT", "ID")
+        target.ask("HELLO", 2)
+        self.assertEqual(target.ask("SUBSCRIBE", "__redis__:invalidate")[-1], 1)
+        line.ask("CLIENT", "TRACKING", "ON", "REDIRECT", number)
+        line.ask("GET", "cart/1")
+        self.log_in("other", "").ask("SET", "cart/1", 1)
+        return target
+
+    def test_redirect(self) -> None:
+        """A token with a prefix may subscribe to invalidations."""
+        self.assert_dropped(self.redirect("cart/"), "cart/1")
+
+    def test_redirect_to_another_prefix(self) -> None:
+        """A connection that must not see the key's name drops all keys."""
+        self.assert_dropped(self.redirect("blog/"), ALL)
+
+    def test_another_token(self) -> None:
+        """A client drops its cache when it changes its token."""
+        line = self.log_in("shop", "cart/")
+        line.ask("CLIENT", "TRACKING", "ON")
+        line.ask("GET", "cart/1")
+        token = AccessToken("blog", frozenset({"read"}), "blog/", 2.0**32)
+        line.send("AUTH", encode_token(token, SECRET))
+        self.cluster.advance(0.1)
+        self.assertCountEqual(line.received(), [[b"invalidate", None], "OK"])
+
 
 class ClusterTests(TrackingCase):
     """Three replicas, of which node 0 is the primary, and a proxy."""

@@ -13,6 +13,8 @@ NAME_BYTES_MAX = 1024
 SHARD = b"__shardchannel__:"
 """Shard channels, those of SPUBLISH and SSUBSCRIBE, are kept and sent with this prefix.
 No pattern matches them."""
+INVALIDATIONS = b"__redis__:invalidate"
+"""Where RESP2 clients get the invalidations that are redirected to them."""
 _OF_EVENTS = (b"__keyspace@", b"__keyevent@")
 _OF_KEY = re.compile(rb"__keyspace@[0-9]+__:")
 _OF_SENTINELS = re.compile(rb"[+-][a-z][a-z-]*|__sentinel__:[a-z]*")
@@ -58,6 +60,8 @@ def check_listener(token: AccessToken | None, name: bytes, *, pattern: bool) -> 
     if token is None or _OF_SENTINELS.fullmatch(name):
         return
     token.check_right("read")
+    if name == INVALIDATIONS:
+        return
     begins = fixed_bytes(name) if pattern else name.removeprefix(SHARD)
     if of_key := _OF_KEY.match(begins):
         begins = begins[of_key.end() :]

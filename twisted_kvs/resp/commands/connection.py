@@ -65,6 +65,9 @@ def _log_in(client: RedisClient, user: bytes | None, password: bytes) -> None:
     if token is not None:
         check_rights(token, client.channels, pattern=False)
         check_rights(token, client.patterns, pattern=True)
+        if client.tracker is not None and password != client.password:
+            # The new token may not hear of the keys in the client's cache.
+            client.tracker.send(None)
         client.password = password
     elif user is None:
         raise RedisError(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from twisted_kvs.commands.args import SYNTAX, integer, quoted
-from twisted_kvs.commands.channel_names import NAME_BYTES_MAX
+from twisted_kvs.commands.channel_names import INVALIDATIONS, NAME_BYTES_MAX
 from twisted_kvs.commands.replies import OK, Pushed, RedisError, Reply, Shape, Shaped
 from twisted_kvs.core.errors import Forbidden, Unauthorized
 from twisted_kvs.resp.client import RedisClient
@@ -111,7 +111,11 @@ def _check_rights(
 
 
 def _send(client: RedisClient, names: list[bytes] | None) -> None:
-    """Send an invalidation, with the keys that the tokens of both connections allow."""
+    """
+    Send an invalidation of the keys that the client's token allows.
+
+    If the token of the REDIRECT connection forbids one of them, invalidate all keys.
+    """
     if (tracker := client.tracker) is None:
         return
     target = client.shared.clients.get(tracker.redirect) if tracker.redirect else client
@@ -129,14 +133,15 @@ def _send(client: RedisClient, names: list[bytes] | None) -> None:
             continue
         if token is not None and names:
             prefix, reads = token.prefix.encode(), "read" in token.rights
-            names = [name for name in names if reads and name.startswith(prefix)]
+            allowed = [name for name in names if reads and name.startswith(prefix)]
+            names = allowed if one is client or allowed == names else None
     if names == []:
         return
     keys: Reply = None if names is None else [*names]
     if target.protocol == 3:
         target.deliver(Pushed([b"invalidate", keys]))
     elif tracker.redirect and target.subscribed:
-        target.deliver(Pushed([b"message", b"__redis__:invalidate", keys]))
+        target.deliver(Pushed([b"message", INVALIDATIONS, keys]))
 
 
 def caching(tracker: Tracker | None, word: bytes) -> Reply:
