@@ -31,6 +31,12 @@ _CONFIG = {
     b"save": b"",
     b"timeout": b"0",
 }
+_CHANNELS = {
+    "spublish": (1, 1, 1),
+    "ssubscribe": (1, -1, 1),
+    "sunsubscribe": (1, -1, 1),
+}
+"""COMMAND describes shard channels as keys, so that clients route by their slots."""
 
 
 def time(client: RedisClient, args: Args) -> Reply:
@@ -134,7 +140,7 @@ def _describe(known: Command[Any, Any] | None) -> Reply:
     if keys and (keys.counted or keys.streams or keys.sorts):
         flags.append(Status("movablekeys"))
     is_fixed = keys and not 0 <= keys.last < keys.first and known.keys is not UNNAMED
-    places = keys[:3] if keys and is_fixed else (0, 0, 0)
+    places = keys[:3] if keys and is_fixed else _CHANNELS.get(known.name, (0, 0, 0))
     return [known.name.encode(), known.arity, flags, *places, [], [], [], []]
 
 
