@@ -140,7 +140,7 @@ class Commands:
 
     def _spoil(self, words: Words) -> Words:
         rng = self._rng
-        if words[0] == b"SPOP":
+        if words[0].upper() == b"SPOP":
             return words
         if rng.random() < 0.04:
             words = words[:-1] or words

@@ -97,6 +97,8 @@ def _typed(words: Words) -> bytes:
 def _comparable(words: Words, reply: tuple[str, Any]) -> Any:
     name, (mark, content) = words[0].upper(), reply
     if mark == "-":
+        # Redis 7.0 and 7.2 word this error differently.
+        content = re.sub(rb"(?<=Unbalanced) .*", b"", content)
         # Without the name of a subcommand.
         return mark, re.sub(rb"\|[a-z]+'", b"'", content).decode(errors="replace")
     if mark == "+":
@@ -231,7 +233,9 @@ class OracleTests(RedisServersCase):
                 self.assertIn("is not supported: ", text)
             # Redis describes the keys of these with their subcommands.
             divided = {b"object", b"memory", b"xgroup", b"xinfo"}
-            for command in sorted(theirs.keys() & ours.keys() - divided):
+            # These have another arity before Redis 7.2.
+            newer = {b"zrank", b"zrevrank"}
+            for command in sorted(theirs.keys() & ours.keys() - divided - newer):
                 self.assertEqual(ours[command], theirs[command], command)
                 arity, first, *_ = theirs[command]
                 words = [b"2"] * arity[1] if arity[1] > 0 else [b"2"] * 9

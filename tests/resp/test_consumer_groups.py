@@ -160,8 +160,9 @@ class BlockingTests(RedisCase):
         self.assertEqual(
             (pending(self.producer), self.workers[1].received()), ([added], [])
         )
-        reply = self.workers[1].answer(limit_s=12)
-        self.assertEqual(reply, [[b"s", [[added, [b"job", b"a"]]]]])
+        self.cluster.advance(12)
+        reply = [[b"s", [[added, [b"job", b"a"]]]]]
+        self.assertEqual(self.workers[1].received(), [reply])
         self.cluster.advance(12)
         self.assertEqual((read(self.producer), pending(self.producer)), ("", [added]))
 
