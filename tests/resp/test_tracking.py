@@ -183,8 +183,9 @@ class AccessTests(TrackingCase, OneNodeCase):
         target, line = self.log_in("shop", prefix), self.log_in("shop", "cart/")
         number = target.ask("CLIENT", "ID")
         target.ask("HELLO", 2)
-        self.assertEqual(target.ask("SUBSCRIBE", "__redis__:invalidate")[-1], 1)
-        line.ask("CLIENT", "TRACKING", "ON", "REDIRECT", number)
+        channel = b"__redis__:invalidate"
+        self.assertEqual(target.ask("SUBSCRIBE", channel), [b"subscribe", channel, 1])
+        line.ask("CLIENT", "TRACKING", "ON", "REDIRECT", str(number))
         line.ask("GET", "cart/1")
         self.log_in("other", "").ask("SET", "cart/1", 1)
         return target
