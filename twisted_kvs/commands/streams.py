@@ -135,7 +135,7 @@ def xadd(keyspace: Keyspace, args: Args) -> Reply:
         return None
     entry_id = _next_id(options.entry_id, last_id(stream), keyspace.wall_us // 1000)
     if options.entry_id != b"*":
-        # Only one primary can tell whether an id is new.
+        # Run at the cluster's primary: two replicas could both accept this id.
         keyspace.pops.check_may_pop()
     elif (offset := keyspace.rows.store_view.entry_offset()) is not None:
         entry_id = min(entry_id + (offset - (entry_id & PART_MAX)) % ID_STEP, ID_MAX)

@@ -62,7 +62,7 @@ class EagerSender:
         self._transport.write(data)
 
     def keep_alive(self) -> None:
-        """Let TCP probe the idle connection, and end it if nobody answers."""
+        """Enable TCP keepalive, which closes the connection to a dead peer."""
         if self._socket is not None and ITCPTransport.providedBy(self._transport):
             # The other end may be gone already, or this is a Unix socket.
             with suppress(OSError):

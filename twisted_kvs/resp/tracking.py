@@ -114,7 +114,7 @@ class Tracking:
         self.trackers: dict[Tracker, None] = {}
         self._broadcast: dict[Tracker, None] = {}
         self.readers: OrderedDict[bytes, dict[Tracker, VersionVector]] = OrderedDict()
-        """For each tracked key, the oldest first: who has read it, and what then."""
+        """The trackers of each key with their read's version vector; oldest first."""
         self._size_bytes = 0
         self._pages: deque[_Page] = deque(maxlen=PAGES_MAX)
         self._number = 0
