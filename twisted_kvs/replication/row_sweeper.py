@@ -60,7 +60,8 @@ from .absences import Absence
 from .replica_set import ReplicaSet
 
 SLICE_ROWS, SEEK_ROWS = 200, 4
-"""Limit for the rows that one slice examines, and how many a seek counts as."""
+"""Limit for the rows that one slice examines, and how many a seek counts as.  Each page
+that is in use takes a seek."""
 ROW_BYTES = 20_000
 """This many bytes count as one more row, which limits the memory of a slice."""
 _NO_LANE = PAGE, GROUP_ROW
@@ -288,6 +289,7 @@ class RowSweeper:
                 break
             if head.pages and is_tree and not has_expired:
                 self._sweep_page(key, head.pages, unused)
+                count += SEEK_ROWS
             elif numbers and is_named and not has_expired:
                 stop = runs[bisect_right(runs, number) | 1]
                 if stop - number > SLICE_ROWS // 10 * len(numbers):

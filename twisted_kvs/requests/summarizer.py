@@ -31,7 +31,7 @@ _NOTED_MAX = 10_000
 """With more changed collections than this, the node searches all rows instead."""
 _WANTED_PAUSE_S, _AHEAD_PAUSE_S = 0.001, 0.003
 """The pauses between slices while commands wait, and while none does."""
-_SLICES = 8
+_SLICES = 4
 """A slice reads this part of a step's pages: another client may wait for three."""
 _STREAM = ValueKind.STREAM.head
 _HEAD_LEAVES = 2

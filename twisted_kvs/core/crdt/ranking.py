@@ -7,6 +7,8 @@ its name.  So entries sort as members do, and each takes only one object.
 
 from __future__ import annotations
 
+import ctypes
+import gc
 from array import array
 from bisect import bisect_left
 from collections.abc import Collection, Iterable
@@ -61,6 +63,7 @@ class Ranking:
 
     def __init__(self, entries: list[bytes] | SortedList[bytes]) -> None:
         self.entries = entries
+        self._untracked = 0
 
     @classmethod
     def of(cls, names: Iterable[bytes], scores: Collection[bytes]) -> Ranking:
@@ -69,6 +72,19 @@ class Ranking:
 
     def __len__(self) -> int:
         return len(self.entries)
+
+    def untrack(self) -> None:
+        """
+        Hide the blocks of a sorted list from the garbage collector; call after changes.
+
+        They hold only bytes, and so are in no cycle.  Each full collection would visit
+        all entries, which takes 100 ms for a million.
+        """
+        blocks = vars(self.entries)["_lists"]
+        if len(blocks) != self._untracked:
+            self._untracked = len(blocks)
+            for block in filter(gc.is_tracked, blocks):
+                ctypes.pythonapi.PyObject_GC_UnTrack(ctypes.py_object(block))
 
     def rank(self, entry: bytes) -> int:
         """Return how many entries precede one."""

@@ -117,6 +117,7 @@ class Summary:
                 after.append(kept)
             for entry in known:
                 order.remove(entry)
+            self.ranking.untrack()
         if items:
             leaves[path] = len(items), tuple(after)
             self._add(len(items), after)
