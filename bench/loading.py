@@ -96,12 +96,16 @@ def _save(node: Node, turn: int) -> int:
 
 def bulk_load(node: Node, keys: Iterable[str]) -> float:
     """Load new keys; return the most memory that the node had meanwhile, in MB."""
+    return load_lines(node, (f'{{"key":"{key}","value":"{VALUE}"}}\n' for key in keys))
+
+
+def load_lines(node: Node, left: Iterator[str], at_once: int = PIECE_LINES) -> float:
+    """Send the lines of a bulk load; return the node's most memory, in MB."""
     most = sent = 0
 
     def pieces() -> Iterator[bytes]:
         nonlocal most, sent
-        left = (f'{{"key":"{key}","value":"{VALUE}"}}\n' for key in keys)
-        while lines := list(islice(left, PIECE_LINES)):
+        while lines := list(islice(left, at_once)):
             sent += len(lines)
             most = max(most, rss_bytes(node.pid))
             yield "".join(lines).encode()

@@ -19,6 +19,7 @@ from .pairs import Pairs, alternate
 from .processes import Node, Sandbox, start_node, start_replicas
 from .redis import primary_first
 from .report import Row, row, shown
+from .settling import BUSY_S, settle, wait_idle
 from .wire import RedisLine, get_request, pipeline
 
 TARGET, SENT_TARGET_KB, WAIT_TARGET_MS = 1.5, 4.0, 100.0
@@ -40,9 +41,6 @@ ITEMS_PER_FILL = 1000
 PROBE_S = 0.005
 PUSH_S = 0.02
 """With this pause between changes, no two of them share a message."""
-IDLE_CORES, IDLE_S = 0.1, 0.5
-BUSY_S = 300.0
-"""The longest wait for nodes to finish their work in the background."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -128,22 +126,7 @@ def _fill(
             for at in range(0, size, ITEMS_PER_FILL):
                 items = " ".join(map(item, names[at : at + ITEMS_PER_FILL]))
                 _time_ms(nodes[0], line, f"{command}:{size} {items}")
-        while line.succeed(pipeline(["WAIT 2 1000"]), 1) != [b":2"]:
-            for node in nodes:
-                node.until_serving()
-    _wait_idle(nodes)
-
-
-def _wait_idle(nodes: list[Node]) -> None:
-    """Wait until the nodes have compacted, and have built their summaries."""
-
-    def is_idle() -> bool | None:
-        before = sum(node.cpu_s() for node in nodes)
-        time.sleep(IDLE_S)
-        spent = sum(node.cpu_s() for node in nodes) - before
-        return spent < IDLE_CORES * IDLE_S or None
-
-    nodes[0].until("rest", is_idle, within_s=BUSY_S)
+    settle(nodes)
 
 
 def _time_ms(node: Node, line: RedisLine, command: str) -> float:
@@ -190,7 +173,7 @@ def _first_rank(event: str, nodes: list[Node], plan: Plan) -> Iterator[Row]:
         time.sleep(plan.ahead_s)
 
     yield _others_wait(event, f"after a {event}", nodes, work)
-    _wait_idle(nodes)
+    wait_idle(nodes)
     what = f"first ZRANK after a {event}, {plan.large} members"
     yield row(f"merging.first_{event}", what, ranks_ms[0], unit=" ms")
 
@@ -214,7 +197,7 @@ def _by_size(nodes: list[Node], plan: Plan) -> Iterator[Row]:
 
 def _sent(nodes: list[Node], name: str, form: str, plan: Plan) -> Row:
     """Count what the replicas receive from all peers, with the gossip meanwhile."""
-    _wait_idle(nodes)
+    wait_idle(nodes)
     before, rng = [_received_bytes(node) for node in nodes[1:]], random.Random(0)
     with closing(RedisLine(nodes[0].redis)) as line:
         for _ in range(plan.changes):

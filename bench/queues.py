@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import closing
@@ -9,11 +10,13 @@ from dataclasses import dataclass
 from importlib.util import find_spec
 
 from .alternatives import start_redis
+from .loading import load_lines
 from .observing import median
 from .pairs import spread
 from .processes import Node, NotInstalled, Sandbox, start_replicas
 from .redis import primary_first
 from .report import Row, row, shown
+from .settling import settle
 from .wire import RedisLine, pipeline
 
 CPU_TARGET, STREAM_TARGET, DELAY_TARGET_MS = 1.5, 2.0, 5.0
@@ -29,12 +32,7 @@ Commands = Sequence[tuple[bytes, int]]
 PUSH = pipeline([f"LPUSH jobs {JOB}"])
 PUSH_AND_POP = (PUSH, 1), (pipeline(["BRPOP jobs 10"]), 5)
 TWO_SETS = [(pipeline([f"SET {key} {JOB}"]), 1) for key in "ab"]
-ENTRY, ENTRIES_PER_SCRIPT = "x" * 100, 250
-FILL = (
-    "string.gsub(string.rep('.',ARGV[1]),'.',"
-    f"function()redis.call('XADD','events','*','job','{ENTRY}')end)"
-)
-"""A script without spaces, at which ``pipeline`` would divide it."""
+ENTRY, ENTRIES_PER_LINE = "x" * 100, 1000
 XADD = pipeline([f"XADD events * job {ENTRY}"])
 XREADGROUP = pipeline(["XREADGROUP GROUP g ada COUNT 1 STREAMS events >"])
 THREE_SETS = [(pipeline([f"SET {key} {ENTRY}"]), 1) for key in "abc"]
@@ -98,10 +96,7 @@ def _cost(nodes: list[Node], backlog: int, plan: Plan) -> Iterator[Row]:
         for left in range(backlog - int(length[1:]), 0, -JOBS_PER_PUSH):
             jobs = f" {JOB}" * min(left, JOBS_PER_PUSH)
             line.succeed(pipeline([f"LPUSH jobs{jobs}"]), 1)
-        while line.succeed(pipeline(["WAIT 2 1000"]), 1) != [b":2"]:
-            for node in nodes:
-                node.until_serving()
-    time.sleep(SETTLE_S)
+    settle(nodes)
     queue_ms, sets_ms = [], []
     for _ in range(plan.turns):
         queue_ms.append(_cpu_ms(nodes, PUSH_AND_POP, plan.jobs))
@@ -127,15 +122,21 @@ def _cost(nodes: list[Node], backlog: int, plan: Plan) -> Iterator[Row]:
     )
 
 
+def _stream_lines(count: int) -> Iterator[str]:
+    """Yield the bulk load of a stream; an XADD for each entry would take far longer."""
+    for at in range(0, count, ENTRIES_PER_LINE):
+        numbers = range(at + 1, min(at + ENTRIES_PER_LINE, count) + 1)
+        entries = [[f"{number}-0", ["job", ENTRY]] for number in numbers]
+        line = {"key": "events", "kind": "stream", "offset": at, "value": entries}
+        yield json.dumps(line) + "\n"
+
+
 def _stream_cost(nodes: list[Node], backlog: int, plan: Plan) -> Row:
     """Fill a stream, and compare the CPU time of an entry with that of three SETs."""
+    load_lines(nodes[0], _stream_lines(backlog), at_once=1)
     with closing(RedisLine(nodes[0].redis)) as line:
-        line.succeed(pipeline(["DEL events", "XGROUP CREATE events g 0 MKSTREAM"]), 2)
-        for left in range(backlog, 0, -ENTRIES_PER_SCRIPT):
-            line.succeed(
-                pipeline([f"EVAL {FILL} 0 {min(left, ENTRIES_PER_SCRIPT)}"]), 1
-            )
-    time.sleep(SETTLE_S)
+        line.succeed(pipeline(["XGROUP CREATE events g 0"]), 1)
+    settle(nodes)
     stream_ms, sets_ms = [], []
     for _ in range(plan.turns):
         before = sum(node.cpu_s() for node in nodes)

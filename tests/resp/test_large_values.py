@@ -143,13 +143,13 @@ class RefusalTests(RedisCase):
 
     def test_full_queue(self) -> None:
         """Redis clients wait if their values do not fit into the queue for the disk."""
-        self.start(1, k=1, commit_bytes_max=1000)
+        self.start(1, k=1, commit_bytes_max=300_000)
         self.cluster.advance(1)
         lines = [self.connect() for _ in range(4)]
         for line in lines:
             line.ask("GET", "k")
         for at, line in enumerate(lines):
-            line.send("SET", at, "x" * 900)
+            line.send("SET", at, "x" * 200_000)
         self.assertEqual([line.answer() for line in lines], ["OK"] * 4)
 
     def test_counted_and_logged(self) -> None:

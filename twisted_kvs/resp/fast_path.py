@@ -75,6 +75,9 @@ class Unusual(NamedTuple):
     ordered: Container[str] = ()
     """Those whose commands leave this node's site (R48)."""
 
+    def has(self, key: str) -> bool:
+        return key in self.absent or key in self.ordered
+
 
 class NeedsSlowPath(Exception):
     """A fast-path batch must run on the slow path instead; nothing was written."""
@@ -86,6 +89,10 @@ class Answered(NamedTuple):
     replies: bytes
     results: list[tuple[Kind, int]]
     """The kind of each command, and the HTTP status that matches its outcome."""
+
+
+WRITTEN = Answered(_OK, [_WRITTEN])
+"""The answer to one SET."""
 
 
 class FastPath:
@@ -119,6 +126,8 @@ class FastPath:
         self._bytes = 0
         self._results: list[tuple[Kind, int]] = []
         self._writes: dict[str, Write] = {}
+        self.size = 0
+        """The bytes of the values of its SETs."""
         self.late_gets: list[tuple[int, str, Write | None]] = []
         """The GETs after a SET: the index of each reply, the key, and the batch's
         earlier write of that key."""
@@ -140,33 +149,12 @@ class FastPath:
                 if len(key) != int(length) or not self._get(self._mark + key.decode()):
                     break
                 at = found.end()
-            elif end := self._take_set(data, found):
-                at = end
-            else:
+                continue
+            read = _read_set(found, self._mark, self._wall_us, self._value_bytes_max)
+            if read is None or not self._set(read[0]):
                 break
+            at = read[1]
         return at
-
-    def _take_set(self, data: bytes, found: re.Match[bytes]) -> int:
-        """Add a SET and return its end offset; 0 if the fast path cannot run it."""
-        if found.lastindex == _OF_SET:
-            count, length, key, size = found.group(3, 4, 5, 6)
-            seconds, digits, life = b"", b"", b""
-        else:
-            length, key, digits, life, size = found.group(7, 8, 9, 10, 11)
-            count, seconds = b"4", b"EX"
-        start = found.end()
-        end = start + int(size) + 2
-        if len(key) != int(length) or data[end - 2 : end] != b"\r\n":
-            return 0
-        content = data[start : end - 2]
-        if count == b"5":
-            if (option := _OPTION(data, end)) is None:
-                return 0
-            (seconds, digits, life), end = option.groups(), option.end()
-        if life and len(life) != int(digits):
-            return 0
-        life_us = int(life) * (1_000_000 if seconds else 1000) if life else 0
-        return end if self._set(self._mark + key.decode(), content, life_us) else 0
 
     def _get(self, key: str) -> bool:
         if self._writes and key not in self._unusual.ordered:
@@ -182,17 +170,11 @@ class FastPath:
         self._bytes += len(reply)
         return True
 
-    def _set(self, key: str, content: bytes, life_us: int) -> bool:
-        absent, ordered = self._unusual
-        if len(self._writes) == self._writes_max or key in absent or key in ordered:
+    def _set(self, write: Write) -> bool:
+        if len(self._writes) == self._writes_max or self._unusual.has(write.key):
             return False
-        try:
-            value = to_stored(content, self._value_bytes_max)
-        except TooLarge:
-            return False
-        self._writes[key] = Write(
-            key, value, expires=life_us and self._wall_us + life_us
-        )
+        self._writes[write.key] = write
+        self.size += len(write.value or b"")
         self._replies.append(_OK)
         self._results.append(_WRITTEN)
         return True
@@ -216,7 +198,7 @@ class FastPath:
             self._results[place] = _FOUND if reply else _MISSING
             self._bytes += len(reply)
 
-    def read(self, _: None = None) -> Answered:
+    def read(self, _: object = None) -> Answered:
         """Return the replies of the batch; call it when its writes have succeeded."""
         return Answered(b"".join(self._replies), self._results)
 
@@ -253,10 +235,49 @@ def fits_fast_path(data: bytes, at: int) -> bool:
     return data.startswith(_BEGINNINGS, at)
 
 
-def lone_key(data: bytes, database: int) -> str | None:
-    """Return the stored key if the input is exactly one fast-path GET; else None."""
-    found = _COMMAND(data)
-    if found is None or found.lastindex != _OF_GET or found.end() != len(data):
+def _read_set(
+    found: re.Match[bytes], mark: str, wall_us: int, value_bytes_max: int
+) -> tuple[Write, int] | None:
+    """Return the write of a SET and its end offset; None if it is not a plain one."""
+    if found.lastindex == _OF_SET:
+        count, length, key, size = found.group(3, 4, 5, 6)
+        seconds, digits, life = b"", b"", b""
+    else:
+        length, key, digits, life, size = found.group(7, 8, 9, 10, 11)
+        count, seconds = b"4", b"EX"
+    data, start = found.string, found.end()
+    end = start + int(size) + 2
+    if len(key) != int(length) or data[end - 2 : end] != b"\r\n":
         return None
+    content = data[start : end - 2]
+    if count == b"5":
+        if (option := _OPTION(data, end)) is None:
+            return None
+        (seconds, digits, life), end = option.groups(), option.end()
+    if life and len(life) != int(digits):
+        return None
+    expires = wall_us + int(life) * (1_000_000 if seconds else 1000) if life else 0
+    try:
+        value = to_stored(content, value_bytes_max)
+    except TooLarge:
+        return None
+    return Write(mark + key.decode(), value, expires=expires), end
+
+
+def lone_command(
+    data: bytes, database: int, wall_us: int, value_bytes_max: int
+) -> str | Write | None:
+    """
+    Parse input that is exactly one command of the fast path.
+
+    :returns: the stored key of a GET, or the write of a SET; None for any other input.
+    """
+    found = _COMMAND(data)
+    if found is None:
+        return None
+    if found.lastindex != _OF_GET:
+        read = _read_set(found, _MARKS[database], wall_us, value_bytes_max)
+        return read[0] if read and read[1] == len(data) else None
     length, key = found.group(1, 2)
-    return _MARKS[database] + key.decode() if len(key) == int(length) else None
+    is_whole = found.end() == len(data) and len(key) == int(length)
+    return _MARKS[database] + key.decode() if is_whole else None

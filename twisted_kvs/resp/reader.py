@@ -30,7 +30,7 @@ WINDOW_BYTES = 256 * 1024
 """How much buffered input is parsed at once, unless an argument needs more."""
 LINE_BYTES_MAX = 64 * 1024
 _HEAD_BYTES_MAX = 24
-_SHORT_BYTES = 256
+_SHORT_BYTES = 2048
 _COUNTS = {b"*%d\r\n" % count: count for count in range(1, 10)}
 _HEADS = [b"$%d" % length for length in range(_SHORT_BYTES)]
 _NUMBER = re.compile(rb"-?[0-9]{1,18}")
@@ -54,7 +54,7 @@ class CommandReader:
 
     def __init__(self, bytes_max: int) -> None:
         """:param bytes_max: limit for the arguments of one command together."""
-        self._bytes_max = bytes_max
+        self._bytes_max, self._short_bytes = bytes_max, min(_SHORT_BYTES, bytes_max)
         self._input = b""
         self._at = 0
         self._later = bytearray()
@@ -138,25 +138,28 @@ class CommandReader:
             if len(self._later) < max(self._needed, 1):
                 return None
             self._join()
-        if not self._missing and (short := self._read_short()):
-            return short
+        if not self._missing and (short := self.short(self._input, self._at)):
+            self.skip(short[1])
+            return short[0]
         if (self._missing or self._begin()) and self._read_arguments():
             return self._finish()
         return []
 
-    def _read_short(self) -> list[bytes] | None:
-        """Read a short command at once, if it is here and has no line break inside."""
-        data, at = self._input, self._at
+    def short(self, data: bytes, at: int) -> tuple[list[bytes], int] | None:
+        """
+        Parse a command at once, if it is short, complete, and has no line break inside.
+
+        :returns: its arguments, and the offset of its end.
+        """
         count = _COUNTS.get(data[at : at + 4])
         if count is None:
             return None
-        window = data[at + 4 : at + min(_SHORT_BYTES, self._bytes_max)]
+        window = data[at + 4 : at + self._short_bytes]
         lines = window.split(b"\r\n", 2 * count)
         args = lines[1::2]
         if len(lines) <= 2 * count or lines[:-1:2] != [_HEADS[len(x)] for x in args]:
             return None
-        self.skip(at + 4 + len(window) - len(lines[-1]))
-        return args
+        return args, at + 4 + len(window) - len(lines[-1])
 
     def _join(self) -> None:
         taken = max(self._needed, WINDOW_BYTES)

@@ -4,23 +4,20 @@ The session that all Redis clients of a node share, since they send no causal pa
 They see what any of them has seen or written, also when another node answers.  Clients
 that keep a pool of connections need that.
 
-A step is a command or transaction that a replica runs atomically.  The steps of one
+A step is a command or transaction that a replica runs atomically.  The commands of one
 turn of the reactor share a request if they write, or go to another node (R30).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from typing import cast
 
-from msgspec import Struct
 from twisted.internet.defer import Deferred, ensureDeferred, fail
-from twisted.python.failure import Failure
 
-from twisted_kvs.commands.replies import Reply, unpack_reply
+from twisted_kvs.commands.replies import OK, Reply, unpack_reply
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.causality import EMPTY, VersionVector, including, join, leq
-from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.messages.requests import (
     Needs,
     Operation,
@@ -35,32 +32,13 @@ from twisted_kvs.core.versions import Version, visible
 from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.requests.request import ClientLeft, KeyRequest
 from twisted_kvs.requests.steps import Routing, StepBatch
-from twisted_kvs.requests.write.coalescer import LONG_WAIT_S
+
+from .shared_requests import Done, HasLeft, Part, SharedRequests
 
 LONG_REPLY_BYTES = 128 * 1024
 """Longer replies are decoded in a turn that has time for them."""
 # Attributes of an enum are slow before Python 3.12.
 _PUT, _BATCH, _READS = Operation.PUT, Operation.BATCH, Needs.READS
-
-
-class _ClientSteps(Struct):
-    """One client's commands in a shared request, and the Deferred for their replies."""
-
-    batch: StepBatch
-    has_left: Callable[[], bool]
-    outcomes: Deferred[list[Reply]]
-
-
-@dataclass(slots=True)
-class _Leaving:
-    """A request that collects the steps of one turn before it is sent."""
-
-    since: float
-    batch: StepBatch = field(default_factory=StepBatch)
-    waiting: list[_ClientSteps] = field(default_factory=list)
-
-    def any_has_left(self) -> bool:
-        return any(one.has_left() for one in self.waiting)
 
 
 class RedisSession:
@@ -75,11 +53,18 @@ class RedisSession:
         """Covers every write that any of the clients has seen or made."""
         self.written: VersionVector = EMPTY
         """Covers the writes of the clients' commands, at whichever node; for WAIT."""
-        self._last_written = EMPTY_PAYLOAD
         self._covering: Frontier | None = None
         """A durable state that covers ``past``; while it is current, reads compare no
         version vectors."""
-        self._leaving: dict[Routing, _Leaving] = {}
+        self._steps: SharedRequests[Routing, StepPlan] = SharedRequests(
+            node.runtime.now, postpone=self._postpone, send=self._send
+        )
+        self.sets: SharedRequests[None, Write] = SharedRequests(
+            node.runtime.now,
+            postpone=node.writes.coalescer.call_before_flush,
+            send=self._write,
+        )
+        """Takes the unconditional SETs of the fast path, if ``answers_alone``."""
 
     def answers_alone(self) -> bool:
         """
@@ -143,79 +128,31 @@ class RedisSession:
         if writes and has_left():
             return fail(ClientLeft())
         if not (writes or self._node.steps.travel(routing)):
-            return ensureDeferred(self._send(batch.plans, routing))
-        leaving = full = self._leaving.get(routing)
-        if leaving is None or not leaving.batch.add(batch):
-            leaving = self._leaving[routing] = _Leaving(self._node.runtime.now())
-            leaving.batch.add(batch)
-            if full is None:
-                self._node.runtime.clock.callLater(0, self._end_turn, routing)
+            return self._send(routing, batch.plans)
         outcomes: Deferred[list[Reply]] = Deferred()
-        leaving.waiting.append(_ClientSteps(batch, has_left, outcomes))
-        if full is not None and full is not leaving:
-            # The budget of this turn must see how long many steps take.
-            self._leave(routing, full)
+        # A Deferred takes a failure for a result, too.
+        done = cast(Done, outcomes.callback)
+        left = has_left if writes else None
+        self._steps.add(routing, Part(batch.plans, batch.keys, batch.size, left, done))
         return outcomes
 
-    def _end_turn(self, routing: Routing) -> None:
-        leaving = self._leaving.pop(routing)
-        if self._node.runtime.now() - leaving.since > LONG_WAIT_S:
-            self._regroup(routing, leaving.waiting, len(leaving.waiting))
-        else:
-            self._leave(routing, leaving)
+    def _postpone(self, call: Callable[[], None]) -> bool:
+        # Steps may go to another node, which is worth sharing even if this one is idle.
+        if not self._node.writes.coalescer.call_before_flush(call):
+            self._node.runtime.clock.callLater(0, call)
+        return True
 
-    def _regroup(
-        self, routing: Routing, waiting: list[_ClientSteps], size: int
-    ) -> None:
-        """
-        Send the steps again, ``size`` clients at a time; fail the writes of clients
-        that have given up.
-        """
-        for at in range(0, len(waiting), size):
-            leaving = _Leaving(self._node.runtime.now())
-            for one in waiting[at : at + size]:
-                if routing.needs is not _READS and one.has_left():
-                    one.outcomes.errback(ClientLeft())
-                else:
-                    leaving.batch.add(one.batch)
-                    leaving.waiting.append(one)
-            if leaving.waiting:
-                self._leave(routing, leaving)
-
-    def _leave(self, routing: Routing, leaving: _Leaving) -> None:
-        waiting = leaving.waiting
-
-        def answered(outcomes: list[Reply]) -> None:
-            end, served = 0, []
-            for one in waiting:
-                start, end = end, end + len(one.batch.plans)
-                if own := outcomes[start:end]:
-                    served.append((one.outcomes, own))
-            # Resend the rest in requests that fit into a turn, so that all are queued
-            # at the primary before the next commands of the served clients.
-            self._regroup(routing, waiting[len(served) :], len(served))
-            for deferred, own in served:
-                deferred.callback(own)
-
-        def failed(failure: Failure) -> None:
-            if len(waiting) > 1 and failure.check(ValueDamaged, ClientLeft):
-                # No step has run, and not all clients are to blame.
-                self._regroup(routing, waiting, 1)
-                return
-            for one in waiting:
-                one.outcomes.errback(failure)
-
-        sending = self._send(leaving.batch.plans, routing, leaving.any_has_left)
-        ensureDeferred(sending).addCallbacks(answered, failed)
-
-    async def _send(
+    def _send(
         self,
-        plans: Sequence[StepPlan],
         routing: Routing,
-        client_left: Callable[[], bool] | None = None,
-    ) -> list[Reply]:
-        result = await self._node.steps.request(plans, routing, self.past, client_left)
-        return await self.outcomes(result)
+        plans: Sequence[StepPlan],
+        client_left: HasLeft | None = None,
+    ) -> Deferred[list[Reply]]:
+        async def request() -> list[Reply]:
+            sending = self._node.steps.request(plans, routing, self.past, client_left)
+            return await self.outcomes(await sending)
+
+        return ensureDeferred(request())
 
     async def outcomes(self, result: Replied | Changed) -> list[Reply]:
         """Add the result of a request to the session, and return its outcomes."""
@@ -226,27 +163,25 @@ class RedisSession:
             await self._node.runtime.turn.keep()
         return list(map(unpack_reply, result.replies))
 
-    def write(
-        self, writes: tuple[Write, ...], client_left: Callable[[], bool]
-    ) -> Deferred[None]:
-        """
-        Write the SETs of the fast path, all or none; call only if ``answers_alone``.
-
-        :raises KVSError: if nothing was written, or maybe nothing.
-        """
-        operation = _BATCH if len(writes) > 1 else _PUT
+    def _write(
+        self, _: None, writes: list[Write], client_left: HasLeft
+    ) -> Deferred[list[Reply]]:
+        """Make one request of SETs, all or none; the last one of each key counts."""
+        last = tuple({write.key: write for write in writes}.values())
+        operation = _BATCH if len(last) > 1 else _PUT
         sites = self._node.members.sites
         options = RequestOptions(ordered=not sites.is_solitary, site=sites.own)
-        return self._node.writes.change(
-            operation, writes, self.past, options, waits=True, client_left=client_left
-        ).addCallback(self._written)
+        writing = self._node.writes.change(
+            operation, last, self.past, options, waits=True, client_left=client_left
+        )
+        return writing.addCallback(self._written, len(writes))
 
     def write_and_read(
         self,
         writes: tuple[Write, ...],
         client_left: Callable[[], bool],
         read: Callable[[], None],
-    ) -> Deferred[None]:
+    ) -> Deferred[list[Reply]]:
         """
         Execute fast-path SETs that GETs follow: all or none, never at another node.
 
@@ -265,12 +200,10 @@ class RedisSession:
         )
         return node.writes.coalescer.execute(request).addCallback(self._written)
 
-    def _written(self, result: Result) -> None:
-        # The clients of one turn get the same payload.
-        if result.payload is not self._last_written:
-            self._last_written = result.payload
-            self.answers_alone()
-            self._take(result)
+    def _written(self, result: Result, count: int = 0) -> list[Reply]:
+        self.answers_alone()
+        self._take(result)
+        return [OK] * count
 
     async def page(self, selection: Selection, routing: Routing) -> Listed:
         """Return a page of keys, with all that the clients have seen (R24)."""

@@ -9,8 +9,10 @@ from twisted_kvs.core.crdt.ranking import Ranking, entry_of
 
 
 class RankingTests(SynchronousTestCase):
+    """A ranking in a sorted list."""
+
     def test_collections_of_garbage_skip_the_entries(self) -> None:
-        """No object that the collector visits holds the entries, which stay in order."""
+        """No object that the collector visits holds the entries; they stay in order."""
         entries = [entry_of(b"%d" % number, number) for number in range(10_000)]
         order = SortedList(entries[:1])
         ranking = Ranking(order)

@@ -54,8 +54,9 @@ class WriteCoalescer:
         self._writes = 0
         """The number of writes in the requests that have arrived since the last
         flush."""
-        self._executing = self._finishing = False
+        self._executing = self._finishing = self._is_ending = False
         self._expiring: IDelayedCall | None = None
+        self._before_flush: list[Callable[[], None]] = []
         self.is_behind = False
         """Whether requests wait for a later turn, because the time budget was spent."""
 
@@ -69,13 +70,33 @@ class WriteCoalescer:
         self._writes += len(request.writes)
         if len(self._arrived) == 1:
             self._since = self._now()
-            if not self._committer.gather(self.flush):
+            if not (self._is_ending or self._committer.gather(self._end_turn)):
                 self.flush()
         # Flush a full batch now, so that the turn budget sees how long it takes.  Redis
         # commands were already batched by their session.
         if self._writes >= WRITES_MAX or request.options.steps:
             self.flush()
         return result
+
+    def call_before_flush(self, submit: Callable[[], None]) -> bool:
+        """
+        Let ``submit`` make its request just before the writes of this turn are
+        executed, if these wait for the end of the turn anyway; return whether they do.
+        """
+        if self._finishing or not self._committer.gather(self._end_turn):
+            return False
+        self._before_flush.append(submit)
+        return True
+
+    def _end_turn(self) -> None:
+        submits, self._before_flush = self._before_flush, []
+        self._is_ending = True
+        try:
+            for submit in submits:
+                submit()
+        finally:
+            self._is_ending = False
+        self.flush()
 
     def flush(self) -> None:
         """Execute the queued requests, as far as this turn has time."""
@@ -138,11 +159,13 @@ class WriteCoalescer:
         """
         self._finishing = True
         self._cancel_expiry()
-        self._go_on()
+        self.is_behind = False
+        self._end_turn()
 
     def halt(self) -> None:
         """Drop the queued write requests without an answer."""
         self._arrived.clear()
+        self._before_flush.clear()
         self._cancel_expiry()
 
     def _cancel_expiry(self) -> None:

@@ -1,0 +1,138 @@
+"""
+Lets the commands of different Redis clients share a request (R30).
+
+A request costs about twice as much as a small write in it.  So what the clients send in
+one turn of the reactor is collected, and becomes one request.  They do not wait for
+each other, so any order is right.
+
+Invariant: the error or the departure of one client fails no command of another, unless
+a replica has left their request unanswered.  Then it may have run, as a whole.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Sequence
+from typing import Generic, TypeAlias, TypeVar
+
+from msgspec import Struct
+from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.python.failure import Failure
+
+from twisted_kvs.commands.replies import Reply
+from twisted_kvs.core.errors import CapReached, ValueDamaged
+from twisted_kvs.core.messages.requests import WRITES_MAX
+from twisted_kvs.requests.request import ClientLeft
+from twisted_kvs.requests.steps import SHARED_BYTES_MAX
+from twisted_kvs.requests.write.coalescer import LONG_WAIT_S
+
+_Route = TypeVar("_Route", bound=Hashable)
+_Item = TypeVar("_Item")
+HasLeft: TypeAlias = Callable[[], bool]
+"""Returns whether a client may have given up, so that it must not write."""
+Done: TypeAlias = Callable[[list[Reply] | Failure], object]
+"""Takes the outcomes of the items that have run, or the failure of their request."""
+
+
+class Part(Struct, Generic[_Item]):
+    """One client's share of a request."""
+
+    items: Sequence[_Item]
+    """Its steps, or the writes of its SETs."""
+    keys: int
+    size: int
+    has_left: HasLeft | None
+    """None if the items only read."""
+    done: Done
+
+
+class _Request(Struct, Generic[_Item]):
+    """A request while it collects parts."""
+
+    since: float
+    parts: list[Part[_Item]]
+    keys: int
+    size: int
+
+
+class SharedRequests(Generic[_Route, _Item]):
+    """Collects the parts of one turn, in a request for each route."""
+
+    def __init__(
+        self,
+        now: Callable[[], float],
+        *,
+        postpone: Callable[[Callable[[], None]], bool],
+        send: Callable[[_Route, list[_Item], HasLeft], Deferred[list[Reply]]],
+    ) -> None:
+        """
+        :param postpone: arranges a call at the end of the turn; False if no other
+            clients are worth waiting for.
+        :param send: makes a request, and returns an outcome for each item that has run.
+            They run in their order, at least the first.
+        """
+        self._now, self._postpone, self._send = now, postpone, send
+        self.open: dict[_Route, _Request[_Item]] = {}
+
+    def add(self, route: _Route, part: Part[_Item]) -> None:
+        """Send a part with the others of this turn; it may be done at once."""
+        request = self.open.get(route)
+        if request is not None:
+            keys, size = request.keys + part.keys, request.size + part.size
+            if keys <= WRITES_MAX and size <= SHARED_BYTES_MAX:
+                request.parts.append(part)
+                request.keys, request.size = keys, size
+                return
+        elif not self._postpone(lambda: self._end_turn(route)):
+            self._leave(route, [part])
+            return
+        self.open[route] = _Request(self._now(), [part], part.keys, part.size)
+        if request is not None:
+            # The budget of this turn must see how long many commands take.
+            self._leave(route, request.parts)
+
+    def _end_turn(self, route: _Route) -> None:
+        request = self.open.pop(route)
+        if self._now() - request.since > LONG_WAIT_S:
+            self._regroup(route, request.parts, len(request.parts))
+        else:
+            self._leave(route, request.parts)
+
+    def _regroup(self, route: _Route, parts: list[Part[_Item]], size: int) -> None:
+        """Send parts again, so many at a time; fail those whose clients gave up."""
+        for at in range(0, len(parts), size):
+            staying = []
+            for part in parts[at : at + size]:
+                if part.has_left is not None and part.has_left():
+                    part.done(Failure(ClientLeft()))
+                else:
+                    staying.append(part)
+            if staying:
+                self._leave(route, staying)
+
+    def _leave(self, route: _Route, parts: list[Part[_Item]]) -> None:
+        def any_has_left() -> bool:
+            return any(part.has_left is not None and part.has_left() for part in parts)
+
+        def answered(outcomes: list[Reply]) -> None:
+            end, served = 0, []
+            for part in parts:
+                start, end = end, end + len(part.items)
+                if own := outcomes[start:end]:
+                    served.append((part.done, own))
+            # Resend the rest in requests that fit into a turn, so that all are queued
+            # at the primary before the next commands of the served clients.
+            self._regroup(route, parts[len(served) :], len(served))
+            for done, own in served:
+                done(own)
+
+        def failed(failure: Failure) -> None:
+            if len(parts) > 1 and failure.check(CapReached, ClientLeft, ValueDamaged):
+                # Nothing has run, and not all clients are to blame.
+                self._regroup(route, parts, 1)
+                return
+            for part in parts:
+                part.done(failure)
+
+        items = [item for part in parts for item in part.items]
+        sending = maybeDeferred(self._send, route, items, any_has_left)
+        sending.addCallbacks(answered, failed)
