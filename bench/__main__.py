@@ -43,6 +43,7 @@ from . import (
     tokens,
     visibility,
     watching,
+    workers,
     writes,
 )
 from .observing import machine_cpu_s, machine_line, system_line
@@ -63,6 +64,7 @@ MEASUREMENTS = {
     "merging": merging,
     "large-values": large_values,
     "queues": queues,
+    "workers": workers,
     "list-limits": list_limits,
     "tls": tls,
     "clients": clients,

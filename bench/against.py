@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
+from importlib.util import find_spec
 from pathlib import Path
 
-from .load import REDIS_GET, REDIS_SET, Order, fill, get, put
+from .load import KEY, REDIS_GET, REDIS_SET, Order, fill, get, put
 from .merging import HGET, HSET, KEYS, fill_hashes
-from .pairs import Pairs, alternate
-from .processes import PROJECT, Sandbox, start_node
-from .report import Row
+from .observing import children, cpu_s, median
+from .pairs import Pairs, alternate, spread
+from .processes import PROJECT, Node, NotInstalled, Sandbox, start_node
+from .report import Row, row, shown
 
+ADD_S = 60.0
 REQUESTS: dict[str, Callable[[str, str], bytes] | str] = {
     "HTTP GET": get,
     "Redis GET": REDIS_GET,
@@ -19,6 +22,7 @@ REQUESTS: dict[str, Callable[[str, str], bytes] | str] = {
     "HTTP PUT": put,
     "Redis SET": REDIS_SET,
     "Redis SET EX": f"{REDIS_SET} EX 600",
+    "Redis INCR": f"INCR count:{KEY}",
     "Redis HSET": HSET,
 }
 """Reads come first: the work that writes leave behind would count for them."""
@@ -31,9 +35,10 @@ class Plan:
     checkout: Path = PROJECT
     turns: int = 7
     seconds: float = 2.0
+    jobs: int = 1000
 
 
-QUICK = Plan(turns=1, seconds=0.5)
+QUICK = Plan(turns=1, seconds=0.5, jobs=50)
 
 
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
@@ -52,3 +57,27 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         yield Pairs(outcomes["ours"], outcomes["theirs"], plan.checkout.name).cpu(
             f"against.{what.lower().replace(' ', '_')}", f"{what}, 32 connections"
         )
+    if find_spec("bullmq") is None:
+        raise NotInstalled("bullmq")
+    pairs = [(_add_s(ours, plan), _add_s(theirs, plan)) for _ in range(plan.turns)]
+    ratios = [one / other for one, other in pairs]
+    yield row(
+        "against.bullmq",
+        f"CPU of the {plan.jobs} jobs that BullMQ adds at once",
+        median(ratios),
+        unit=f" x {plan.checkout.name}",
+        besides=f"{spread(ratios)}; {shown(median([one for one, _ in pairs]))} s",
+    )
+
+
+def _add_s(node: Node, plan: Plan) -> float:
+    """Return the CPU time that a node and its Lua process take for BullMQ's jobs."""
+
+    def spent_s() -> float:
+        return sum(map(cpu_s, [node.pid, *children(node.pid)]))
+
+    assert node.redis is not None
+    before = spent_s()
+    arguments = ["-m", "bench.bullmq_jobs", node.redis.name, str(plan.jobs)]
+    node.sandbox.output(node.sandbox.spawn(arguments, piped=True), ADD_S)
+    return spent_s() - before

@@ -27,7 +27,14 @@ from twisted_kvs.limits import admission, outbox
 from twisted_kvs.lua import process, worker
 from twisted_kvs.requests import pubsub
 from twisted_kvs.requests.queues import blocked
-from twisted_kvs.resp import channels, large_commands, large_scripts, reader, tracing
+from twisted_kvs.resp import (
+    channels,
+    large_commands,
+    large_scripts,
+    overload,
+    reader,
+    tracing,
+)
 from twisted_kvs.resp import connection as redis_connection
 from twisted_kvs.resp.commands import listings, multi, sessions, tracking
 from twisted_kvs.resp.tracking import TRACKED_BYTES_MAX
@@ -97,7 +104,7 @@ LIMITS: dict[str, float] = {
     "clients in `MONITOR`": tracing.MONITORS_MAX,
     "pattern": globs.PATTERN_BYTES_MAX,
     "pipeline whose replies are not read yet": (
-        DEFAULTS.body_bytes_in_flight_max / redis_connection.PIPELINE_SHARE
+        DEFAULTS.body_bytes_in_flight_max / overload.PIPELINE_SHARE
     ),
     "CPU time of a script": DEFAULTS.script_cpu_s,
     "memory of a script": worker.MEMORY_BYTES,

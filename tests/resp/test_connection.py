@@ -5,7 +5,8 @@ from __future__ import annotations
 from twisted_kvs.commands import meter
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.limits.connection_limit import SURPLUS_MAX
-from twisted_kvs.resp.connection import COMMAND_S, PATIENCE_S, RedisConnection
+from twisted_kvs.resp.connection import COMMAND_S, RedisConnection
+from twisted_kvs.resp.overload import PATIENCE_S
 from twisted_kvs.simulation.world.redis_client import (
     RefusedCommand,
     SimulatedRedisClient,

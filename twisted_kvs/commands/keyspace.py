@@ -150,6 +150,15 @@ class Keyspace:
         """Return whether a key has a value."""
         return self.expiry(key) is not None
 
+    def may_exist(self, keys: list[str]) -> list[str]:
+        """
+        Cheaply leave out keys of which the store knows nothing; call it before a write.
+
+        The first one stays, so that reading it checks the client's right to read.
+        """
+        siblings, earlier = self._store_view.siblings, self._earlier
+        return keys[:1] + [key for key in keys[1:] if siblings(key) or key in earlier]
+
     def expiry(self, key: str) -> int | None:
         """Return when a key expires, in microseconds; 0: never; None: no value."""
         self._read(key)

@@ -14,6 +14,7 @@ from itertools import islice
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.crdt.numbers import spell_score
 from twisted_kvs.core.databases import database_and_name
+from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.rows import head_of
 
 from .args import SYNTAX, Args, wrong_count
@@ -71,8 +72,9 @@ def blocking_pop(
     keyspace: Keyspace, args: Args, *, kind: ValueKind, left: bool
 ) -> Reply:
     """BLPOP, BRPOP, BZPOPMIN, BZPOPMAX: pop from the first key that has an element."""
-    keys = [args.key() for _ in range(len(args) - 1)]
-    timeout_at(args.rest(), 0)
+    *names, timeout = args.rest()
+    keys = [stored_key(args.database, name) for name in names]
+    timeout_at([timeout], 0)
     if found := _take_first(keyspace, args, keys, (kind, left), 1):
         return [found[0], *found[1]]
     return _wait(keyspace, keys, NO_ARRAY)
@@ -136,7 +138,7 @@ def _take_first(
     if no key has any, or other blocked clients are ahead.
     """
     kind, left = end
-    for key in keys:
+    for key in keyspace.may_exist(keys) if keyspace.wait else keys:
         if not offers(keyspace, key, kind):
             continue
         if keyspace.pops.must_queue(key):

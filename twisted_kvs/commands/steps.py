@@ -42,6 +42,7 @@ _SENT_BACK = {RunInParts: IN_PARTS, MustLeaveSite: LEAVE_SITE, NotReady: NOT_REA
 _BY_INDEX = {
     one.name.encode() for one in KEY_COMMANDS.values() if Trait.BY_INDEX in one.traits
 }
+_NAMED_MAX = 8
 _WITH_MERGES = {Needs.MERGES, Needs.WRITES}, {Needs.MERGES, Needs.READS}
 
 
@@ -53,6 +54,13 @@ class StepPlan(Struct, frozen=True):
     needs: Needs
     uses_others: bool = False
     """Whether the step may use keys that it does not name, as a Lua script does."""
+
+    def waits_for_many(self) -> bool:
+        """
+        Return whether the step is a try of a blocking command with many keys.  Like a
+        script, it does not name them in its request: most have no value.
+        """
+        return self.step.wait is not None and len(self.keys) > _NAMED_MAX
 
     def uses_indexes(self) -> bool:
         """Return whether the step may read or change a list by index (R49)."""

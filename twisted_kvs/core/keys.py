@@ -37,8 +37,9 @@ def check_key(key: str) -> str:
     return key
 
 
-# A command asks for its keys when it is accepted, and again when it runs.
-@lru_cache(maxsize=256)
+# A command asks for its keys when it is accepted, and again when it runs.  A worker
+# may wait on hundreds of queues.
+@lru_cache(maxsize=1024)
 def stored_key(database: int, name: bytes) -> str:
     """
     Return the key under which a Redis key name of a database is stored (R35).

@@ -101,7 +101,8 @@ class StepBatch(Struct):
         size = 0
         for _, words, _ in plan.step.commands:
             size += sum(map(len, words))
-        return cls([plan], len(plan.keys), size, plan.needs)
+        keys = 1 if plan.waits_for_many() else len(plan.keys)
+        return cls([plan], keys, size, plan.needs)
 
     def is_lone_pop(self) -> bool:
         """Return whether this is one command that only pops, and so may run twice."""
@@ -300,8 +301,9 @@ class StepRequests:
         options = RequestOptions(
             steps=self._steps_of(plans, routing), max_staleness_s=staleness_s
         )
-        keys = tuple(map(Write, dict.fromkeys([k for one in plans for k in one.keys])))
-        if len(keys) == 1 and any(one.uses_others for one in plans):
+        named = [key for one in plans if not one.waits_for_many() for key in one.keys]
+        keys = tuple(map(Write, dict.fromkeys(named)))
+        if len(keys) == 1 and any(p.uses_others or p.waits_for_many() for p in plans):
             keys = ()  # Else the replica would wait only for the writes of this key.
         result = await self._send(
             keys,

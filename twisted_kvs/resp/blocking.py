@@ -23,7 +23,7 @@ from twisted_kvs.commands.replies import (
     Shaped,
     unpack_reply,
 )
-from twisted_kvs.commands.steps import plan
+from twisted_kvs.commands.steps import StepPlan, plan
 from twisted_kvs.core.errors import (
     KVSError,
     NotPrimary,
@@ -57,6 +57,7 @@ class BlockingCommand:
         self._client, self._call, self._node = client, call, client.shared.node
         self._began = self._node.runtime.now()
         self._deadline = self._began + timeout_s
+        self._planned: StepPlan | None = None
         self._is_queued = self._hangs_up = False
         self._timed_out: Reply = NoArray()
         self._served: tuple[bytes, Payload, int] | None = None
@@ -132,6 +133,7 @@ class BlockingCommand:
         # A blocked client must not use up the node's limit for running requests.
         requests = self._client.shared.state.clients.requests
         requests.used -= 1
+        seconds = self._node.blocked.until_tick(seconds)
         self._sleep = deferLater(self._node.runtime.clock, seconds)
         with suppress(CancelledError):
             await self._sleep
@@ -152,7 +154,9 @@ class BlockingCommand:
             _LEASE_TRIES * node.blocked.renew_s,
         )
         wait = Wait(self._ticket, waited_s, lease_s, again=self._is_queued, last=last)
-        planned = plan([self._call], {}, client.token())
+        token, planned = client.token(), self._planned
+        if planned is None or planned.step.token != token:
+            planned = self._planned = plan([self._call], {}, token)
         batch = StepBatch.of(replace(planned, step=replace(planned.step, wait=wait)))
         if needs is Needs.READS:
             routing = client.routing(needs, batch.plans)
@@ -166,7 +170,7 @@ class BlockingCommand:
             return self._accept(outcome)
         self._is_queued = True
         if words := [word for word in outcome.items if isinstance(word, bytes)]:
-            self._call = replace(self._call, words=words)
+            self._call, self._planned = replace(self._call, words=words), None
         return None
 
     async def _take_served(self) -> Reply:

@@ -31,8 +31,8 @@ WINDOW_BYTES = 256 * 1024
 LINE_BYTES_MAX = 64 * 1024
 _HEAD_BYTES_MAX = 24
 _SHORT_BYTES = 2048
-_COUNTS = {b"*%d\r\n" % count: count for count in range(1, 10)}
-_HEADS = [b"$%d" % length for length in range(_SHORT_BYTES)]
+_COUNTS = {b"*%d\r\n" % count: count for count in range(1, 1000)}
+_HEAD = {length: b"$%d" % length for length in range(_SHORT_BYTES)}.get
 _NUMBER = re.compile(rb"-?[0-9]{1,18}")
 _WORD = re.compile(
     rb"""\s*+([^ \t\r"']*+)(?:"((?:\\.|[^"])*+)"|'((?:\\'|[^'])*+)')?(?=\s|\Z)"""
@@ -54,7 +54,7 @@ class CommandReader:
 
     def __init__(self, bytes_max: int) -> None:
         """:param bytes_max: limit for the arguments of one command together."""
-        self._bytes_max, self._short_bytes = bytes_max, min(_SHORT_BYTES, bytes_max)
+        self._bytes_max = bytes_max
         self._input = b""
         self._at = 0
         self._later = bytearray()
@@ -151,15 +151,16 @@ class CommandReader:
 
         :returns: its arguments, and the offset of its end.
         """
-        count = _COUNTS.get(data[at : at + 4])
+        start = data.find(b"\n", at, at + 6) + 1
+        count = _COUNTS.get(data[at:start])
         if count is None:
             return None
-        window = data[at + 4 : at + self._short_bytes]
+        window = data[start : start + min(_SHORT_BYTES + 32 * count, self._bytes_max)]
         lines = window.split(b"\r\n", 2 * count)
         args = lines[1::2]
-        if len(lines) <= 2 * count or lines[:-1:2] != [_HEADS[len(x)] for x in args]:
+        if len(lines) <= 2 * count or lines[:-1:2] != [_HEAD(len(x)) for x in args]:
             return None
-        return args, at + 4 + len(window) - len(lines[-1])
+        return args, start + len(window) - len(lines[-1])
 
     def _join(self) -> None:
         taken = max(self._needed, WINDOW_BYTES)

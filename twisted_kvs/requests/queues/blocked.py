@@ -19,6 +19,9 @@ BLOCKED_MAX = 5000
 """Limit for the blocked clients of one node."""
 RENEW_S, RENEWALS_PER_S = 1.0, 200
 """A node resends each blocked command at this interval, but only so many a second."""
+TICK_S, TICK_S_EACH, TICK_FROM = 0.1, 0.001, 20
+"""With many blocked clients, their pauses end at common ticks, so that their tries
+share requests.  A tick lasts about so long for each client, at most as in Redis."""
 
 
 class Blocked(Protocol):
@@ -46,6 +49,14 @@ class BlockedClients:
     def renew_s(self) -> float:
         """The time between two tries of a blocked command."""
         return max(RENEW_S, len(self) / RENEWALS_PER_S)
+
+    def until_tick(self, seconds: float) -> float:
+        """Return the length of a pause, rounded up to a tick."""
+        if len(self) < TICK_FROM:
+            return seconds
+        # A power of two, so that it stays the same while clients come and go.
+        tick_s = min(TICK_S_EACH * (1 << len(self).bit_length()), TICK_S)
+        return seconds + -(self._runtime.now() + seconds) % tick_s
 
     def add(self, blocked: Blocked) -> Ticket:
         """Return the ticket for a new blocking command; ``remove`` it afterwards."""

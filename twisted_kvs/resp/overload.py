@@ -1,0 +1,63 @@
+"""What one Redis connection may take of a node's limits, and how long it waits."""
+
+from __future__ import annotations
+
+from twisted_kvs.core.errors import TooLarge
+from twisted_kvs.limits.admission import PortState
+
+PATIENCE_S, OVERLOADED_S = 0.5, 5.0
+"""Both count from when a connection meets overload.  During the first its commands
+wait; for the rest of the second they are refused at once."""
+FREE_BYTES = 64 * 1024
+"""This much input of a connection does not count against the limit for bodies."""
+PIPELINE_SHARE = 4
+"""A client that reads no replies may buffer 1/PIPELINE_SHARE of the memory for request
+bodies."""
+
+
+class OverloadWait:
+    """Decides whether a connection's command waits out an overload or is refused."""
+
+    since: float | None = None
+    """When the overload began; None if the last command was admitted."""
+
+    def lasts(self, now: float) -> bool:
+        """Return whether a command that meets overload now should wait."""
+        if self.since is None or now - self.since > OVERLOADED_S:
+            self.since = now
+        return now - self.since < PATIENCE_S
+
+
+class InputMemory:
+    """Counts a connection's pending commands against the limit for request bodies."""
+
+    def __init__(self, state: PortState) -> None:
+        self._state = state
+        self.reserved = 0
+
+    def reserve(self, length: int, *, keeps: bool = False) -> None:
+        """
+        Set the connection's reserved memory to ``length``, or raise ``Overloaded``.
+
+        :param keeps: release nothing, because a parsed command still waits or runs.
+        """
+        if keeps and length <= self.reserved:
+            return
+        body_bytes = self._state.clients.body_bytes
+        length = length if length > FREE_BYTES else 0
+        if length > self.reserved:
+            body_bytes.take(length - self.reserved)
+        else:
+            body_bytes.give_back(self.reserved - length)
+        self.reserved = length
+
+    def check_pipeline(self, length: int) -> None:
+        """Raise ``TooLarge`` if a client that reads no replies has sent too much."""
+        settings = self._state.settings
+        share = settings.body_bytes_in_flight_max // PIPELINE_SHARE
+        most = max(share, settings.body_bytes_max)
+        if length > most:
+            raise TooLarge(
+                f"the limit for a pipeline whose replies are not read is {most} bytes; "
+                "this command and all later ones were not executed"
+            )
