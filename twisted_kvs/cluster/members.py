@@ -225,7 +225,7 @@ class Members:
     def is_replica(self) -> bool:
         record = self._replica.membership.record
         if record is not self._is_first_of:
-            self._is_first = self.me in self.first
+            self._is_first = self.me in self.first or not self.view
             self._is_first_of = record
         # The first K members are among the first K live ones, whoever is alive.
         return self._is_first or self.me in self.replicas()
