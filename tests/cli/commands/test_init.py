@@ -87,6 +87,58 @@ class InitTests(SynchronousTestCase):
         self.assertIn("nothing written", self.init("a", "paris=d"))
         self.assertIn("resembles paris", self.init("pariss=f"))
 
+    def test_client_files(self) -> None:
+        """Each site has a file with only its nodes, and without a token."""
+        printed = self.init("berlin=a,b", "paris=c,c:9000")
+        self.assertIn(str(self.top / "client-paris.env"), printed)
+        settings = read_env_file(str(self.top / "client-paris.env"))
+        self.assertEqual(settings.keys(), {"KVS_NODE", "KVS_CA", "REDIS_NODES"})
+        self.assertEqual(settings["KVS_NODE"], "c:8080,c:9000")
+        self.assertEqual(settings["REDIS_NODES"], "c:6379,c:6380")
+        (self.top / "client-berlin.env").unlink()
+        self.init("berlin=e", "rome=f")
+        self.assertIn(b"=a:8080,b:8080,e:8080\n", self.files()["client-berlin.env"])
+        self.assertIn(b"=f:8080\n", self.files()["client-rome.env"])
+
+    def test_roles(self) -> None:
+        """The command names the replicas, and the sites that have only one."""
+        printed = " ".join(self.init("berlin=a,b", "paris=c,d").split())
+        self.assertIn(
+            "b:8080 replica berlin c:8080 replica paris d:8080 proxy", printed
+        )
+        self.assertRegex(printed, "One replica only: paris. .* --replicas 4")
+
+    def test_start_over(self) -> None:
+        """A new cluster has the present nodes, a new secret, and all other settings."""
+        self.init("berlin=a,a:9000", "paris=c,d")
+        self.init("paris=e")
+        shutil.rmtree(self.top / "d_8080")
+        path = self.top / "a_9000/node.env"
+        path.write_text(path.read_text().replace("K=3", "K=4") + "KVS_DRAIN_S=7")
+        before = self.files()
+        self.assertIn("e:8080  replica  paris", self.init("--start-over"))
+        after, founders = self.files(), ("a:8080", "c:8080", "a:9000", "e:8080")
+        changed = {Path(name).name for name in after if after[name] != before[name]}
+        self.assertEqual(changed, {"cluster.json", "node.env", "secret"})
+        for name in founders:
+            directory = name.replace(":", "_")
+            node = self.node(directory)
+            self.assertEqual(
+                (tuple(node.first_view), node.replica_count), (founders, 4)
+            )
+            self.assertFalse(node.join)
+            self.assertEqual(after[f"{directory}/secret"], after["secret"])
+        for line in "KVS_SITE=berlin", "KVS_REDIS_LISTEN=6380", "KVS_DRAIN_S=7":
+            self.assertIn(line, path.read_text().splitlines())
+
+    def test_nothing_to_start_over(self) -> None:
+        """Without the directory of a node, no secret is replaced."""
+        self.assert_refused("cluster.json is missing", "--start-over")
+        self.init("a")
+        self.assertIn("takes no NODE", self.init("--start-over", "b", status=2))
+        shutil.rmtree(self.top / "a_8080")
+        self.assert_refused("no directory of a node", "--start-over")
+
     def test_key_patterns(self) -> None:
         """All nodes get them, also later ones; a malformed one is refused."""
         self.assertIn("a ] for each [", self.init("a", "--id-keys", "[a", status=2))

@@ -4,10 +4,10 @@ The files of a secured cluster, which ``kvs init`` writes.
 Invariants:
 
 * A file is only ever created.  So a second call completes an interrupted one, and a
-  file that the operator has deleted is made anew.  Only ``update_copies`` replaces
-  files.
-* Once ``cluster.json`` exists, no new secret or CA is made: a node with a new one could
-  not talk to the others.
+  file that the operator has deleted is made anew.  Only ``update_copies`` and
+  ``start_over`` replace files.
+* Once ``cluster.json`` exists, only ``start_over`` makes a new secret, and no new CA is
+  made: a node with a new one could not talk to the others.
 * Nothing is written before all files are made, so bad input leaves nothing behind.
 * The directory of a node has all that it needs, and neither the CA's key nor a token.
 """
@@ -16,12 +16,15 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import secrets
 import shlex
 import socket
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import datetime
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Annotated
@@ -45,7 +48,8 @@ from twisted_kvs.groups.layout import check_names
 from twisted_kvs.service.addresses import REDIS_PORT
 from twisted_kvs.service.env_file import read_env_file
 from twisted_kvs.service.env_values import unquoted
-from twisted_kvs.service.options import directory_name
+from twisted_kvs.service.options import directory_name, parse_site
+from twisted_kvs.service.text_files import read_text
 from twisted_kvs.slots import COUNTS, SlotRange
 from twisted_kvs.text import decode
 
@@ -68,6 +72,9 @@ OPERATOR = "# operator"
 """The comment in the auth file above the secret that signs the token of client.env."""
 LOCAL_HOSTS = "localhost", "127.0.0.1"
 """Host names in every node's certificate, if the CA allows them, for local clients."""
+_MEMBERSHIP = re.compile(
+    r"^\s*(?:export\s+)?(?:K|VIEW|KVS_JOIN)\s*=.*\n?", re.MULTILINE
+)
 
 
 class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -87,6 +94,13 @@ class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     groups: int = 1
     id_keys: tuple[str, ...] = ()
     ordered_keys: tuple[str, ...] = ()
+
+    def encode(self) -> bytes:
+        return msgspec.json.format(msgspec.json.encode(self)) + b"\n"
+
+    def founding_lines(self) -> list[str]:
+        """Return the lines of ``node.env`` by which a node founds the cluster."""
+        return [f"K={self.replicas}", f"VIEW={','.join(self.view)}"]
 
     def http_ports(self, node: Name) -> range:
         """Return all HTTP ports of a node: the one in its name, and one per group."""
@@ -163,8 +177,7 @@ class ClusterFiles:
             if not (top / CA_CERT).exists():
                 self._make(top / CA_KEY, make_key)
                 self._new[top / CA_CERT] = make_ca(self._key(top / CA_KEY), self._now)
-            encoded = msgspec.json.format(msgspec.json.encode(plan))
-            self._new[top / PLAN] = encoded + b"\n"
+            self._new[top / PLAN] = plan.encode()
         # A founding node may still run although its directory is deleted.
         reserved = dict(redis_ports)
         for node in dict.fromkeys([*plan.view, *nodes]):
@@ -179,6 +192,46 @@ class ClusterFiles:
                     plan, node, port, members, site=sites.get(node, "")
                 )
         self._make(top / CLIENT_ENV, lambda: self._client_settings(list(redis_ports)))
+        all_sites = {**sites, **self.read_sites()}
+        for site in sorted({*all_sites.values()} - {""}):
+            own = {
+                n: port for n, port in redis_ports.items() if all_sites.get(n) == site
+            }
+            self._make(self.client_file(site), partial(self._site_settings, site, own))
+
+    def start_over(self, plan: ClusterPlan) -> ClusterPlan:
+        """
+        Prepare a new cluster, which the nodes that have a directory found together.
+
+        It has a new secret.  All other settings stay, also those added to ``node.env``.
+
+        :returns: the new plan.
+        :raises BadConfiguration: if no node has a directory.
+        """
+        sites, top = self.read_sites(), self._directory
+        if not sites:
+            raise BadConfiguration(f"{top} has no directory of a node; name the nodes")
+        nodes = dict.fromkeys(node for node in (*plan.view, *sites) if node in sites)
+        # The operator may have changed K since the cluster was founded.
+        given = [
+            unquoted(read_env_file(str(self.path_of(n))).get("K", "")) for n in nodes
+        ]
+        replicas = max(map(int, filter(str.isdecimal, given)), default=plan.replicas)
+        plan = msgspec.structs.replace(
+            plan, view=by_turns(nodes, sites), replicas=replicas
+        )
+        new = {top / SECRET: _make_secret(), top / PLAN: plan.encode()}
+        for path in map(self.path_of, nodes):
+            rest = _MEMBERSHIP.sub("", read_text(str(path))).splitlines()
+            new[path] = "\n".join([*rest, *plan.founding_lines(), ""]).encode()
+            new[path.with_name(SECRET)] = new[top / SECRET]
+        self._new |= new
+        self._replaced |= new.keys()
+        return plan
+
+    def client_file(self, site: str) -> Path:
+        """Return the path of the settings for the applications at a site."""
+        return self._directory / f"client-{site}.env"
 
     def outdated_copies(self) -> list[Path]:
         """Return the nodes' copies of secret, auth and ca.crt that are out of date."""
@@ -255,10 +308,13 @@ class ClusterFiles:
 
     def read_sites(self) -> dict[Name, str]:
         """Return the site of each node that has settings here; empty if it has none."""
-        return {
-            node: unquoted(read_env_file(str(self.path_of(node))).get("KVS_SITE", ""))
-            for node in self._read_nodes()
-        }
+        sites = {}
+        for node in self._read_nodes():
+            path = self.path_of(node)
+            site = unquoted(read_env_file(str(path)).get("KVS_SITE", ""))
+            with _blaming(path):
+                sites[node] = site and parse_site(site)
+        return sites
 
     def _check_sites(self, nodes: Sequence[Name], sites: Mapping[Name, str]) -> None:
         written = self.read_sites()
@@ -343,11 +399,22 @@ class ClusterFiles:
             "KVS_CA": str(self._directory.absolute() / CA_CERT),
             "KVS_TOKEN": encode_token(token, signing[line]),
         }
-        lines = [
-            f"export {name}={shlex.quote(text)}" for name, text in settings.items()
-        ]
         head = "# For the shell of an operator: the token has all rights."
-        return os.fsencode("\n".join([head, *lines, ""]))
+        return _exports(head, settings)
+
+    def _site_settings(self, site: str, redis_ports: Mapping[Name, int]) -> bytes:
+        settings = {
+            "KVS_NODE": ",".join(redis_ports),
+            "KVS_CA": str(self._directory.absolute() / CA_CERT),
+        }
+        if redis := [
+            f"{node.rpartition(':')[0]}:{port}"
+            for node, port in redis_ports.items()
+            if port
+        ]:
+            settings["REDIS_NODES"] = ",".join(redis)
+        head = f"# For the applications at {site}; each also needs its own KVS_TOKEN."
+        return _exports(head, settings)
 
     def _make(self, path: Path, make: Callable[[], bytes]) -> None:
         if not path.exists():
@@ -365,6 +432,17 @@ class ClusterFiles:
         content = self._read(path)
         with _blaming(path):
             return load_key(content)
+
+
+def by_turns(nodes: Iterable[Name], sites: Mapping[Name, str]) -> tuple[Name, ...]:
+    """Order nodes round-robin by site, so that the first K span the sites."""
+    turns: defaultdict[str, count[int]] = defaultdict(count)
+    return tuple(sorted(nodes, key=lambda node: next(turns[sites.get(node, "")])))
+
+
+def _exports(head: str, settings: Mapping[str, str]) -> bytes:
+    lines = [f"export {name}={shlex.quote(text)}" for name, text in settings.items()]
+    return os.fsencode("\n".join([head, *lines, ""]))
 
 
 def parse_host(text: str) -> str:
@@ -493,7 +571,7 @@ def _settings(
 
     Docker keeps quotes, so only key patterns have them: systemd would drop backslashes.
     """
-    membership = [f"K={plan.replicas}", f"VIEW={','.join(plan.view)}"]
+    membership = plan.founding_lines()
     if node not in plan.view:
         membership = [f"KVS_JOIN={','.join(members)}"]
     lines = [

@@ -6,13 +6,14 @@ import ipaddress
 import os
 import shlex
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
+from twisted_kvs.cli.admin.placement import holders
 from twisted_kvs.cli.admin.status_table import describe_similar
 from twisted_kvs.cli.client_options import GivenPath, one_line_errors
 from twisted_kvs.cli.terminal import echo, own_command
@@ -22,6 +23,9 @@ from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.names import PORT_MAX, is_ip, parse_names, split_name
 from twisted_kvs.service.site_names import similar_sites
 from twisted_kvs.slots import COUNTS
+
+if TYPE_CHECKING:
+    from twisted_kvs.cli.admin.cluster_files import ClusterPlan
 
 PORT_DEFAULT = 8080
 
@@ -90,13 +94,18 @@ def _patterns(_: object, __: object, texts: Sequence[str]) -> tuple[str, ...] | 
     help="Give the directories of all nodes the present auth, secret and ca.crt.  "
     "Needs no NODE.",
 )
+@click.option(
+    "--start-over",
+    is_flag=True,
+    help="After all data is lost: let the nodes that have a directory found a new "
+    "cluster, with a new secret.  Their other settings stay.  Takes no NODE.",
+)
 def init(
     nodes: Sequence[str],
     directory: str,
-    groups: str | None,
-    names: Sequence[str],
     update_copies: bool,
-    **others: object,
+    start_over: bool,
+    **others: Any,
 ) -> None:
     """
     Write secrets, certificates and settings for a cluster.
@@ -109,15 +118,14 @@ def init(
     it starts.  No file is overwritten: to renew one, delete it and name its node again.
     After you have changed auth, secret or ca.crt, use --update-copies.
     """
-    if not (nodes or update_copies):
+    if not (nodes or update_copies or start_over):
         raise click.UsageError("Missing argument 'NODE...'.")
+    if nodes and start_over:
+        raise click.UsageError("--start-over takes no NODE; add new nodes before it")
     # Imported late, since this loads Twisted and cryptography, which is slow.
     from twisted_kvs.cli.admin.cluster_files import (
         CLIENT_ENV,
-        PLAN,
         ClusterFiles,
-        ClusterPlan,
-        parse_host,
     )
 
     with one_line_errors():
@@ -125,45 +133,33 @@ def init(
         if not directory:
             raise BadConfiguration("--dir is empty; leave it out or name a directory")
         named, sites = _parse_sites(nodes) if nodes else ((), {})
-        options: dict[str, Any] = {
-            **others,
-            "groups": groups and int(groups),
-            "names": tuple(map(parse_host, names)) or None,
-        }
-        given = {name: value for name, value in options.items() if value is not None}
         files = ClusterFiles(Path(directory), datetime.now(UTC))
         earlier = files.read_plan()
-        if not (earlier or named):
-            raise BadConfiguration(
-                f"{Path(directory, PLAN)} is missing; name the directory with --dir"
-            )
-        plan = earlier or ClusterPlan(named, **given)
-        for name, value in given.items():
-            if getattr(plan, name) != value:
-                raise BadConfiguration(
-                    f"{Path(directory, PLAN)} has another value for {name!r}; leave "
-                    "the option out, or change it there"
-                )
+        plan = _choose_plan(earlier, named, others, directory)
+        if start_over:
+            plan = files.start_over(plan)
+            named = plan.view
         files.add(plan, named, sites)
         if update_copies:
             files.update_copies()
         written = files.write()
         outdated, is_revoked = files.outdated_copies(), files.has_revoked_token()
-        _warn_of_sites(files.read_sites().values())
-    _list_files(written)
-    if not written:
-        complete = "" if outdated else f": {directory} has all files for these nodes"
-        echo(f"nothing written{complete}")
+        sites = {node: site for node, site in files.read_sites().items() if site}
+        _warn_of_sites(sites.values())
+    complete = "" if outdated else f": {directory} has all files for these nodes"
+    echo("\n".join(_list_files(written)) or f"nothing written{complete}")
     new = [node for node in named if files.path_of(node) in written]
-    if new and earlier is not None:
-        founders = ", ".join(plan.view)
-        echo(f"This adds to the cluster of {founders}; a new one needs a new --dir.")
-    if new and plan.groups > 1:
-        echo("\nWith groups, firewalls must let these TCP ports through:")
-        for line in files.describe_ports(plan, new):
-            echo(f"  {line}")
     if new:
-        echo("\n".join(_next_steps(directory, list(map(files.path_of, new)))))
+        if earlier is None or start_over:
+            echo("\n".join(_roles(plan.view, plan.replicas, sites)))
+        else:
+            view = ", ".join(plan.view)
+            echo(f"This adds to the cluster of {view}; a new one needs a new --dir.")
+        if plan.groups > 1:
+            echo("\nWith groups, firewalls must let these TCP ports through:")
+            echo("\n".join(f"  {line}" for line in files.describe_ports(plan, new)))
+        clients = list(map(files.client_file, dict.fromkeys(sites.values())))
+        echo("\n".join(_next_steps(directory, list(map(files.path_of, new)), clients)))
     elif any(path.parent != Path(directory) for path in written):
         echo("\nCopy the new files to the machines of their nodes.")
     if outdated:
@@ -176,14 +172,58 @@ def init(
         )
 
 
-def _list_files(written: Sequence[Path]) -> None:
+def _choose_plan(
+    earlier: ClusterPlan | None,
+    named: tuple[Name, ...],
+    options: dict[str, Any],
+    directory: str,
+) -> ClusterPlan:
+    """Return the plan of the first call; options of a later one must agree with it."""
+    from twisted_kvs.cli.admin.cluster_files import PLAN, ClusterPlan, parse_host
+
+    options = options | {
+        "groups": options["groups"] and int(options["groups"]),
+        "names": tuple(map(parse_host, options["names"])) or None,
+    }
+    given = {name: value for name, value in options.items() if value is not None}
+    if not (earlier or named):
+        raise BadConfiguration(
+            f"{Path(directory, PLAN)} is missing; name the directory with --dir"
+        )
+    plan = earlier or ClusterPlan(named, **given)
+    for name, value in given.items():
+        if getattr(plan, name) != value:
+            raise BadConfiguration(
+                f"{Path(directory, PLAN)} has another value for {name!r}; leave "
+                "the option out, or change it there"
+            )
+    return plan
+
+
+def _list_files(written: Sequence[Path]) -> Iterator[str]:
     for folder in dict.fromkeys(path.parent for path in written):
         inside = sorted(path.name for path in written if path.parent == folder)
-        echo(f"wrote {folder}/: {' '.join(inside)}")
+        yield f"wrote {folder}/: {' '.join(inside)}"
+
+
+def _roles(view: Sequence[Name], k: int, sites: Mapping[Name, str]) -> Iterator[str]:
+    """Yield the lines that say which founding nodes are replicas."""
+    replicas, width = holders(view, k, {**sites}), max(map(len, view))
+    yield f"\nWith K={k}, these nodes store the data; a proxy only forwards requests:"
+    for node in sorted(view, key=lambda node: sites.get(node, "")):
+        role = "replica" if node in replicas else "proxy"
+        yield f"  {node:{width}}  {role:7}  {sites.get(node, '')}".rstrip()
+    held = Counter(site for node, site in sites.items() if node in replicas)
+    if lone := [site for site, count in held.items() if count == 1]:
+        yield (
+            f"One replica only: {', '.join(lone)}. It acknowledges a write before "
+            "another node has it.\nFor two at each site, each needs two nodes, and "
+            f"the cluster --replicas {2 * len(held)}."
+        )
 
 
 def _warn_of_sites(sites: Iterable[str]) -> None:
-    for pair in similar_sites(Counter(filter(None, sites))).items():
+    for pair in similar_sites(Counter(sites)).items():
         echo(f"kvs: {describe_similar(*pair)}", err=True)
 
 
@@ -198,11 +238,8 @@ def _about_outdated(directory: str, copies: Sequence[Path]) -> Iterator[str]:
 
 
 def _parse_sites(given: Sequence[str]) -> tuple[tuple[Name, ...], dict[Name, str]]:
-    """
-    Return the nodes in arguments of the form ``[SITE=]NODE,...``, and their sites.
-
-    The nodes are ordered round-robin by site, so that the first K span the sites.
-    """
+    """Return the nodes in arguments such as ``[SITE=]NODE,...``, and their sites."""
+    from twisted_kvs.cli.admin.cluster_files import by_turns
     from twisted_kvs.service.options import parse_site
 
     parts = [text.rpartition("=") for text in given]
@@ -212,9 +249,7 @@ def _parse_sites(given: Sequence[str]) -> tuple[tuple[Name, ...], dict[Name, str
             if sites.setdefault(node, parse_site(site)) != site:
                 raise BadConfiguration(f"got two sites for {node}, expected one")
     nodes = _parse_nodes([text for _, _, text in parts])
-    in_order = [sites.get(node) for node in nodes]
-    turns = {node: in_order[:n].count(in_order[n]) for n, node in enumerate(nodes)}
-    return tuple(sorted(nodes, key=turns.__getitem__)), sites
+    return by_turns(nodes, sites), sites
 
 
 def _parse_nodes(given: Sequence[str]) -> tuple[Name, ...]:
@@ -234,7 +269,9 @@ def _parse_nodes(given: Sequence[str]) -> tuple[Name, ...]:
     return nodes
 
 
-def _next_steps(directory: str, settings: Sequence[Path]) -> Iterator[str]:
+def _next_steps(
+    directory: str, settings: Sequence[Path], of_sites: Sequence[Path]
+) -> Iterator[str]:
     from twisted_kvs.cli.admin.cluster_files import AUTH, CLIENT_ENV
 
     def quoted(name: str) -> str:
@@ -249,3 +286,6 @@ def _next_steps(directory: str, settings: Sequence[Path]) -> Iterator[str]:
     yield f"  . {quoted(CLIENT_ENV)}"
     yield f"  {kvs} status"
     yield f"  {kvs} token --auth-file {quoted(AUTH)} --name app --rights read,write"
+    if of_sites:
+        yield "\nGive each application only the nodes of its site. They are in:"
+        yield from (f"  {path}" for path in of_sites)
