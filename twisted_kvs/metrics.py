@@ -6,7 +6,8 @@ costs a request only a few additions.  The core counts nothing: its results say 
 did, and its callers count.
 
 Invariants: totals only grow.  The number of counters depends on the program and the
-cluster's members, never on what clients send.
+cluster's members, never on what clients send; ``limits/refused_commands.py`` has those
+that do.
 """
 
 from __future__ import annotations

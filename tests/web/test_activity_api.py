@@ -117,7 +117,7 @@ class ActivityTests(MetricsCase):
         ):
             token = AccessToken("page", frozenset(rights), prefix, 0)
             request = HttpRequest(b"GET", b"/kvs/activity", b"", {}, token=token)
-            answering = self.activity.answer(request)
+            answering = self.activity.answer(request, [])
             self.cluster.advance(1)
             body = self.successResultOf(answering).body
             found = msgspec.json.decode(body, type=RecentActivity)

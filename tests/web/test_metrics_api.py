@@ -13,9 +13,11 @@ from twisted_kvs.metrics import Outcome, Traffic
 from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.peers.envelope import Signer
 from twisted_kvs.peers.gate import PeerGate
+from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.service.auth_file import AuthFile
 from twisted_kvs.service.group_counts import GroupCounts, PublicPorts
 from twisted_kvs.service.turns import TurnProbe
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 from twisted_kvs.slots import WHOLE
 from twisted_kvs.web.activity_api import ActivityApi
 from twisted_kvs.web.metrics_api import MetricsApi
@@ -102,6 +104,19 @@ class RefusedWriteTests(MetricsCase):
         self.assertEqual(self.value("kvs_writes_refused_total", "too_large"), 2)
         reasons = [one["reason"] for one in events if "cause" in one]
         self.assertEqual(reasons, ["the value has 4 bytes; the limit is 3"])
+
+
+class RefusedCommandTests(MetricsCase):
+    """An operator sees the Redis commands that were refused."""
+
+    def test_by_name(self) -> None:
+        """The metrics and the report for the web UI count them by name and cause."""
+        self.open(1)
+        redis = RedisPort(self.node(0), state=self.port.state)
+        SimulatedRedisClient(self.cluster, redis).ask("GEOADD")
+        refused = self.samples("kvs_redis_commands_refused_total")
+        self.assertEqual(refused, {("unsupported", "geoadd"): 1})
+        self.assertIn(b'"command":"geoadd"', self.ask(b"GET", b"/kvs/activity").body)
 
 
 class FormatTests(MetricsCase):

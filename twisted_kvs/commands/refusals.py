@@ -9,17 +9,20 @@ _FIELD_TIMES = "only a whole key has a time to live, as in Redis 7.0"
 _NOT_BUILT = (
     "this store does not have it; read the values, and compute that in the client"
 )
-_DUMPS = "values are not stored in the format of Redis; use COPY, or kvs export"
+_MOVING = (
+    "copy from a Redis with kvs import --follow redis://HOST, and to one with "
+    "kvs export --follow redis://HOST"
+)
+_DUMPS = f"values are not stored in the format of Redis; {_MOVING}"
 _SCRIPTS = "there are no functions or modules; use a script with EVAL"
 _ART = "nodes draw no pictures; INFO has the version"
 _SAVING = "a node syncs each write to its disk; for a backup, use kvs export --output"
 _STOPPING = "stop the node with SIGTERM"
-_REPLICATION = "nodes choose their roles; use kvs status, kvs add and kvs remove"
+_ROLES = "nodes choose their roles; use kvs status, kvs add and kvs remove"
+_REPLICATION = f"nodes replicate only with each other; {_MOVING}"
 _USERS = "there are no users; set KVS_AUTH_FILE, and issue passwords with kvs token"
 _DEBUG = "use kvs status, kvs why, or start the node with --log-level debug"
-_MOVING = (
-    "use MOVE or COPY between databases, kvs export and kvs import between clusters"
-)
+_DATABASES = "use MOVE or COPY between databases"
 _GROUPS = {
     _FIELD_TIMES: (
         b"HEXPIRE HPEXPIRE HEXPIREAT HPEXPIREAT HTTL HPTTL HEXPIRETIME HPEXPIRETIME "
@@ -29,15 +32,16 @@ _GROUPS = {
         b"GEOADD GEOPOS GEODIST GEOHASH GEOSEARCH GEOSEARCHSTORE GEORADIUS "
         b"GEORADIUS_RO GEORADIUSBYMEMBER GEORADIUSBYMEMBER_RO LCS"
     ),
-    _DUMPS: b"DUMP RESTORE RESTORE-ASKING",
+    _DUMPS: b"DUMP RESTORE RESTORE-ASKING MIGRATE",
     _SCRIPTS: b"FUNCTION FCALL FCALL_RO MODULE",
     _ART: b"LOLWUT",
     _SAVING: b"SAVE BGSAVE BGREWRITEAOF LASTSAVE",
     _STOPPING: b"SHUTDOWN",
-    _REPLICATION: b"REPLICAOF SLAVEOF FAILOVER PSYNC SYNC REPLCONF",
+    _ROLES: b"FAILOVER",
+    _REPLICATION: b"REPLICAOF SLAVEOF PSYNC SYNC REPLCONF",
     _USERS: b"ACL",
     _DEBUG: b"DEBUG PFDEBUG PFSELFTEST",
-    _MOVING: b"SWAPDB MIGRATE",
+    _DATABASES: b"SWAPDB",
 }
 REASONS = {name: why for why, names in _GROUPS.items() for name in names.split()}
 

@@ -25,7 +25,7 @@ from twisted_kvs.web.parsing import parse_group
 from twisted_kvs.web.port.request import HttpRequest
 
 from .links import Links, Procedure, gather
-from .relay import HTTP, Relayed, relay
+from .relay import HTTP, LONG_HTTP, Relayed, relay
 from .reports import machine_activity, machine_status
 from .router import OfMachine
 
@@ -53,6 +53,7 @@ def machine_operations(links: Links) -> OfMachine:
         b"/kv-store/update-view": update_view,
         b"/kvs/status": partial(_one_or_all, links, partial(report, _BRIEF, _status)),
         b"/kvs/activity": partial(report, _BRIEF, _activity),
+        b"/kvs/console": partial(_console, links),
         b"/metrics": partial(report, HTTP, _metrics),
     }
 
@@ -62,6 +63,11 @@ def _one_or_all(
 ) -> Deferred[Answer]:
     group = parse_group(request.query, range(links.slot_range.groups))
     return of_all(request) if group is None else relay(links, group, request)
+
+
+def _console(links: Links, request: HttpRequest) -> Deferred[Answer]:
+    group = parse_group(request.query, range(links.slot_range.groups))
+    return relay(links, group or 0, request, LONG_HTTP)
 
 
 def _ask_all(links: Links, merge: _Merge, request: HttpRequest) -> Deferred[Answer]:

@@ -11,7 +11,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain, zip_longest
 from typing import Any, TypeAlias
 
+from msgspec.structs import replace
+
 from twisted_kvs.core.messages.peer import Standing
+from twisted_kvs.limits.refused_commands import Refusal
 from twisted_kvs.requests.outlook import full_in_s
 from twisted_kvs.web.activity_api import ActivitySample, DatabaseCount, RecentActivity
 
@@ -181,7 +184,18 @@ def machine_activity(
         samples=samples[::-1],
         databases=None if groups[0].databases is None else databases,
         counted_s_ago=max(ages) if whole and len(ages) == len(groups) else None,
+        refused=_refused(chain(*[one.refused for one in groups])),
     )
+
+
+def _refused(refusals: Iterable[Refusal]) -> list[Refusal]:
+    sums: dict[tuple[str, str], Refusal] = {}
+    for one in refusals:
+        earlier = sums.get(key := (one.command, one.cause))
+        sums[key] = (
+            replace(earlier, count=earlier.count + one.count) if earlier else one
+        )
+    return sorted(sums.values(), key=lambda one: -one.count)
 
 
 def _sample(moment: Sequence[ActivitySample]) -> ActivitySample:

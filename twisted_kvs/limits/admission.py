@@ -23,6 +23,7 @@ from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.metrics import RequestMetrics
 
 from .connection_limit import ConnectionLimit, CountedConnection
+from .refused_commands import RefusedCommands
 from .refused_writes import RefusedWrites
 
 PEER_REQUESTS_MAX = 1024
@@ -171,6 +172,7 @@ class PortState:
         self.connection_limit = ConnectionLimit(settings.connections_max)
         self.requests = RequestMetrics()
         self.refused_writes = RefusedWrites(clock)
+        self.refused_commands = RefusedCommands()
         self.draining = False
         """Whether the node reports that it is not ready, because it will stop."""
 

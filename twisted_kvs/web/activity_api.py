@@ -14,6 +14,7 @@ import msgspec
 from twisted.internet.defer import Deferred, ensureDeferred
 
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.limits.refused_commands import Refusal
 from twisted_kvs.metrics import Kind, RequestMetrics
 from twisted_kvs.requests.api import NodeApi
 
@@ -66,6 +67,8 @@ class RecentActivity(Success, frozen=True, kw_only=True):
     keys."""
     counted_s_ago: float | None
     """Age of the key counts; null until the first count has ended."""
+    refused: list[Refusal] = []
+    """The Redis commands that were refused since the start, the most frequent first."""
 
 
 class _Totals(NamedTuple):
@@ -100,13 +103,13 @@ class ActivityApi:
         )
         self._samples.append((now.at, sample))
 
-    def answer(self, request: HttpRequest) -> Deferred[Answer]:
-        """Return requests and lag of the last five minutes, and the number of keys."""
+    def answer(self, request: HttpRequest, refused: list[Refusal]) -> Deferred[Answer]:
+        """Return the samples, the number of keys, and the refused Redis commands."""
         parse_query(request.query)
         token = request.token
-        return ensureDeferred(self._describe(token is None or token.reads_all))
+        return ensureDeferred(self._describe(token is None or token.reads_all, refused))
 
-    async def _describe(self, with_keys: bool) -> Answer:
+    async def _describe(self, with_keys: bool, refused: list[Refusal]) -> Answer:
         key_counter, databases, counted_at = self._node.key_counter, None, None
         if with_keys:
             counts = await key_counter.databases(EMPTY_PAYLOAD, rest=REST)
@@ -123,6 +126,7 @@ class ActivityApi:
             ],
             databases=databases,
             counted_s_ago=None if counted_at is None else round(now - counted_at, 1),
+            refused=refused,
         )
         return Answer(200, to_json(body))
 

@@ -5,7 +5,7 @@ Each scrape creates the metric families from the plain numbers that the node kee
 Each node has a registry of its own: two nodes in one process share nothing.
 
 Invariant: the values of labels are from a fixed set, or members and their sites.  Only
-``backlog_metrics.py`` has others.
+``backlog_metrics.py`` and the refused Redis commands have others, up to a limit.
 """
 
 from __future__ import annotations
@@ -122,6 +122,14 @@ class NodeCollector(Collector):
             "cause",
             port.refused_writes.counts,
         )
+        refused = CounterMetricFamily(
+            "kvs_redis_commands_refused",
+            "Commands of this node's Redis clients that were refused.",
+            labels=["command", "cause"],
+        )
+        for one in port.refused_commands.refusals():
+            refused.add_metric([one.command, one.cause], one.count)
+        yield refused
         budgets = {"clients": port.clients, "peers": port.peers}
         yield _labelled(
             GaugeMetricFamily,

@@ -35,6 +35,7 @@ from .activity_api import RecentActivity
 from .batches import STAMP, BatchWrite
 from .commands import Commands
 from .conditions import COPIES_MAX
+from .console_api import ConsoleCommand, ConsoleReply
 from .health_api import NotReady
 from .kinds import KindName
 from .port.answering import DETAILED
@@ -363,6 +364,9 @@ BY_ROUTE: Mapping[str, RouteFacts] = {
     "GET /metrics": RouteFacts({200: "text/plain"}),
     "GET /kvs/status": RouteFacts({200: JSON}, ("group",)),
     "GET /kvs/activity": RouteFacts({200: RecentActivity}),
+    "POST /kvs/console": RouteFacts(
+        {200: ConsoleReply}, ("group",), {JSON: ConsoleCommand}
+    ),
 }
 
 

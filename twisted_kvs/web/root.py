@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from twisted.internet.defer import Deferred
+
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import Traffic
 from twisted_kvs.peers.certificates import Certificates
@@ -19,6 +21,7 @@ from .api import Answer
 from .backlog_metrics import BacklogCollector
 from .bodies import to_json
 from .client_api import ClientApi
+from .console_api import RunCommand, answer_console
 from .health_api import HealthApi
 from .metrics_api import MetricsApi, NodeCollector
 from .other_groups import OtherGroups, TokenParts
@@ -45,6 +48,7 @@ def make_port(
     certificates: Certificates | None = None,
     parts: TokenParts | None = None,
     other_groups: OtherGroups | None = None,
+    run_command: RunCommand | None = None,
 ) -> Site:
     """
     Return the site that listens on a node's port.
@@ -60,6 +64,7 @@ def make_port(
     :param origins: web origins whose pages may use the node; ``*``: all.
     :param auth_file: verifies the access tokens of clients; None: they need none.
     :param parts: with ``other_groups``, as for ``ClientApi``.
+    :param run_command: serves ``/kvs/console``; None: the node has no Redis port.
     """
     state = PortState(node.settings, node.runtime.clock)
 
@@ -95,13 +100,23 @@ def make_port(
         backlogs.shows_names = client_gate is None or client_gate.reads_all(request)
         return metrics_api.answer(request)
 
+    def recent(request: HttpRequest) -> Deferred[Answer]:
+        """Return recent requests and lag, the number of keys, and refused commands."""
+        return activity.answer(request, state.refused_commands.refusals())
+
+    def console(request: HttpRequest) -> Deferred[Answer]:
+        """Run one Redis command for the console of the web UI."""
+        parse_group(request.query, counts.own)
+        return answer_console(request, run_command)
+
     health = HealthApi(obstacle)
     operators = Operators(
         live=health.live,
         ready=health.ready,
         metrics=metrics,
         status=status,
-        activity=activity.answer,
+        activity=recent,
+        console=console,
     )
     routes = Routes(
         ClientApi(

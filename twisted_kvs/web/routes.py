@@ -36,6 +36,7 @@ class Operators(NamedTuple):
     metrics: Operation
     status: Operation
     activity: Operation
+    console: Operation
 
 
 class Routes:
@@ -58,6 +59,10 @@ class Routes:
             "/metrics": _get(operators.metrics, Kind.METRICS),
             "/kvs/status": _get(operators.status, Kind.STATUS, Right.ADMIN),
             "/kvs/activity": _get(operators.activity, Kind.STATUS, Right.ADMIN),
+            # The Redis port checks the rights that the command needs, and counts it.
+            "/kvs/console": {
+                b"POST": Route(operators.console, Kind.STATUS, Right.KNOWN)
+            },
         }
         self._tables = tables
         self._paths = {p.encode(): tables[p] for p in tables if not p.endswith(_KEY)}

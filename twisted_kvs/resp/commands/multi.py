@@ -136,6 +136,8 @@ async def execute(client: RedisClient, args: Args) -> Reply:
             elif not call.command.keys and failed is None:
                 # All messages wait for the other nodes together.
                 sent[len(replies)] = ensureDeferred(_without_keys(client, call, size))
+            if isinstance(reply, KVSError):
+                client.count_error([call.command.name.encode(), *call.words[:1]], reply)
             wire = encode(reply, client.protocol)
             replies.append(Encoded(wire))
             size += len(wire)

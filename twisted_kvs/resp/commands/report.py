@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import resource
 import sys
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
@@ -103,12 +104,31 @@ def _stats(client: RedisClient) -> Fields:
         "pubsub_channels": len(shared.channels) - patterns,
         "pubsub_patterns": patterns,
         "tracking_total_keys": len(shared.tracking.readers),
+        "total_error_replies": shared.state.refused_commands.codes.total(),
     }
 
 
 def _replication(client: RedisClient) -> Fields:
     role = "master" if client.shared.is_master else "slave"
     return {"role": role, "connected_slaves": 0}
+
+
+def _commandstats(client: RedisClient) -> Fields:
+    errors, rejected = client.shared.state.refused_commands, Counter[str]()
+    for one in errors.refusals():
+        rejected[one.command] += one.count
+    # Commands that succeed are not counted: that would slow them down.  In Redis,
+    # ``calls`` includes the failed calls, but not the rejected ones.
+    return {
+        f"cmdstat_{name}": f"calls={errors.failures[name]},usec=0,usec_per_call=0.00,"
+        f"rejected_calls={rejected[name]},failed_calls={errors.failures[name]}"
+        for name in sorted(rejected + errors.failures)
+    }
+
+
+def _errorstats(client: RedisClient) -> Fields:
+    codes = client.shared.state.refused_commands.codes
+    return {f"errorstat_{code}": f"count={codes[code]}" for code in sorted(codes)}
 
 
 def _cpu(client: RedisClient) -> Fields:
@@ -140,6 +160,8 @@ _SECTIONS: dict[str, Callable[[RedisClient], Fields]] = {
     "Stats": _stats,
     "Replication": _replication,
     "CPU": _cpu,
+    "Commandstats": _commandstats,
+    "Errorstats": _errorstats,
     "Cluster": lambda client: {"cluster_enabled": int(client.shared.mode == "cluster")},
 }
 
@@ -155,6 +177,8 @@ async def info(client: RedisClient, args: Args) -> Reply:
     }
     if everything or "keyspace" in wanted:
         sections["Keyspace"] = await _keyspace(client)
+    if not wanted & {"all", "everything", "commandstats"}:
+        sections.pop("Commandstats", None)
     lines = []
     for title, found in sections.items():
         lines += [f"# {title}", *[f"{name}:{one}" for name, one in found.items()], ""]
