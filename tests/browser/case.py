@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 from tests.process.asking import ask
 from tests.process.balancing import is_ready
+from tests.process.demo import free_port
 from tests.process.harness import START_S, NodesCase, free_names, wait_until
 from tests.process.timing import limit_s
 from twisted_kvs.client import Client
@@ -64,11 +65,16 @@ class BrowserCase(NodesCase):
 class OneNodeCase(BrowserCase):
     """A test with a browser that shows the page of a cluster of one node."""
 
-    def open(self, **settings: str) -> Client:
+    def open(
+        self, *, has_redis: bool = False, has_view: bool = False, **settings: str
+    ) -> Client:
         """Start the node, and open its page."""
         [name] = free_names(1)
         node = self.node(name)
-        node.settings |= settings
+        if has_redis:
+            self.redis_port = free_port(2)
+            node.settings["KVS_REDIS_LISTEN"] = f"127.0.0.1:{self.redis_port}"
+        node.settings |= settings | ({"VIEW": name, "K": "1"} if has_view else {})
         node.start()
         wait_until("it is ready", lambda: is_ready(name), START_S)
         self.browser.open(f"http://{name}/ui")
@@ -85,6 +91,17 @@ class OneNodeCase(BrowserCase):
             "/v1/bulk",
             body="\n".join(lines).encode(),
             headers={"Content-Type": "application/x-ndjson"},
+        )
+        self.assertEqual(answer.status, 200, answer.fields)
+
+    def commands(self, *commands: list[object]) -> None:
+        """Run Redis commands over HTTP."""
+        answer = ask(
+            self.nodes[0].name,
+            "POST",
+            "/v1/commands",
+            body=json.dumps({"commands": commands}).encode(),
+            headers={"Content-Type": "application/json"},
         )
         self.assertEqual(answer.status, 200, answer.fields)
 

@@ -49,6 +49,7 @@ class DemoPageTests(BrowserCase):
         self.browser.emulate(width=1400)
         self.browser.open(f"http://{self.demo.page}/")
         self.shows("h1", AGREE)
+        self.shows("#count", "9 keys")
         self.browser.faults()  # Nodes refuse requests while they start.
 
     def kvs(self, *arguments: str, node: int) -> None:
@@ -185,10 +186,21 @@ class DemoPageTests(BrowserCase):
         wait_until("the graphs are filled", fills_graphs, 2 * SAMPLES_DRAWN * STEP_S)
         self.browser.open(f"http://{self.demo.names[0]}/ui")
         self.shows("h1", AGREE)
-        self.shows("#count", "46 keys", "41 with a time to live")
+        self.shows("#count", "55 keys", "42 with a time to live")
         self.shows("#keys", "session:", "cart/", "3\xa0days left")
         self.shows("#changes", "visits")
         self.draw("page", width=1200, is_dark=False, last="main")
+
+    def test_samples(self) -> None:
+        """The demo has a key of each kind, and a reload does not add to them."""
+        kinds = "text", "JSON", "bytes", "counter", "hash", "zset", "list", "stream"
+        self.shows("#keys", *kinds, "sample-tags")
+        self.browser.run("return addSamples()")
+        for line, reply in ("GET sample-stock", '"42"'), ("TYPE sample-tags", "set"):
+            self.browser.fill("#command", f"{line}\n")
+            self.shows("#replies", f"node 0> {line}{reply}")
+        self.assertEqual(self.browser.text("#order-message"), "")
+        self.check_page()
 
     def test_cut_at_once(self) -> None:
         """A cut shows long before the nodes themselves believe each other dead."""

@@ -39,7 +39,11 @@ SCRIPTS = (
     "editor",
     "members",
     "member_editor",
+    "key_actions",
     "changes",
+    "console",
+    "redis_reports",
+    "samples",
     "main",
 )
 """The JavaScript files of the web UI, concatenated in this order into one scope."""

@@ -5,9 +5,11 @@ const LAG_SCALE_MIN_S = 0.1; // Less lag is normal, and must not look like a pea
 const COUNT_OLD_S = 10; // From then on the page mentions the age of a count.
 
 async function loadActivity() {
-  const { samples, databases, counted_s_ago: ago } = await fetchJson("/kvs/activity");
-  return () => show($("activity"), ...(databases ? [drawCount(databases, ago)] : []),
-    drawRequests(samples), drawLag(samples));
+  const { samples, databases, counted_s_ago: ago, refused: refusals } = await fetchJson("/kvs/activity");
+  return () => {
+    show($("activity"), ...(databases ? [drawCount(databases, ago)] : []), drawRequests(samples), drawLag(samples));
+    noteRefusals(refusals);
+  };
 }
 
 const total = (numbers) => numbers.reduce((sum, number) => sum + number, 0);

@@ -20,7 +20,8 @@ async function loadChanges() {
     }
     feed.changes = feed.changes.sort((one, other) => other.timestamp - one.timestamp).slice(0, CHANGES_SHOWN);
     sessionStorage.setItem("feed", JSON.stringify(feed));
-    const newest = feed.changes.find(({ key }) => key !== QUEUE_KEY); // The queue has its own section.
+    // The queue has its own section, and the user has not written the samples.
+    const newest = feed.changes.find(({ key }) => key !== QUEUE_KEY && !key.startsWith(SAMPLE_PREFIX));
     if (newest) follow(newest.key);
     drawChanges();
   };

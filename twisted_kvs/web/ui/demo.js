@@ -95,7 +95,7 @@ function hintOf(nodes) {
   const [first, second] = opened?.versions ?? [];
   if (opened?.merged) return `The versions merged into ${opened.current.shownAs.name}: no change is lost, and none counts twice.`;
   if (second) return `${first.shownAs.name} won over ${second.shownAs.name}. Nothing is lost: both are kept until you choose one.`;
-  return "A key-value store without a leader: every node takes writes, even when it is cut off. " +
+  return "A key-value store in which every node takes writes, even when it is cut off. " +
     `Try it: cut ${targetName()} off, then write on both sides.`;
 }
 

@@ -35,6 +35,33 @@ const keep = ({ shownAs, expires }) => change({ ...shownAs.fields, expires });
 
 const valueOf = ({ etag, current }) => (etag ? current : undefined);
 
+// By kind: the labels of a new CRDT's fields, and its commands for what they contain.
+const NEW_KEYS = {
+  counter: { label: "Number", add: (_, text) => addToCounter(text) },
+  hash: { name: "First field", label: "Value", add: (...row) => EDITS.hash.add(row) },
+  set: { label: "First member", add: (_, member) => EDITS.set.add([member]) },
+  zset: { name: "Score", label: "First member", add: (score, member) => EDITS.zset.add([member, score]) },
+  list: { label: "First element", add: (...row) => EDITS.list.add(row) },
+  stream: { label: "First entry", add: (...row) => EDITS.stream.add(row) },
+};
+
+function drawLabels() {
+  const { name = "", label = "Value" } = NEW_KEYS[$("kind").value] ?? {};
+  $("name-field").hidden = !name;
+  say("name-label", name);
+  say("text-label", label);
+  say("editor-hint", $("kind").value === "stream" ? FIELDS_HINT : "");
+}
+
+// Creates a CRDT, unless its key has a value.
+async function create(key, kind, ...texts) {
+  const exists = new Refusal(412, "A key with this name exists already.");
+  // The condition of the write does not cover a name that is no text.
+  if ((await fetchStates([key]))[0].etag) throw exists;
+  await runWrites(key, NEW_KEYS[kind].add(...texts.map(unescapeBytes)), { isNew: true })
+    .catch((error) => Promise.reject(error.status === 412 ? exists : error));
+}
+
 function openEditor(from) {
   const first = valueOf(from);
   const { kind, text, fields } = first?.shownAs ?? { kind: "text", text: "" };
@@ -42,8 +69,11 @@ function openEditor(from) {
   const isJson = kind === "JSON" || text.includes("\r");
   $("new-key").value = place.prefix;
   $("text").value = isJson && kind === "text" ? fields.json : text;
-  editing = { ...from, ...watchInputs([$("text")]) };
+  $("first-name").value = "";
+  editing = { ...from, ...watchInputs([$("first-name"), $("text")]) };
+  $("kind").replaceChildren(...["text", "JSON", ...(from.key === null ? Object.keys(NEW_KEYS) : [])].map(optionOfKind));
   $("kind").value = isJson ? "JSON" : "text";
+  drawLabels();
   drawEntry();
   (from.key === null ? $("new-key") : $("text")).focus();
 }
@@ -79,6 +109,7 @@ async function meetNewer(key) {
     "Save again to replace that with your text, or cancel to keep it.");
 }
 
+$("kind").onchange = drawLabels;
 $("edit").onclick = () => openEditor(opened);
 $("add").onclick = () => mustStay() || openEditor({ key: null, versions: [], etag: null });
 $("cancel").onclick = () => {
@@ -97,9 +128,13 @@ $("editor").onsubmit = (event) => {
       }
     }
     const expires = valueOf(editing)?.expires;
-    remember(await write(key, { json: kind === "JSON" ? text : JSON.stringify(text), expires,
-      ...condition(editing.etag) }, { payload: editing.causal_payload })
-      .catch((error) => (error.status === 412 ? meetNewer(key) : Promise.reject(error))));
+    if (NEW_KEYS[kind]) {
+      await create(key, kind, $("first-name").value, text);
+    } else {
+      remember(await write(key, { json: kind === "JSON" ? text : JSON.stringify(text), expires,
+        ...condition(editing.etag) }, { payload: editing.causal_payload })
+        .catch((error) => (error.status === 412 ? meetNewer(key) : Promise.reject(error))));
+    }
     editing = opened = null;
     location.hash = linkTo({ ...samePage(), key });
     drawEntry();

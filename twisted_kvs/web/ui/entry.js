@@ -51,6 +51,10 @@ async function fetchVersions(key) {
   }));
   // What the key shows: the winning version, or for a CRDT the merged value.
   const current = state.merged ? { ...state.merged, shownAs: describeValue(exact.merged) } : state.versions[0];
+  if (current?.shownAs.isHyperLogLog) {
+    // Other bytes may begin like a HyperLogLog.
+    [current.estimate] = await runCommands(key, [["PFCOUNT"]]).catch(() => []);
+  }
   return { key, current, ...state };
 }
 
@@ -81,29 +85,41 @@ function drawEntry() {
   $("db").disabled = Boolean(editing);
   $("view").hidden = $("versions").hidden = Boolean(editing) || !opened;
   show($("entry-title"), name === null ? "New key" : html("bdi", {}, name || "(empty)"));
-  const text = opened?.table ? "" : first ? first.shownAs.text : "There is no value.";
+  const text = opened?.table ? "" : !first ? "There is no value."
+    : first.estimate === undefined ? first.shownAs.text : `A HyperLogLog of about ${count(first.estimate, "element")}`;
   const isLong = text.length > LETTERS_SHOWN;
-  say("value", text.slice(0, LETTERS_SHOWN));
+  const indented = !isLong && first?.shownAs.kind === "text" && indentJson(text);
+  say("value", (indented || text).slice(0, LETTERS_SHOWN));
   $("value").hidden = Boolean(opened?.table);
   show($("picture"), ...(first?.shownAs.picture ? [html("img", { src: first.shownAs.picture, alt: "The value as a picture" })] : []));
   drawTable();
   say("about", !first ? "" : (isLong ? `Too long to edit here: these are the first ${
     count(LETTERS_SHOWN, "character")} of ${text.length.toLocaleString("en")}. ` : "") +
     (first.shownAs.kind === "bytes" ? `${first.shownAs.name}. ` : "") +
-    (first.shownAs.merges && !opened.table ? `A ${first.shownAs.kind} is a CRDT, and cannot be edited here. ` : "") +
+    (indented ? "Text with JSON, shown indented. " : "") +
     (first.deleted && first.expires ? `Expired at ${timeOf(first.expires)}`
       : (opened.merged ? `Merged from ${count(opened.versions.length, "version")}`
         : `${first.deleted ? "Deleted" : "Written"} at ${timeOf(first.timestamp)} by node ${first.node_id}`) +
         (first.expires ? `, expires at ${timeOf(first.expires)}` : "") +
         (versions.length === 1 && mine?.view.length > 1 ? `; ${whoHas(versions[0])}` : "")));
   const hasValue = first !== undefined && !first.deleted;
-  $("delete").hidden = $("expire").hidden = !hasValue;
+  $("delete").hidden = $("expire").hidden = $("rename").hidden = !hasValue;
+  $("increment").hidden = first?.shownAs.kind !== "counter";
   $("download").hidden = !hasValue || Boolean(first.shownAs.merges);
   $("edit").hidden = isLong || first?.shownAs.kind === "bytes" || Boolean(first?.shownAs.merges);
   say("edit", hasValue ? "Edit" : "Write a value");
   show($("versions"), ...others.map((other) => html("p", { class: "reason" }, reason(first, other))),
     ...(opened?.merged ? [html("p", { class: "reason" }, howMerged(versions))] : []),
     ...(versions.length > 1 ? drawTimeline(versions) : []));
+}
+
+// Redis clients store JSON as text.  Returns it on several lines; "" if it is no object or array.
+function indentJson(text) {
+  try {
+    return /^[[{].*[\]}]$/.test(text) ? JSON.stringify(parseExactly(text), null, 2) : "";
+  } catch {
+    return "";
+  }
 }
 
 const nameOf = (version) => version.shownAs.name;

@@ -3,18 +3,20 @@
 const POLL_MS = NODES.length ? 1000 : 2000;
 const DATABASES = 16;
 const TYPING_MS = 300;
+const MENUS = { db: "db", only: "kind", order: "order" }; // by element: what it chooses
 
-// Database, folder or prefix, pattern, page, key, and in the demo the node that was clicked.
-const place = { db: "0", prefix: "", match: "", after: "", skip: "", key: null, node: null };
+// Database, folder or prefix, pattern, kind, order, page, key, and in the demo the node that was clicked.
+const place = { db: "0", prefix: "", match: "", kind: "", order: "", after: "", skip: "", key: null, node: null };
 const samePage = () => ({ after: place.after, skip: place.skip });
 // A link to a prefix ends the search by pattern.
 const linkTo = (target) => `#${new URLSearchParams(
-  Object.entries({ db: place.db, prefix: place.prefix, match: "prefix" in target ? "" : place.match, node: place.node, ...target })
+  Object.entries({ db: place.db, prefix: place.prefix, match: "prefix" in target ? "" : place.match,
+    kind: place.kind, order: place.order, node: place.node, ...target })
     .filter(([name, value]) => value !== null && (value !== "" || name === "key")))}`;
 
 const PARTS = { nodes: loadNodes, activity: loadActivity, changes: loadChanges, keys: loadKeys, key: loadKey };
 const refresh = () => Promise.all(Object.entries(PARTS).map(([part, load]) =>
-  refused.has(part) || run(part, load)));
+  refused.has(part) || run(part, load))).then(drawGroupMenu);
 
 function move() {
   clearTimeout(typing);
@@ -24,16 +26,18 @@ function move() {
   const db = isDirty() ? place.db : wanted.get("db") || "0";
   const isOther = key !== place.key || db !== place.db;
   if (db !== place.db) followed = null;
-  if (node !== place.node) session = ""; // The other node may be cut off from these writes.
+  const hasMoved = node !== place.node;
+  if (hasMoved) session = ""; // The other node may be cut off from these writes.
   Object.assign(place, { db, key, node });
-  for (const name of ["prefix", "match", "after", "skip"]) place[name] = wanted.get(name) ?? "";
-  $("db").value = place.db;
+  for (const name of ["prefix", "match", "kind", "order", "after", "skip"]) place[name] = wanted.get(name) ?? "";
+  for (const [id, name] of Object.entries(MENUS)) $(id).value = place[name];
   const typed = parseSearch($("prefix").value);
   if (typed.prefix !== place.prefix || typed.match !== place.match) $("prefix").value = place.match || escapeWildcards(place.prefix);
   $("close").href = linkTo(samePage());
   refused.clear();
   drawNodes();
   if (isOther) openKey();
+  if (hasMoved) openTab(tab);
   return refresh();
 }
 
@@ -57,9 +61,12 @@ $("search").onsubmit = (event) => {
   startSearch();
 };
 $("db").append(...Array.from({ length: DATABASES }, (_, db) => html("option", { value: db }, `Database ${db}`)));
-$("db").onchange = () => {
-  location.hash = linkTo({ db: $("db").value });
-};
+$("only").append(...KINDS.map(optionOfKind));
+for (const [id, name] of Object.entries(MENUS)) {
+  $(id).onchange = () => {
+    location.hash = linkTo({ [name]: $(id).value });
+  };
+}
 $("prefix").oninput = () => {
   clearTimeout(typing);
   typing = setTimeout(startSearch, TYPING_MS);
@@ -79,5 +86,8 @@ if (!JSON.rawJSON) {
 } else {
   move();
   poll();
-  if (NODES.length) followDemo();
+  if (NODES.length) {
+    followDemo();
+    addSamples();
+  }
 }

@@ -1,7 +1,6 @@
-// The form that changes one row of a table, or the TTL of a key, with Redis commands.
+// The form that changes one row of a table with Redis commands.
 
 const TRIES_MAX = 5; // to change an element of a list between two writes of other clients
-const TTL_UNITS = { "": 1, s: 1, m: 60, min: 60, h: 3600, d: 86_400, day: 86_400, days: 86_400 };
 
 // By kind: the commands, without their key, that read, write, add and remove a row.
 const byName = (get, put, remove) => ({ get, put, add: put, remove: ([name]) => [[remove, name]], isNamed: true });
@@ -16,8 +15,16 @@ const EDITS = {
     // No command removes by index.  LREM finds a unique mark instead, from the nearer end.
     remove: ([index], total, mark = randomId()) => [["LSET", index, mark], ["LREM", index < total / 2 ? 1 : -1, mark]],
   },
-  stream: { remove: ([id]) => [["XDEL", id]] },
+  stream: { add: ([, lines]) => [["XADD", "*", ...parseFields(lines)]], remove: ([id]) => [["XDEL", id]] },
 };
+const FIELDS_HINT = "One field on each line, as in: celsius: 21";
+
+// Returns the names and values of a stream's entry, from lines as the table shows them.
+const parseFields = (lines) => lines.trim().split("\n").flatMap((line) => {
+  const [, ...pair] = line.match(/^(.*?): (.*)$/s) ?? [];
+  if (!pair.length) throw new Refusal(0, "Expected a name, a colon, a space and a value on each line.");
+  return pair;
+});
 
 // Opens the form.  It has a button for each of the functions `save`, `remove` and `download` that is given.
 function openForm(fields, hint, actions) {
@@ -40,7 +47,7 @@ function editMember(row) {
   const [{ columns }, { put, add, remove, isNamed }] = [TABLES[kind], EDITS[kind]];
   const content = kind === "zset" ? 0 : columns.length - 1;
   const isTooLong = row?.some((cell) => cell.length > LETTERS_SHOWN);
-  const isFixed = isTooLong || !put;
+  const isFixed = isTooLong || Boolean(row && !put);
   const seen = row && { key, kind, name: row[0], content: row[1] ?? "" };
   async function save(texts) {
     const next = texts.map(unescapeBytes);
@@ -50,7 +57,7 @@ function editMember(row) {
     }
     // The old name goes last: a key without members would lose its TTL.
     await (row ? changeMember(seen, [...put(next), ...(isNew ? remove(row) : [])]) : runWrites(key, add(next)));
-    if (!row && !isNamed) position = { to: Infinity };
+    if (!row && !isNamed) position = { to: kind === "stream" ? "+" : Infinity };
   }
   openForm(columns.map((label, index) => ({
     label,
@@ -58,7 +65,8 @@ function editMember(row) {
     isLong: index === content,
     isFixed: isFixed || (!isNamed && !index),
     isHidden: !row && !isNamed && !index,
-  })), isTooLong ? `Too long to edit here: these are the first ${count(LETTERS_SHOWN, "byte")}.` : "\\xHH stands for one byte.", {
+  })), isTooLong ? `Too long to edit here: these are the first ${count(LETTERS_SHOWN, "byte")}.`
+    : kind === "stream" && !row ? FIELDS_HINT : "\\xHH stands for one byte.", {
     save: !isFixed && save,
     remove: row && (() => (put ? changeMember(seen, remove(row, total)) : runWrites(key, remove(row)))),
     download: row && (() => download(key, arrayOf(row[content]))),
@@ -90,20 +98,6 @@ async function changeMember(seen, commands, tries = TRIES_MAX) {
   });
 }
 
-function editTimeToLive() {
-  const { key, current: { expires } } = opened;
-  async function save([text]) {
-    const [, number, unit] = text.trim().match(/^(\d+(?:\.\d+)?)\s*([a-z]*)$/) ?? [];
-    const seconds = Math.ceil(number * TTL_UNITS[unit]);
-    // EXPIRE with 0 would delete the key.
-    if (text.trim() && !seconds) throw new Refusal(0, "Expected a time above 0, such as 90 s, 15 min, 2 h or 7 days.");
-    const [exists] = await runWrites(key, [["EXISTS"], seconds ? ["EXPIRE", seconds] : ["PERSIST"]]);
-    if (!exists) throw new Refusal(412, "Meanwhile this key has expired, or was deleted.");
-  }
-  openForm([{ label: "Time to live", text: expires ? `${Math.max(1, Math.ceil(expires - nodeTime()))} s` : "" }],
-    "For example 90 s, 15 min, 2 h or 7 days. Empty: the key does not expire.", { save });
-}
-
 const submitForm = (name) => act("entry", async () => {
   const form = editing;
   await form.actions[name](form.inputs.map(({ value }) => value));
@@ -111,7 +105,6 @@ const submitForm = (name) => act("entry", async () => {
 });
 
 $("add-member").onclick = () => editMember();
-$("expire").onclick = editTimeToLive;
 $("member-cancel").onclick = $("cancel").onclick;
 $("member-remove").onclick = () => confirm(`Remove this from ${editing.key}?`) && submitForm("remove");
 $("member-download").onclick = () => editing.actions.download();

@@ -45,6 +45,7 @@ async function readMembers(state, at, size) {
   const wanted = unescapeBytes($("find").value);
   const rows = all.filter((row) => row.some((cell) => cell.includes(wanted)))
     .sort((one, other) => compare(score(one), score(other)) || compare(one[0], other[0]));
+  if (isRanked && $("descending").checked) rows.reverse();
   const [start, end] = rangeOf(at, rows.length, size);
   return { rows: rows.slice(start, end), total: all.length, pages: pagesAround(start, end, rows.length) };
 }
@@ -54,7 +55,7 @@ const pairsOf = (words) => words.flatMap((word, index) => (index % 2 ? [[words[i
 async function readRanks({ key }, at, size) {
   const [total] = await runCommands(key, [["ZCARD"]]);
   const [start, end] = rangeOf(at, total, size);
-  const [words] = await runCommands(key, [["ZRANGE", start, end - 1, "WITHSCORES"]]);
+  const [words] = await runCommands(key, [[$("descending").checked ? "ZREVRANGE" : "ZRANGE", start, end - 1, "WITHSCORES"]]);
   return { rows: pairsOf(words), total, pages: pagesAround(start, end, total) };
 }
 
@@ -161,15 +162,17 @@ function drawTable() {
     { value: index, "aria-label": `${verb} ${previewBytes(row[0], NAME_LETTERS)}`, onclick: () => editMember(row) }, verb)));
   say("add-member", `Add ${noun}`);
   say("find-label", find);
-  say("total", `${kind === "zset" ? "Sorted set" : capitalize(kind)}: ${count(total, noun)}${
+  say("total", `${capitalize(nameOfKind(kind))}: ${count(total, noun)}${
     total && !rows.length ? `, none found${pages.Next ? " so far" : ""}` : ""}`);
   $("finder").hidden = total <= ROWS_SHOWN && !$("find").value && $("find") !== document.activeElement;
+  // The search in a large value scans it, in no order.
+  $("downward").hidden = kind !== "zset" || Boolean(opened.current.length && $("find").value);
   $("rows").className = `of-${kind}`;
   show($("rows"), html("thead", {}, html("tr", {}, ...columns.map((title) => html("th", { scope: "col" }, title)), html("td"))),
     // Clipped rows may look the same as the last ones; their buttons must be replaced anyway.
-    html("tbody", { "data-page": JSON.stringify([opened.etag, pages, $("find").value]) }, ...rows.map(drawMember)));
+    html("tbody", { "data-page": JSON.stringify([opened.etag, pages, $("find").value, $("descending").checked]) }, ...rows.map(drawMember)));
   show($("turn"), ...(Object.keys(pages).length ? ["First", "Previous", "Next", "Last"] : []).map((name) => html("button",
     { value: name, disabled: pages[name] ? null : "", onclick: () => turnTo(opened.table.pages[name] ?? position) }, name)));
 }
 
-$("find").oninput = () => turnTo({});
+$("find").oninput = $("descending").onchange = () => turnTo({});

@@ -11,6 +11,7 @@ const refused = new Set(); // parts of the page that are not asked for again by 
 const latest = {}; // by part of the page: its last run
 const acting = new Set(); // names of the actions that are being carried out
 let session = ""; // causal payload of what this page has read and written at its node
+let groupCount = 1; // of the node's machine
 let skewMs = 0; // how far the node's clock is ahead of the browser's
 
 // Seconds since the epoch.  The node's clock decides when a value expires.
@@ -41,6 +42,7 @@ async function ask(path, { node = viewed(), headers = {}, ...rest } = {}) {
   const response = await fetchInTime(url, { headers, ...rest });
   const skew = Date.parse(response.headers.get("Date")) - Date.now();
   skewMs = Math.abs(skew) > SKEW_MS_MIN ? skew : 0;
+  groupCount = parseInt(response.headers.get("KVS-Groups"), 10) || (response.ok ? 1 : groupCount);
   if (response.ok) return response;
   const { msg, code } = await response.json().catch(() => ({}));
   throw new Refusal(response.status, msg ?? `status ${response.status}`, code);
@@ -52,7 +54,7 @@ const inSession = (payload = session) => (payload ? { "KVS-Causal-Payload": payl
 // Runs Redis commands on one key, as a transaction, and returns their replies.  The commands
 // are given without the key, which follows the name or a list of name and subcommand.
 // Strings are raw, in both directions.
-async function runCommands(key, commands, { node, payload, db = place.db, etag, isWrite } = {}) {
+async function runCommands(key, commands, { node, payload, db = place.db, etag, isNew, isWrite } = {}) {
   const name = unescapeBytes(key);
   const encode = (word) => ({ base64: btoa(word) });
   const decode = (reply) => (Array.isArray(reply) ? reply.map(decode)
@@ -67,6 +69,7 @@ async function runCommands(key, commands, { node, payload, db = place.db, etag, 
       commands: commands.map(([command, ...words]) => [command, [name, ...words].map(encode)].flat()),
       // A condition can only name a key that is text.
       if_match: etag && fromUtf8(name) !== null ? { [fromUtf8(name)]: etag } : {},
+      if_none_match: isNew && fromUtf8(name) !== null ? { [fromUtf8(name)]: "*" } : {},
     }),
   }).catch((error) => {
     if (error instanceof Refusal) error.message = error.message.replace(/^commands\[\d+\]: /, "");

@@ -1,7 +1,9 @@
-// Search by glob pattern.  The page lists the keys with the pattern's literal prefix, and matches
-// their names: unlike SCAN, a listing covers all groups, and yields to other clients of a busy node.
+// Search by glob pattern, kind or size.  The page lists the keys with the pattern's literal prefix,
+// and filters them: unlike SCAN, a listing covers all groups, and yields to other clients of a busy node.
 
 const SEARCHED_MAX = 100_000; // keys that are examined for one page of results
+const MEASURE_COST = 50; // To ask for the size of one key counts as examining this many.
+const CHEAP_LETTERS = 200_000; // A search whose only listing is shorter is repeated with each refresh.
 const LITERAL = /\\x[0-9a-fA-F]{2}|\\[*?[\]\\^-]|[^]/.source;
 const TOKEN = new RegExp(String.raw`\[(\^?)((?:\\.|[^\]\\])*)\]|${LITERAL}`, "gs");
 const RANGE = new RegExp(`(${LITERAL})(?:-(${LITERAL}))?`, "g");
@@ -36,34 +38,82 @@ function matching(entries, nameOfEntry = rawName) {
   return entries.filter((entry) => pattern.test(nameOfEntry(entry)));
 }
 
+const needsValues = () => Boolean(place.kind || place.order);
+const isSearching = () => Boolean(place.match) || needsValues();
+
 // Examines one more listing.  The next page of results may begin within it, after `skip` matches.
 async function searchFurther(state) {
-  const { after, skip } = state.next;
-  const { keys, next } = await fetchJson(
-    `/v1/keys?${queryOf({ limit: LISTED_MAX, values: false, prefix: place.prefix, after })}`, { headers: inSession() });
-  const [found, room] = [matching(keys).slice(skip), KEYS_SHOWN - state.names.length];
-  state.names.push(...found.slice(0, room).map(readName));
+  const [{ after, skip }, { kind, order, prefix }, values] = [state.next, place, needsValues()];
+  const answer = await ask(`/v1/keys?${queryOf({ limit: LISTED_MAX, values, prefix, after })}`, { headers: inSession() });
+  const text = await answer.text();
+  const [{ keys, next }, exact] = [JSON.parse(text), values && parseExactly(text).keys];
+  const found = matching(keys.map((entry, index) => ({ entry, index })), ({ entry }) => rawName(entry))
+    .map(({ entry, index }) => ({ key: readName(entry), entry, shown: values && describeValue(exact[index]) }))
+    .filter(({ shown }) => !kind || shown.kind === kind).slice(skip);
+  const room = order ? Infinity : KEYS_SHOWN - state.found.length;
+  for (const { key, shown } of order ? found.filter((one) => one.shown.bytes === undefined) : []) {
+    if (state !== search) return;
+    shown.bytes = await measure(key);
+    state.left -= MEASURE_COST;
+  }
+  const taken = found.slice(0, room).map(({ key, entry: { value, base64, ...entry }, shown }) => ({ key, entry, bytes: shown.bytes }));
+  state.found = [...state.found, ...taken].sort((one, other) => (order ? other.bytes - one.bytes : 0)).slice(0, KEYS_SHOWN);
+  // These values have come already, and may be large.
+  const kept = new Set(state.found.map(({ key }) => key));
+  for (const { key, entry, shown } of found) if (shown && kept.has(key)) keepValue(entry.etag, shown);
   state.examined += keys.length;
-  state.listings += 1;
+  state.left -= LISTED_MAX;
   state.next = found.length > room ? { after, skip: skip + room } : next && { after: next, skip: 0 };
-  state.isDone = !state.next || found.length >= room || state.listings * LISTED_MAX >= SEARCHED_MAX;
+  state.isDone = !state.next || found.length >= room || state.left <= 0;
+  state.isCheap ??= state.isDone && text.length < CHEAP_LETTERS && state.left === SEARCHED_MAX - LISTED_MAX;
 }
 
-// Shows what the search has found so far, and lets it go on.  A search of several listings is too
+// Lets a search for the largest keys go on beyond its limit.
+function searchOn() {
+  Object.assign(search, { isDone: false, left: SEARCHED_MAX });
+  run("keys", loadKeys);
+}
+
+// Deletes the keys that a search shows, unless they have changed since.
+const deleteShown = () => {
+  const { shown: keys } = search;
+  if (!confirm(`Delete these ${count(keys.length, "key")}?`)) return;
+  const db = place.db;
+  act("pages", async () => {
+    let changed = 0;
+    for (const { key, etag } of keys) {
+      await write(key, { deleted: true, if_match: etag }, { db }).then((payload) => { session = payload; },
+        (error) => (error.status === 412 ? changed++ : Promise.reject(error)));
+    }
+    search = null;
+    if (changed) throw new Refusal(412, `Not deleted, because of a change meanwhile: ${count(changed, "key")}.`);
+  });
+};
+
+// Shows what the search has found so far, and lets it go on.  A search of many keys is too
 // costly to repeat with each refresh: then only the keys that it has found are read again.
 async function loadMatches() {
   const id = linkTo(samePage());
-  if (search?.id !== id || (search.isDone && search.listings === 1)) {
-    search = { id, names: [], examined: 0, listings: 0, at: nodeTime(), next: { after: place.after, skip: Number(place.skip) || 0 } };
+  if (search?.id !== id || search.isCheap) {
+    search = { id, found: [], shown: search?.id === id ? search.shown : [], examined: 0, left: SEARCHED_MAX, at: nodeTime(),
+      next: { after: place.after, skip: Number(place.skip) || 0 } };
   }
   const state = search;
-  if (!state.isDone) await (state.step ??= searchFurther(state).finally(() => delete state.step));
+  const isFresh = !state.isDone;
+  if (isFresh) await (state.step ??= searchFurther(state).finally(() => delete state.step));
   const { isDone, next } = state;
-  const keys = await withValues((await fetchStates(state.names)).filter(({ deleted }) => !deleted));
+  const states = isFresh ? state.found.map(({ entry }) => entry) : await fetchStates(state.found.map(({ key }) => key));
+  const keys = await measureAll(await withValues(states.filter(({ deleted }) => !deleted)));
   return () => {
+    state.shown = keys;
     say("recent", !isDone ? `Searching: ${count(state.examined, "key")} so far`
-      : `Searched ${count(state.examined, "key")}${state.listings > 1 ? ` at ${timeOf(state.at)}; Enter searches again` : ""}`);
-    drawKeys({ keys, prefixes: [], next: isDone && next,
+      : `Searched ${place.order && next ? "the first " : ""}${count(state.examined, "key")}${
+        state.isCheap ? "" : ` at ${timeOf(state.at)}; Enter searches again`}`);
+    const buttons = [
+      place.order && next && html("button", { value: "on", onclick: searchOn }, "Search further"),
+      place.match && keys.length && html("button", { value: "delete", class: "danger", onclick: deleteShown },
+        `Delete ${keys.length > 1 ? `these ${keys.length} keys` : "this key"}`)];
+    drawKeys({ keys, prefixes: [], next: isDone && !place.order && next, buttons: isDone ? buttons.filter(Boolean) : [],
       none: next ? "No match so far." : place.after ? "No more keys match." : "No key matches this." });
     if (!isDone) run("keys", loadKeys);
   };

@@ -11,6 +11,11 @@ const BYTES_SHOWN = 4096;
 // Recognized by their first bytes, since Redis clients give no media type.  Not SVG, which is markup.
 const PICTURES = { png: /^\x89PNG/, jpeg: /^\xff\xd8\xff/, gif: /^GIF8[79]a/, webp: /^RIFF.{4}WEBP/s };
 
+const KINDS = ["text", "JSON", "bytes", "counter", "hash", "set", "zset", "list", "stream"];
+const MEASURE_MS = 500; // A list of keys waits this long for sizes; the next refresh gets the others.
+
+const nameOfKind = (kind) => (kind === "zset" ? "sorted set" : kind);
+const optionOfKind = (kind) => html("option", { value: kind }, nameOfKind(kind));
 const values = new Map(); // by ETag: what lists show of a value
 
 // Numbers of more digits than a browser calculates with stay as they were written.
@@ -28,15 +33,43 @@ function download(name, content) {
   setTimeout(() => URL.revokeObjectURL(href), SLOW_MS);
 }
 
+// Returns the bytes of the texts and numbers in a value, without the punctuation of JSON.
+function contentBytes(value, bytesOfText) {
+  if (typeof value === "string") return bytesOfText(value);
+  if (JSON.isRawJSON(value)) return value.rawJSON.length;
+  return total((Array.isArray(value) ? value : Object.entries(value)).map((part) => contentBytes(part, bytesOfText)));
+}
+const utf8Bytes = (text) => (/[^\0-\x7f]/.test(text) ? new TextEncoder().encode(text) : text).length;
+const base64Bytes = (text) => Math.floor((text.length * 3) / 4) - text.slice(-2).match(/=*$/)[0].length;
+
+// Returns the size of a value that the page does not have whole, as its node estimates it.
+async function measure(key) {
+  const [bytes] = await runCommands(key, [[["MEMORY", "USAGE"]]]);
+  return Math.max(0, bytes - unescapeBytes(key).length);
+}
+
+// Adds the sizes that the values of a list lack.
+async function measureAll(entries) {
+  const until = performance.now() + MEASURE_MS;
+  for (const { key, shown } of entries) {
+    if (!shown || shown.bytes !== undefined || performance.now() > until) continue;
+    shown.bytes = await measure(key).catch(() => undefined); // The list is useful without it.
+  }
+  return entries;
+}
+
+const sizeText = (bytes) => (bytes < 1000 ? [bytes, "B"] : sizeOf(bytes)).join("\u00a0");
+
 // Describes a value of a JSON answer: how it is shown, and the fields that write it.
 function describeValue({ value, base64, content_type, deleted, kind, length }) {
   if (deleted) return { kind: "deleted", text: "(deleted)", name: "the delete", preview: "(deleted)" };
   if (base64 !== undefined) {
-    const bytes = Math.floor((base64.length * 3) / 4) - (base64.slice(-2).match(/=*$/)[0].length);
+    const bytes = base64Bytes(base64);
     const start = atob(base64.slice(0, 2 * BYTES_SHOWN));
     const format = Object.keys(PICTURES).find((one) => PICTURES[one].test(start));
-    return { kind: "bytes", name: `${count(bytes, "byte")}, ${content_type}`, fields: { base64, content_type },
-      preview: `${count(bytes, "byte")}: ${clip(escapeBytes(start.slice(0, PREVIEW_LETTERS)), PREVIEW_LETTERS)}`,
+    const isHyperLogLog = start.startsWith("HYLL");
+    return { kind: "bytes", bytes, isHyperLogLog, name: `${count(bytes, "byte")}, ${content_type}`, fields: { base64, content_type },
+      preview: isHyperLogLog ? "HyperLogLog" : `${count(bytes, "byte")}: ${clip(escapeBytes(start.slice(0, PREVIEW_LETTERS)), PREVIEW_LETTERS)}`,
       picture: format && `data:image/${format};base64,${base64}`,
       get text() { return previewBytes(start, format ? PREVIEW_LETTERS : BYTES_SHOWN); } };
   }
@@ -50,19 +83,21 @@ function describeValue({ value, base64, content_type, deleted, kind, length }) {
     const size = TABLES[plain] && (length || plain !== kind) &&
       count(length ? Number(length.rawJSON) : Object.keys(value).length, TABLES[plain].noun);
     const short = size || described.name;
+    const isWhole = !length || Number(length.rawJSON) === Object.keys(value ?? []).length;
     return { kind: plain, merges: true, text: json, name: `${plain} ${size ? "of " : ""}${short}`, short,
       preview: size || described.preview,
+      bytes: isWhole ? contentBytes(value ?? [], plain === kind ? utf8Bytes : base64Bytes) : undefined,
       fields: length ? null : { json, kind } };
   }
-  if (typeof value === "string") return { kind: "text", text: value, ...described };
-  return { kind: "JSON", text: JSON.stringify(value, null, 2), ...described };
+  if (typeof value === "string") return { kind: "text", text: value, bytes: utf8Bytes(value), ...described };
+  return { kind: "JSON", text: JSON.stringify(value, null, 2), bytes: utf8Bytes(json), ...described };
 }
 
 function keepValue(etag, value) {
-  const { name, short, preview, kind, merges } = value;
+  const { name, short, preview, kind, merges, bytes } = value;
   const text = kind === "text" ? value.text : "";
   const colour = /^[a-z]{3,20}$/.test(text) && CSS.supports("color", text) ? text : null;
-  values.set(etag, { name, short, preview, kind, colour, merges });
+  values.set(etag, { name, short, preview, kind, colour, merges, bytes });
   if (values.size > VALUES_KEPT) values.delete(values.keys().next().value);
 }
 
