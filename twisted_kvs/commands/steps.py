@@ -287,7 +287,10 @@ def _run(step: Step, keyspace: Keyspace) -> list[Reply] | None:
     for name, words, database in step.commands:
         command = KEY_COMMANDS.get(name.upper()) or NODE_COMMANDS.get(name.upper())
         if command is None:
-            raise BadRequest(f"the replica does not know the command {name!r}")
+            raise BadRequest(
+                f"the replica does not know the command {name!r}, as it runs an older "
+                "release; finish the upgrade of all nodes"
+            )
         args = Args(command.name, words, step.value_bytes_max, meter, database=database)
         replies.append(reply := run_command(command, keyspace, args))
         if step.whole and isinstance(reply, RedisError):

@@ -242,7 +242,10 @@ def _parse(route: bytes) -> _Route:
     version, sender, boot, receiver = route.decode().split(" ")
     if not PROTOCOL_MIN <= int(version) <= PROTOCOL_VERSION:
         # A new node of the last release uses an older version until it hears a member.
-        advice = f"that node is too old: update all nodes to {LAST_RELEASE} first"
+        advice = (
+            "that node is too old: give it the release of this node; if it has data "
+            f"of one before {LAST_RELEASE}, update all nodes to {LAST_RELEASE} first"
+        )
         if int(version) > PROTOCOL_VERSION:
             advice = "update this node, without skipping a release"
         raise BadPeerMessage(
