@@ -126,7 +126,7 @@ class PageTests(SynchronousTestCase):
 
     def test_ten_commands(self) -> None:
         """On each way to production, an application writes with the tenth command."""
-        init, terminal, scp, systemd, docker, application, *_ = read_commands(
+        init, _, terminal, scp, systemd, docker, application, *_ = read_commands(
             PROJECT / "docs/guide/production.md"
         )
         self.assertIn("kvs.put(", application.text)

@@ -125,9 +125,24 @@ class ProductionTests(ProcessCase):
             self.assertNotRegex(log, FAULTS)
             self.assertNotIn("default secret", log)
 
+    def test_sites(self) -> None:
+        """The commands of a restore keep the sites."""
+        blocks = read_commands(PROJECT / "docs/guide/production.md")
+        [init] = [one for one in blocks if "test_sites" in one.setting]
+        [restore] = [one for one in blocks if "--start-over" in one.text]
+        sites = "grep -h KVS_SITE kvs-cluster/*/node.env"
+        shown = "KVS_SITE=berlin KVS_SITE=berlin KVS_SITE=paris KVS_SITE=paris"
+        paste(
+            [init, restore, Commands("the test", "", sites, shown)],
+            {r"\.venv/bin/": f"{Path(sys.executable).parent}/"},
+            directory=self.directory / "shell",
+            environ=clean_environment({}),
+        )
+
     def test_move(self) -> None:
         """While the cluster moves to new machines, no read misses a stored key."""
-        first = read_commands(PROJECT / "docs/guide/production.md")[:2]
+        [page] = pages_with("new cluster")
+        first = page[:2]
         blocks = read_commands(PROJECT / "docs/operations/deployment.md")
         new = [one for one in blocks if "test_move" in one.setting]
         shown = f"no key was missing {MOVE_KEYS}"
