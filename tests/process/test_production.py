@@ -130,7 +130,7 @@ class ProductionTests(ProcessCase):
         blocks = read_commands(PROJECT / "docs/guide/production.md")
         [init] = [one for one in blocks if "test_sites" in one.setting]
         [restore] = [one for one in blocks if "--start-over" in one.text]
-        sites = "grep -h KVS_SITE kvs-cluster/*/node.env"
+        sites = "grep -h KVS_SITE kvs-cluster/*/node.env\n"
         shown = "KVS_SITE=berlin KVS_SITE=berlin KVS_SITE=paris KVS_SITE=paris"
         paste(
             [init, restore, Commands("the test", "", sites, shown)],

@@ -144,21 +144,21 @@ def init(
             files.update_copies()
         written = files.write()
         outdated, is_revoked = files.outdated_copies(), files.has_revoked_token()
-        sites = {node: site for node, site in files.read_sites().items() if site}
-        _warn_of_sites(sites.values())
+        located = {str(node): site for node, site in files.read_sites().items() if site}
+        _warn_of_sites(located.values())
     complete = "" if outdated else f": {directory} has all files for these nodes"
     echo("\n".join(_list_files(written)) or f"nothing written{complete}")
     new = [node for node in named if files.path_of(node) in written]
     if new:
         if earlier is None or start_over:
-            echo("\n".join(_roles(plan.view, plan.replicas, sites)))
+            echo("\n".join(_roles(plan.view, plan.replicas, located)))
         else:
             view = ", ".join(plan.view)
             echo(f"This adds to the cluster of {view}; a new one needs a new --dir.")
         if plan.groups > 1:
             echo("\nWith groups, firewalls must let these TCP ports through:")
             echo("\n".join(f"  {line}" for line in files.describe_ports(plan, new)))
-        clients = list(map(files.client_file, dict.fromkeys(sites.values())))
+        clients = list(map(files.client_file, dict.fromkeys(located.values())))
         echo("\n".join(_next_steps(directory, list(map(files.path_of, new)), clients)))
     elif any(path.parent != Path(directory) for path in written):
         echo("\nCopy the new files to the machines of their nodes.")
@@ -206,9 +206,9 @@ def _list_files(written: Sequence[Path]) -> Iterator[str]:
         yield f"wrote {folder}/: {' '.join(inside)}"
 
 
-def _roles(view: Sequence[Name], k: int, sites: Mapping[Name, str]) -> Iterator[str]:
+def _roles(view: Sequence[Name], k: int, sites: Mapping[str, str]) -> Iterator[str]:
     """Yield the lines that say which founding nodes are replicas."""
-    replicas, width = holders(view, k, {**sites}), max(map(len, view))
+    replicas, width = holders(view, k, sites), max(map(len, view))
     yield f"\nWith K={k}, these nodes store the data; a proxy only forwards requests:"
     for node in sorted(view, key=lambda node: sites.get(node, "")):
         role = "replica" if node in replicas else "proxy"
@@ -217,8 +217,8 @@ def _roles(view: Sequence[Name], k: int, sites: Mapping[Name, str]) -> Iterator[
     if lone := [site for site, count in held.items() if count == 1]:
         yield (
             f"One replica only: {', '.join(lone)}. It acknowledges a write before "
-            "another node has it.\nFor two at each site, each needs two nodes, and "
-            f"the cluster --replicas {2 * len(held)}."
+            "another node has it.\nFor two at each site, name two nodes of each, with "
+            f"--replicas {2 * len(held)} and a new --dir."
         )
 
 
