@@ -54,7 +54,8 @@ class KeyTests(MachinesCase):
             for method, path, route in cast(Routes, routes).list_all()
             if method != "GET" and route.right is not Right.ADMIN
         }
-        self.assertEqual(writing, set(bodies))
+        # The console goes through the Redis port, which redirects foreign keys.
+        self.assertEqual(writing, {*bodies, "POST /kvs/console"})
         machine, expected = self.machine(2), set()
         for number, (name, port) in enumerate(product(bodies, (None, 0))):
             key = key_in(1, 2, f"r{number}-")

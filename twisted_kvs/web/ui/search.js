@@ -9,6 +9,7 @@ const TOKEN = new RegExp(String.raw`\[(\^?)((?:\\.|[^\]\\])*)\]|${LITERAL}`, "gs
 const RANGE = new RegExp(`(${LITERAL})(?:-(${LITERAL}))?`, "g");
 
 let search = null; // the search whose results are shown; null: the next refresh begins one
+let matches = []; // the entries that the last search has drawn
 
 const byteOf = (literal) => (literal.length > 2 ? unescapeBytes(literal) : literal.at(-1));
 const tokensOf = (pattern) => [...toUtf8(pattern).matchAll(TOKEN)];
@@ -75,10 +76,9 @@ function searchOn() {
 }
 
 // Deletes the keys that a search shows, unless they have changed since.
-const deleteShown = () => {
-  const { shown: keys } = search;
-  if (!confirm(`Delete these ${count(keys.length, "key")}?`)) return;
-  const db = place.db;
+function deleteShown() {
+  const [keys, db] = [matches, place.db];
+  if (!confirm(`Delete ${count(keys.length, "key")}?`)) return;
   act("pages", async () => {
     let changed = 0;
     for (const { key, etag } of keys) {
@@ -88,14 +88,14 @@ const deleteShown = () => {
     search = null;
     if (changed) throw new Refusal(412, `Not deleted, because of a change meanwhile: ${count(changed, "key")}.`);
   });
-};
+}
 
 // Shows what the search has found so far, and lets it go on.  A search of many keys is too
 // costly to repeat with each refresh: then only the keys that it has found are read again.
 async function loadMatches() {
   const id = linkTo(samePage());
   if (search?.id !== id || search.isCheap) {
-    search = { id, found: [], shown: search?.id === id ? search.shown : [], examined: 0, left: SEARCHED_MAX, at: nodeTime(),
+    search = { id, found: [], examined: 0, left: SEARCHED_MAX, at: nodeTime(),
       next: { after: place.after, skip: Number(place.skip) || 0 } };
   }
   const state = search;
@@ -105,7 +105,7 @@ async function loadMatches() {
   const states = isFresh ? state.found.map(({ entry }) => entry) : await fetchStates(state.found.map(({ key }) => key));
   const keys = await measureAll(await withValues(states.filter(({ deleted }) => !deleted)));
   return () => {
-    state.shown = keys;
+    matches = keys;
     say("recent", !isDone ? `Searching: ${count(state.examined, "key")} so far`
       : `Searched ${place.order && next ? "the first " : ""}${count(state.examined, "key")}${
         state.isCheap ? "" : ` at ${timeOf(state.at)}; Enter searches again`}`);
