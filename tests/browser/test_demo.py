@@ -103,7 +103,7 @@ class DemoPageTests(BrowserCase):
         self.shows("#timeline li", '"orange" hidden', "by node 0", "nodes 0, 1 and 2")
         self.shows("#timeline li + li", '"purple" won', "later, by node 2")
         self.assertEqual(self.places(), before, "nothing moves when it heals")
-        self.draw("conflict", width=WIDE, is_dark=True, last="main")
+        self.draw("conflict", width=WIDE, is_dark=True, last="#entry")
         self.draw("conflict-phone", width=400, is_dark=False, last="#entry")
         self.check_page()
         self.browser.click_first("#versions button")
