@@ -159,6 +159,18 @@ class DiskTests(SqliteCase):
         self.assertEqual(len(self.visible()), 2501)
 
 
+class OldIndexTests(SqliteCase):
+    """A store that still has the index of format 6."""
+
+    def test_a_listing_reads_no_further_than_asked(self) -> None:
+        """It does not search all keys for the next tombstone."""
+        self.put(*run_of(A, range(1, 2000)))
+        steps = count()
+        self.storage._reader.set_progress_handler(lambda: next(steps) < 0, 1)
+        self.assertEqual(len(next(self.storage.listed(""))[1]), 1)
+        self.assertLess(next(steps), 1000)
+
+
 class JumpTests(SqliteCase):
     """A listing that leaves out the deleted keys."""
 

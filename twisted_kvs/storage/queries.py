@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Sequence
+from functools import cache
 from itertools import chain
 from typing import TypeAlias
 
@@ -45,16 +46,23 @@ KEYS = (
 _HAS_DEAD = select_stored("1", f"{IS_DEAD} = 1 AND key = own.key")
 
 
-def _from_key(*, values: bool, deleted: bool) -> str:
-    """Return the query for ``listed``; its last column says if siblings are missing."""
+@cache
+def from_key(*, values: bool, deleted: bool, by_liveness: bool) -> str:
+    """
+    Return the query for ``listed``; its last column says if siblings are missing.
+
+    :param by_liveness: whether the index has the tombstones apart.  Else a search for
+        the next one could read all keys.
+    """
     lacks = f"CASE WHEN {IS_MARKED} THEN EXISTS ({_HAS_DEAD}) ELSE 0 END"
     columns = f"{_COLUMNS}, key, " + ("0" if deleted else lacks)
     if not values:
         # SQLite finds the length of a value without reading it.
         unread = f" CASE length(value) WHEN 0 THEN x'' ELSE x'{UNREAD.hex()}' END,"
         columns = columns.replace(" value,", unread).replace(" hash,", " NULL,")
-    parts = [("version", IS_LIVE), ("fresh", "1" if deleted else IS_LIVE)]
-    parts += [("version", f"{IS_DEAD} = 1")] * deleted
+    wanted = "1" if deleted else IS_LIVE
+    parts = [("version", IS_LIVE if by_liveness else wanted), ("fresh", wanted)]
+    parts += [("version", f"{IS_DEAD} = 1")] * (deleted and by_liveness)
     selects = [
         f"SELECT {columns} FROM {table} AS own"  # noqa: S608  # constants
         f" WHERE {which} AND key >= ?1 AND dot NOT IN replaced"
@@ -62,12 +70,6 @@ def _from_key(*, values: bool, deleted: bool) -> str:
     ]
     return " UNION ALL ".join(selects) + " ORDER BY key"
 
-
-FROM_KEY = {
-    (values, deleted): _from_key(values=values, deleted=deleted)
-    for values in (False, True)
-    for deleted in (False, True)
-}
 
 # For commits.
 STAGED = "FROM version INDEXED BY version_stage WHERE stage = ? AND stage != 0"

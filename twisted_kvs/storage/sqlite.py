@@ -48,12 +48,12 @@ from .pieces import Prefetched, read_values_of
 from .queries import (
     CHANGED,
     EXPIRING,
-    FROM_KEY,
     KEYS,
     KEYS_AT_ONCE,
     OF_KEY,
     OF_KEYS,
     FoundRow,
+    from_key,
 )
 from .reading import reads
 from .scans import BY_DOT, BY_EXPIRY, BY_KEY, scan, with_usage
@@ -67,6 +67,7 @@ from .schema import (
     complete_state,
     connect,
     decode_record,
+    is_indexed_by_liveness,
     look_over,
     read_meta,
 )
@@ -318,9 +319,15 @@ class SqliteStorage(Storage):
         self, first: str, *, values: bool = True, deleted: bool = True
     ) -> Iterator[tuple[str, Antichain]]:
         marks = () if deleted else (self._marks.table,)
-        found = self._stream(FROM_KEY[values, deleted], first, *marks)
+        query = from_key(values=values, deleted=deleted, by_liveness=self._is_indexed())
+        found = self._stream(query, first, *marks)
         for (key, is_partial), rows in groupby(found, itemgetter(7, 8)):
             yield key, self.versions(key) if is_partial else self._visible(key, rows)
+
+    @reads
+    def _is_indexed(self) -> bool:
+        # Any commit may replace the index of keys.
+        return is_indexed_by_liveness(self._reader)
 
     def _stream(self, query: str, *parameters: object) -> Iterator[Any]:
         try:
