@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Sequence
-from functools import cache
+from functools import lru_cache
 from itertools import chain
 from typing import TypeAlias
 
@@ -46,7 +46,7 @@ KEYS = (
 _HAS_DEAD = select_stored("1", f"{IS_DEAD} = 1 AND key = own.key")
 
 
-@cache
+@lru_cache(maxsize=8)
 def from_key(*, values: bool, deleted: bool, by_liveness: bool) -> str:
     """
     Return the query for ``listed``; its last column says if siblings are missing.
