@@ -10,12 +10,12 @@ import json
 import os
 import select
 import sys
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing, suppress
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing, nullcontext, suppress
 from functools import partial
 from io import BufferedReader
 from itertools import chain, islice
-from typing import Any, TypeAlias, cast
+from typing import Any, cast
 
 import click
 
@@ -36,22 +36,39 @@ from twisted_kvs.cli.transfer.backup_files import (
     read_backup,
 )
 from twisted_kvs.cli.transfer.backup_output import replace_file
+from twisted_kvs.cli.transfer.earlier_releases import Downgrade
 from twisted_kvs.cli.transfer.foreign_exports import read_export
-from twisted_kvs.cli.transfer.foreign_files import HEAD_BYTES, describe, is_export
+from twisted_kvs.cli.transfer.foreign_files import (
+    HEAD_BYTES,
+    describe,
+    is_export,
+    is_rdb,
+)
 from twisted_kvs.cli.transfer.migration import Move, Outcome
 from twisted_kvs.cli.transfer.progress import Progress
-from twisted_kvs.cli.transfer.redis_connection import RedisTls, parse_url
+from twisted_kvs.cli.transfer.rdb_files import serving
+from twisted_kvs.cli.transfer.redis_connection import parse_url
 from twisted_kvs.cli.transfer.redis_format import as_commands
 from twisted_kvs.cli.transfer.redis_source import read_redis
+from twisted_kvs.cli.transfer.resumed_loads import Load, load_patiently
+from twisted_kvs.cli.transfer.target_status import TargetStatus
 from twisted_kvs.client import Client, KVSError, backup
 from twisted_kvs.client.results import Loaded
 from twisted_kvs.core.errors import BadRequest, Unanswered
+from twisted_kvs.core.protocol import PROTOCOL_VERSION
 
-_Load: TypeAlias = Callable[[Iterable[bytes]], Loaded]
+from .moving import Moving, parse_tls, tls_options
+
+_replace_option = click.option(
+    "--replace",
+    is_flag=True,
+    help="With --follow: accept a target that has keys, and delete those that the "
+    "source lacks.",
+)
 
 
 @click.command()
-@click.argument("prefix", default="")
+@click.argument("prefix", metavar="[PREFIX|URL]", default="")
 @click.option(
     "--output",
     "-o",
@@ -79,6 +96,13 @@ _Load: TypeAlias = Callable[[Iterable[bytes]], Loaded]
     default="lines",
     help="The output format; resp writes commands for redis-cli --pipe, not a backup.",
 )
+@click.option(
+    "--follow",
+    is_flag=True,
+    help="Copy all keys into the empty Redis at URL, then each change, until Ctrl-C.",
+)
+@_replace_option
+@tls_options
 @asks
 def export(
     client: Client,
@@ -88,14 +112,30 @@ def export(
     since: str | None,
     winners: bool,
     form: str,
+    follow: bool,
+    replace: bool,
     as_json: bool,
+    **redis: Any,
 ) -> None:
     """
     Print or save a backup of the keys that begin with PREFIX.
 
     To save it: kvs export --output monday.  Without PREFIX, it has all keys, in all
     databases.  Clients can go on meanwhile.
+
+    To keep a Redis up to date: kvs export --follow redis://HOST.
     """
+    if follow:
+        if output != "-" or since or winners or form != "lines" or "://" not in prefix:
+            raise click.UsageError("--follow takes only a URL, such as redis://HOST")
+        url = parse_url(prefix)
+        tls = parse_tls(redis, is_used=url.tls)
+        Moving(client, url, tls, as_json, exports=True).follow(replaces=replace)
+        return
+    if replace or any(redis.values()):
+        raise click.UsageError("--replace and the options for rediss:// need --follow")
+    if prefix.startswith(("redis://", "rediss://")):
+        click.echo("kvs: this is taken as a prefix; a Redis needs --follow", err=True)
     if form == "resp" and since is not None:
         raise click.UsageError("--since and --format resp exclude each other")
     if not os.path.basename(output):
@@ -145,28 +185,18 @@ def export(
 @click.option("--keep", is_flag=True, help="Do not overwrite keys that have a value.")
 @click.option("--verbose", is_flag=True, help="Name every key that is left out.")
 @click.option(
-    "--redis-ca",
-    metavar="FILE",
-    type=click.Path(exists=True, dir_okay=False),
-    help="Certificates to trust for rediss:// instead of the system's.",
-)
-@click.option(
-    "--redis-any-name",
+    "--check",
     is_flag=True,
-    help="Accept a certificate from --redis-ca that does not name the host.",
+    help="Only say whether the application of the Redis fits; needs no cluster.",
 )
 @click.option(
-    "--redis-cert",
-    metavar="FILE",
-    type=click.Path(exists=True, dir_okay=False),
-    help="A client certificate for rediss://.",
+    "--follow",
+    is_flag=True,
+    help="Copy the Redis into an empty cluster, then each change, until Ctrl-C.",
 )
-@click.option(
-    "--redis-key",
-    metavar="FILE",
-    type=click.Path(exists=True, dir_okay=False),
-    help="The private key of the client certificate, if it is in another file.",
-)
+@_replace_option
+@click.option("--verify", is_flag=True, help="Only compare the Redis and the cluster.")
+@tls_options
 @asks
 def import_(
     client: Client,
@@ -175,7 +205,7 @@ def import_(
     keep: bool,
     verbose: bool,
     as_json: bool,
-    **redis: Any,
+    **others: Any,
 ) -> None:
     """
     Restore backups, or import another store.
@@ -188,56 +218,125 @@ def import_(
 
     kvs watch --json | kvs import --node HOST:PORT -
 
-    FILE may also be the JSON of "consul kv export" or "etcdctl get -w json".  A URL
-    names a running Redis, Valkey or KeyDB, or any node of a Redis Cluster:
-    redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for TLS.
+    FILE may also be an RDB file of Redis, or the JSON of "consul kv export" or "etcdctl
+    get -w json".  A URL names a running Redis, Valkey or KeyDB, or any node of a Redis
+    Cluster: redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for TLS.
     """
+    modes = [name for name in ("check", "follow", "verify") if others.pop(name)]
+    replace, first = others.pop("replace"), files[0]
+    is_url = any("://" in source for source in files)
+    if len(files) > 1 and (is_url or "-" in files):
+        raise click.UsageError("standard input or a URL cannot be combined with files")
+    if len(modes) + keep > 1:
+        raise click.UsageError(
+            "--check, --follow, --verify and --keep exclude each other"
+        )
+    if replace and modes != ["follow"]:
+        raise click.UsageError("--replace needs --follow")
+    head = b"" if is_url or first == "-" or files[1:] else head_of(_file(first))
+    if modes and not (is_url or (is_rdb(head) and modes != ["follow"])):
+        file = "" if modes == ["follow"] else ", or an RDB file"
+        raise click.UsageError(f"--{modes[0]} needs a URL such as redis://HOST{file}")
     # Show no progress over lines that the user is typing.
     is_typed = "-" in files and is_terminal(sys.stdin)
     progress = Progress("importing", is_shown=is_terminal(sys.stderr) and not is_typed)
-
-    def load(pieces: Iterable[bytes], total: int = 0) -> Loaded:
-        with closing(progress):
-            counted = progress.counted(pieces, total)
-            return backup.load(client, counted, only_new=keep, warn=progress.warn)
-
-    move = partial(_move, load, Move(progress.warn, names_all=verbose), as_json=as_json)
-    first, is_url = files[0], any("://" in source for source in files)
-    if len(files) > 1 and (is_url or "-" in files):
-        raise click.UsageError("standard input or a URL cannot be combined with files")
-    if is_url:
-        url = parse_url(first)
-        tls = _tls_options(redis, is_used=url.tls)
-        move(read_redis(url, tls), database=url.database)
+    one = _Import(client, progress, keeps=keep, verbose=verbose, as_json=as_json)
+    if is_url or is_rdb(head):
+        with nullcontext(parse_url(first)) if is_url else serving(first) as url:
+            tls = parse_tls(others, is_used=url.tls)
+            moving = Moving(client, url, tls, as_json, verbose)
+            if modes == ["check"]:
+                moving.check()
+            elif modes == ["verify"]:
+                moving.verify()
+            elif modes:
+                moving.follow(replaces=replace)
+            else:
+                one.move(read_redis(url, tls), url.database)
     elif first == "-":
         pieces = arriving(cast(BufferedReader, standard_input()))
         head = _first_lines(pieces)
         pieces = chain([head], pieces)
         if is_export(in_utf_8(head)):
-            move(read_export("standard input", pieces, progress.warn))
+            one.move(read_export("standard input", pieces, progress.warn))
         else:
-            _print(_restore_input(load, head, pieces), as_json=as_json)
-    elif len(files) == 1 and is_export(head_of(_file(first))):
-        move(read_export(first, content_of(first), progress.warn))
+            one.report(_restore_input(one.load, head, pieces))
+    elif is_export(head):
+        one.move(read_export(first, content_of(first), progress.warn))
     else:
         backups = choose([read_backup(_file(path)) for path in files])
         if not backups[0].lines_before:
             progress.warn(f"{backups[0].path} has only changes")
-        total = sum(one.lines - one.lines_before for one in backups)
-        loaded = _restore(partial(load, total=total), pieces_of(backups), backups)
-        _print(loaded, as_json=as_json)
+        total = sum(each.lines - each.lines_before for each in backups)
+        one.report(
+            _restore(partial(one.load, total=total), pieces_of(backups), backups)
+        )
 
 
-def _tls_options(options: dict[str, Any], *, is_used: bool) -> RedisTls:
-    tls = RedisTls(**{name.removeprefix("redis_"): x for name, x in options.items()})
-    if tls.any_name and not tls.ca:
-        # Anyone can get a certificate for some name from a public CA.
-        raise click.UsageError("--redis-any-name needs --redis-ca")
-    if tls.key and not tls.cert:
-        raise click.UsageError("--redis-key needs --redis-cert")
-    if (tls.cert or tls.any_name) and not is_used:
-        raise click.UsageError("the options for TLS need a URL with rediss://")
-    return tls
+class _Import:
+    """The bulk loads of one import, and its result."""
+
+    def __init__(
+        self,
+        client: Client,
+        progress: Progress,
+        *,
+        keeps: bool,
+        verbose: bool,
+        as_json: bool,
+    ) -> None:
+        self._client, self._progress = client, progress
+        self._keeps, self._as_json = keeps, as_json
+        self._move = Move(progress.warn, names_all=verbose)
+        self._status: TargetStatus | None = None
+
+    def load(self, pieces: Iterable[bytes], total: int = 0) -> Loaded:
+        """Write chunks of lines, as far as the cluster's release can hold them."""
+        warn = self._progress.warn
+        self._status = self._status or TargetStatus(self._client, warn)
+        send = partial(backup.load, self._client, only_new=self._keeps, warn=warn)
+        with closing(self._progress):
+            pieces = self._progress.counted(pieces, total)
+            if (protocol := self._status.protocol) < PROTOCOL_VERSION:
+                pieces = Downgrade(protocol, self._move.leave_out).pieces(pieces)
+            return load_patiently(send, pieces, keeps=self._keeps, warn=warn)
+
+    def move(self, outcomes: Iterable[Outcome], database: int | None = None) -> None:
+        """Import the keys of another store, such as Redis, and print a summary."""
+        move, written = self._move, 0
+        # Read the first key now, so that errors of the source come first.
+        outcomes = iter(outcomes)
+        outcomes = chain(list(islice(outcomes, 1)), outcomes)
+        try:
+            for pieces in move.loads(outcomes):
+                written += self.load(pieces).written
+        except KVSError as error:
+            if error.at is None and not written:
+                raise
+            raise type(error)(f"the import has ended early: {_reason(error)}") from None
+        move.sum_up(database)
+        if move.error:
+            raise type(move.error)(
+                f"{move.error}; the import has ended after {written} keys"
+            )
+        counts = {"written": written, "left_out": move.left_out}
+        self._end(counts, f"{written} keys written")
+
+    def report(self, loaded: Loaded) -> None:
+        """Print the summary of a restore."""
+        counts = loaded._asdict()
+        if not self._move.complete:
+            self._move.sum_up()
+            counts["left_out"] = self._move.left_out
+        self._end(counts, f"{loaded.written} keys written or deleted")
+
+    def _end(self, counts: dict[str, int], text: str) -> None:
+        click.echo(json.dumps(counts) if self._as_json else text)
+        left_out, status = self._move.left_out, self._status
+        flaws = [f"keys left out: {left_out}"] if left_out else []
+        flaws += filter(None, [status.evictions() if status else ""])
+        if flaws or not self._move.complete:
+            raise Incomplete("; ".join(["the import is incomplete", *flaws]))
 
 
 def _file(path: str) -> str:
@@ -246,7 +345,7 @@ def _file(path: str) -> str:
     return path
 
 
-def _restore_input(load: _Load, head: bytes, pieces: Iterable[bytes]) -> Loaded:
+def _restore_input(load: Load, head: bytes, pieces: Iterable[bytes]) -> Loaded:
     """
     Import standard input, and raise if it is empty, or a part of a backup is missing.
 
@@ -267,7 +366,7 @@ def _restore_input(load: _Load, head: bytes, pieces: Iterable[bytes]) -> Loaded:
 
 
 def _restore(
-    load: _Load,
+    load: Load,
     pieces: Iterable[bytes],
     backups: Sequence[Backup] = (),
     *,
@@ -291,46 +390,9 @@ def _restore(
         ) from None
 
 
-def _move(
-    load: _Load,
-    move: Move,
-    outcomes: Iterable[Outcome],
-    *,
-    as_json: bool,
-    database: int | None = None,
-) -> None:
-    """Import the keys of another store, such as Redis, and print a summary."""
-    written = 0
-    # Read the first key now, so that errors of the source come before the cluster's.
-    outcomes = iter(outcomes)
-    outcomes = chain(list(islice(outcomes, 1)), outcomes)
-    try:
-        for pieces in move.loads(outcomes):
-            written += load(pieces).written
-    except KVSError as error:
-        if error.at is None and not written:
-            raise
-        raise type(error)(f"the import has ended early: {_reason(error)}") from None
-    move.sum_up(database)
-    if move.error:
-        raise type(move.error)(
-            f"{move.error}; the import has ended after {written} keys"
-        )
-    counts = {"written": written, "left_out": move.left_out}
-    click.echo(json.dumps(counts) if as_json else f"{written} keys written")
-    if not move.complete:
-        keys = f"; keys left out: {move.left_out}" if move.left_out else ""
-        raise Incomplete(f"the import is incomplete{keys}")
-
-
 def _reason(error: KVSError) -> str:
     # The node counts the lines that were sent to it.
     return str(error).removeprefix(f"line {error.at}: ")
-
-
-def _print(loaded: Loaded, *, as_json: bool) -> None:
-    shown = f"{loaded.written} keys written or deleted"
-    click.echo(json.dumps(loaded._asdict()) if as_json else shown)
 
 
 def _first_lines(pieces: Iterator[bytes]) -> bytes:

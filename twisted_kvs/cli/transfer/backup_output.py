@@ -38,7 +38,7 @@ def replace_file(path: str, pieces: Iterable[bytes]) -> None:
     except OSError as error:
         raise BadRequest(f"cannot write {path}: {error.strerror}") from None
     partial = f".kvs-export-{secrets.token_hex(8)}"
-    with _exiting_on_signals():
+    with exiting_on_signals():
         try:
             try:
                 descriptor = _create(partial, directory)
@@ -71,8 +71,8 @@ def _create(name: str, directory: int) -> int:
 
 
 @contextmanager
-def _exiting_on_signals() -> Iterator[None]:
-    """Turn signals into ``SystemExit``, so that the temporary file is deleted."""
+def exiting_on_signals() -> Iterator[None]:
+    """Turn signals into ``SystemExit``, so that temporary files are deleted."""
 
     def leave(number: int, _frame: FrameType | None) -> None:
         raise SystemExit(128 + number)

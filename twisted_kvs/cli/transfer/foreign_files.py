@@ -31,8 +31,9 @@ _EXPORT = re.compile(
     re.DOTALL,
 )
 _START_REDIS = "start a Redis with it, and run: kvs import redis://HOST"
+_RDB = rb"REDIS[0-9]{4}|VALKEY[0-9]{3}"
 _OF_STORES = (
-    (rb"REDIS[0-9]{4}|VALKEY[0-9]{3}", f"an RDB file of Redis; {_START_REDIS}"),
+    (_RDB, "an RDB file of Redis; name the file alone: kvs import FILE"),
     (
         rb"(#[^\n]*\n)?\*[0-9]+\r?\n\$",
         f"an append-only file, or commands, of Redis; {_START_REDIS}",
@@ -59,6 +60,11 @@ _FOREIGN = (
 def is_export(head: bytes) -> bool:
     """Return whether a text in UTF-8 begins like an export of Consul or etcd."""
     return bool(_EXPORT.match(head.removeprefix(BOM_UTF8).lstrip()))
+
+
+def is_rdb(head: bytes) -> bool:
+    """Return whether a file begins like a snapshot of Redis or Valkey."""
+    return bool(re.match(_RDB, head))
 
 
 def describe(head: bytes) -> str:

@@ -158,10 +158,15 @@ class Move:
             if group:
                 line = b'%b,"group":%b}\n' % (line[:-2], to_json(group)[:-1])
             return b'{"offset":%d,%b' % (offset, line[1:]) if offset else line
+        self.leave_out(outcome)
+        return b""
+
+    def leave_out(self, outcome: LeftOut) -> None:
+        """Count skipped data, and name it unless its reason was named often."""
+        self._has_found = True
         # Values that are too large have one reason, whatever their sizes.
         why = re.sub("(?<=has )[0-9]+|(?<=they are )[0-9]+", "N", outcome.why)
         self._reasons[why] += 1
         if self._names_all or self._reasons[why] <= NAMED_MAX:
             self._warn(f"left out {outcome.what}: {outcome.why}")
         self.left_out += outcome.keys
-        return b""

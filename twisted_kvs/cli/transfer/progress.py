@@ -1,7 +1,7 @@
 """
 Shows how far a long export or import is, in one line on a terminal.
 
-Invariant: if standard error is no terminal, it gets only the warnings.
+Invariant: if standard error is no terminal, it gets only whole lines.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from twisted_kvs.cli.terminal import echo
 FIRST_S = 1.0
 """The delay before progress is shown, so that a quick command shows none."""
 EVERY_S = 0.25
+LOGGED_S = 10.0
 _ERASE = "\r\x1b[K"
 
 
@@ -29,6 +30,7 @@ class Progress:
         self._is_shown = is_shown
         self._now = now
         self._is_drawn = False
+        self._due = now() + (FIRST_S if is_shown else LOGGED_S)
 
     def counted(self, pieces: Iterable[bytes], total: int = 0) -> Iterator[bytes]:
         """
@@ -47,6 +49,16 @@ class Progress:
                 share = f" of {total:,} ({100 * lines // total} %)" if total else ""
                 done = f"{lines:,} lines{share}, {size / 2**20:.1f} MiB"
                 self._draw(f"{self._verb}: {done}")
+
+    def show(self, state: str) -> None:
+        """Show the state of work without an end; without a terminal, log it seldom."""
+        now = self._now()
+        if now >= self._due:
+            self._due = now + (EVERY_S if self._is_shown else LOGGED_S)
+            if self._is_shown:
+                self._draw(f"{self._verb}: {state}")
+            else:
+                self.warn(f"{self._verb}: {state}")
 
     def warn(self, message: str) -> None:
         """Print a warning on a line of its own."""

@@ -1,5 +1,5 @@
 """
-A small blocking Redis client for ``kvs import``: RESP2, with pipelining.
+A small blocking Redis client for imports and exports: RESP2, with pipelining.
 
 redis-py would be a dependency of every node, and holds replies of any size in memory.
 
@@ -58,6 +58,7 @@ class RedisUrl(NamedTuple):
 
     host: str
     port: int
+    """0 if ``host`` is the path of a Unix socket."""
     tls: bool
     credentials: Words
     """The arguments of ``AUTH``, if any."""
@@ -65,7 +66,7 @@ class RedisUrl(NamedTuple):
 
     def __str__(self) -> str:
         host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"{host}:{self.port}"
+        return f"{host}:{self.port}" if self.port else host
 
 
 def parse_url(text: str) -> RedisUrl:
@@ -144,9 +145,22 @@ def encode_command(words: Words) -> bytes:
     return b"*%d\r\n%b" % (len(words), b"".join(parts))
 
 
+def _connect(url: RedisUrl) -> socket.socket:
+    if url.port:
+        return socket.create_connection((url.host, url.port), SILENT_S)
+    local = socket.socket(socket.AF_UNIX)
+    try:
+        local.settimeout(SILENT_S)
+        local.connect(url.host)
+    except OSError:
+        local.close()
+        raise
+    return local
+
+
 class RedisLink:
     """
-    A blocking connection to the Redis server from which keys are imported.
+    A blocking connection to a Redis server.
 
     Its methods raise ``Unanswered`` if the server fails, or is no Redis.
     """
@@ -155,11 +169,13 @@ class RedisLink:
         """Connect to the Redis server; ``tls`` matters only for ``rediss://``."""
         context = tls.context() if url.tls else None
         self.url = url
+        self.received = 0
+        """About how much memory all replies so far have taken, in bytes."""
         self._answered = False
         self._room = 0
         """How many more bytes of the current reply are kept; the rest is discarded."""
         with self._failing():
-            self._socket = socket.create_connection((url.host, url.port), SILENT_S)
+            self._socket = _connect(url)
             if context:
                 with self._socket as plain:
                     self._socket = context.wrap_socket(plain, server_hostname=url.host)
@@ -182,11 +198,12 @@ class RedisLink:
 
     def pipeline(self, commands: Sequence[Words]) -> Iterator[Reply]:
         """Send commands at once, and yield each reply when it has arrived."""
-        self._send(commands)
+        self.send(commands)
         for _ in commands:
-            yield self._reply()
+            yield self.receive()
 
-    def _send(self, commands: Iterable[Words]) -> None:
+    def send(self, commands: Iterable[Words]) -> None:
+        """Send commands, without reading their replies."""
         with self._failing():
             self._socket.sendall(b"".join(map(encode_command, commands)))
 
@@ -198,11 +215,13 @@ class RedisLink:
             message = "it needs a password, in the URL or in REDISCLI_AUTH"
         return BadRequest(f"Redis at {self.url} refuses {command.decode()}: {message}")
 
-    def _reply(self) -> Reply:
+    def receive(self) -> Reply:
+        """Return the next reply, or message of a subscription."""
         self._room = REPLY_BYTES_MAX
         with self._failing():
             reply = self._read(0)
         self._answered = True
+        self.received += REPLY_BYTES_MAX - self._room
         if self._room < 0:
             return TooLarge(f"the value has more than {REPLY_BYTES_MAX} bytes")
         return reply

@@ -60,7 +60,7 @@ _OF_ONE_KEY = {
 _FIELDS_EXPIRE = re.compile("(?:subexpiry|keys_with_volatile_items)=([1-9][0-9]*)")
 
 
-class _Type(NamedTuple):
+class RedisType(NamedTuple):
     """The Redis commands that measure and read one type of value, such as a hash."""
 
     kind: ValueKind
@@ -69,14 +69,16 @@ class _Type(NamedTuple):
     arguments: Words = ()
 
 
-_STRING = _Type(ValueKind.STRING, b"STRLEN", b"GET")
-_TYPES = {
+_STRING = RedisType(ValueKind.STRING, b"STRLEN", b"GET")
+TYPES = {
     b"string": _STRING,
-    b"hash": _Type(ValueKind.HASH, b"HLEN", b"HGETALL"),
-    b"set": _Type(ValueKind.SET, b"SCARD", b"SMEMBERS"),
-    b"zset": _Type(ValueKind.ZSET, b"ZCARD", b"ZRANGE", (b"0", b"-1", b"WITHSCORES")),
-    b"list": _Type(ValueKind.LIST, b"LLEN", b"LRANGE"),
-    b"stream": _Type(ValueKind.STREAM, b"XLEN", b"XRANGE"),
+    b"hash": RedisType(ValueKind.HASH, b"HLEN", b"HGETALL"),
+    b"set": RedisType(ValueKind.SET, b"SCARD", b"SMEMBERS"),
+    b"zset": RedisType(
+        ValueKind.ZSET, b"ZCARD", b"ZRANGE", (b"0", b"-1", b"WITHSCORES")
+    ),
+    b"list": RedisType(ValueKind.LIST, b"LLEN", b"LRANGE"),
+    b"stream": RedisType(ValueKind.STREAM, b"XLEN", b"XRANGE"),
 }
 
 
@@ -86,14 +88,27 @@ def read_redis(url: RedisUrl, tls: RedisTls) -> Iterator[Outcome]:
 
     :raises KVSError: if a server fails or refuses, or may lack the data.
     """
-    with _logged_in(url, tls) as (redis, info):
+    for redis, info in masters(url, tls):
+        with answering(redis.url):
+            for one in databases_in(redis.url, info):
+                if isinstance(one, LeftOut):
+                    yield one
+                    continue
+                if one:
+                    redis.ask(b"SELECT", b"%d" % one)
+                yield from _scan(redis, one)
+
+
+def masters(url: RedisUrl, tls: RedisTls) -> Iterator[tuple[RedisLink, str]]:
+    """Yield a connection to a server, or to each master of a cluster, with its INFO."""
+    with logged_in(url, tls) as (redis, info):
         if "cluster_enabled:1" not in info:
-            yield from _databases(redis, info)
+            yield redis, info
             return
         slots = _slots(redis)
     for master in dict.fromkeys(master for _, _, master in slots):
-        with _logged_in(master, tls) as (redis, info):
-            yield from _databases(redis, info)
+        with logged_in(master, tls) as (redis, info):
+            yield redis, info
             # Keys may have gone to a master that was read before.
             if _slots(redis) != slots:
                 raise Unanswered(
@@ -102,7 +117,7 @@ def read_redis(url: RedisUrl, tls: RedisTls) -> Iterator[Outcome]:
 
 
 @contextmanager
-def _logged_in(url: RedisUrl, tls: RedisTls) -> Iterator[tuple[RedisLink, str]]:
+def logged_in(url: RedisUrl, tls: RedisTls) -> Iterator[tuple[RedisLink, str]]:
     """Yield a connection and its ``INFO``; refuse a Sentinel or a loading server."""
     with closing(RedisLink(url, tls)) as redis:
         if url.credentials:
@@ -115,10 +130,22 @@ def _logged_in(url: RedisUrl, tls: RedisTls) -> Iterator[tuple[RedisLink, str]]:
             raise Unanswered(f"Redis at {url} is loading its data; try again later")
         if "# Keyspace" not in info:
             raise Unanswered(f"{url} is no Redis: its INFO names no databases")
-        try:
+        with answering(url):
             yield redis, info
-        except (TypeError, ValueError):
-            raise Unanswered(f"{url} does not answer as Redis does") from None
+
+
+@contextmanager
+def answering(url: RedisUrl) -> Iterator[None]:
+    """Turn the errors that a reply of the wrong shape causes into ``Unanswered``."""
+    try:
+        yield
+    except (TypeError, ValueError):
+        raise Unanswered(f"{url} does not answer as Redis does") from None
+
+
+def fields_of(info: str) -> dict[str, str]:
+    """Return the fields of an ``INFO`` by name."""
+    return dict(re.findall(r"^([^#:\s]+):(.*?)\r?$", info, re.MULTILINE))
 
 
 def _slots(redis: RedisLink) -> list[tuple[int, int, RedisUrl]]:
@@ -151,15 +178,16 @@ def _check_master(url: RedisUrl, info: str) -> Iterator[LeftOut]:
         yield LeftOut("the last writes of the master", why, 0)
 
 
-def _databases(redis: RedisLink, info: str) -> Iterator[Outcome]:
-    yield from _check_master(redis.url, info)
+def databases_in(url: RedisUrl, info: str) -> Iterator[int | LeftOut]:
+    """Yield the databases to read, and what an ``INFO`` shows that a copy will lack."""
+    yield from _check_master(url, info)
     listed = _DATABASE.findall(info)
     if "server_name:twisted-kvs" in info:
         # This store counts its keys in the background, so INFO may lack some.
         listed = [(number, 0, "") for number in range(DATABASES)]
     for number, keys, more in listed:
         database = int(number)
-        if redis.url.database not in {None, database}:
+        if url.database not in {None, database}:
             continue
         if database >= DATABASES:
             why = f"there are only databases 0 to {DATABASES - 1}"
@@ -168,9 +196,7 @@ def _databases(redis: RedisLink, info: str) -> Iterator[Outcome]:
         if found := _FIELDS_EXPIRE.search(more):
             what = f"the times to live of single fields in database {database}"
             yield LeftOut(what, f"they do not expire here (hashes: {found[1]})", 0)
-        if database:
-            redis.ask(b"SELECT", b"%d" % database)
-        yield from _scan(redis, database)
+        yield database
 
 
 def _scan(redis: RedisLink, database: int) -> Iterator[Outcome]:
@@ -183,7 +209,7 @@ def _scan(redis: RedisLink, database: int) -> Iterator[Outcome]:
             return
 
 
-def _ask_about_keys(redis: RedisLink, commands: Sequence[Words]) -> Iterator[Any]:
+def ask_about_keys(redis: RedisLink, commands: Sequence[Words]) -> Iterator[Any]:
     """
     Pipeline commands and yield the replies; an error about one key is a ``Refusal``.
 
@@ -201,16 +227,16 @@ def _ask_about_keys(redis: RedisLink, commands: Sequence[Words]) -> Iterator[Any
 
 def _page(redis: RedisLink, database: int, names: list[bytes]) -> Iterator[Outcome]:
     typed = []
-    types = list(_ask_about_keys(redis, [[b"TYPE", name] for name in names]))
+    types = list(ask_about_keys(redis, [[b"TYPE", name] for name in names]))
     for name, type_name in zip(names, types, strict=True):
         if isinstance(type_name, Refusal):
             yield LeftOut.key(database, name, type_name.message)
-        elif type_name in _TYPES:
-            typed.append((name, _TYPES[type_name]))
+        elif type_name in TYPES:
+            typed.append((name, TYPES[type_name]))
         elif type_name != b"none":
             yield LeftOut.key(database, name, f"it is a {str(type_name, 'latin-1')}")
-    counts = list(_ask_about_keys(redis, [[t.measure, n] for n, t in typed]))
-    group: list[tuple[bytes, _Type]] = []
+    counts = list(ask_about_keys(redis, [[t.measure, n] for n, t in typed]))
+    group: list[tuple[bytes, RedisType]] = []
     size = 0
     for (name, of), count in zip(typed, counts, strict=True):
         # After a refusal, reading the value reports the error.
@@ -231,10 +257,10 @@ def _page(redis: RedisLink, database: int, names: list[bytes]) -> Iterator[Outco
 
 
 def _in_parts(
-    redis: RedisLink, database: int, name: bytes, of: _Type
+    redis: RedisLink, database: int, name: bytes, of: RedisType
 ) -> Iterator[Outcome]:
     """Yield the parts of a value, and then what the copy lacks."""
-    ask, now_us = partial(_ask_about_keys, redis), time.time_ns() // 1000
+    ask, now_us = partial(ask_about_keys, redis), time.time_ns() // 1000
     length, ttl_ms = ask([[of.measure, name], [b"PTTL", name]])
     if refusals := [one for one in (length, ttl_ms) if isinstance(one, Refusal)]:
         yield LeftOut.key(database, name, refusals[0].message)
@@ -261,7 +287,7 @@ def _expiry(now_us: int, ttl_ms: int) -> int:
 
 
 def _values(
-    redis: RedisLink, database: int, group: list[tuple[bytes, _Type]]
+    redis: RedisLink, database: int, group: list[tuple[bytes, RedisType]]
 ) -> Iterator[Outcome]:
     commands: list[Words] = []
     for name, of in group:
@@ -269,7 +295,7 @@ def _values(
         commands += [of.read, name, *of.arguments], [b"PTTL", name]
     # Take the time before the server answers, so that no TTL becomes longer here.
     now_us = time.time_ns() // 1000
-    replies, large = _ask_about_keys(redis, commands), []
+    replies, large = ask_about_keys(redis, commands), []
     for (name, of), reply, ttl_ms in zip(group, replies, replies, strict=True):
         if refusals := [one for one in (reply, ttl_ms) if isinstance(one, Refusal)]:
             yield LeftOut.key(database, name, refusals[0].message)
@@ -286,7 +312,7 @@ def _values(
         yield from _in_parts(redis, database, name, of)
 
 
-def _stored(of: _Type, reply: Any) -> bytes:
+def _stored(of: RedisType, reply: Any) -> bytes:
     """Convert a Redis reply to this store's encoding; raise ``TooLarge`` if too big."""
     if isinstance(reply, TooLarge):
         raise reply

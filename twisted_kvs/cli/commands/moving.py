@@ -1,0 +1,175 @@
+"""The options ``--check``, ``--follow`` and ``--verify`` of imports and exports."""
+
+from __future__ import annotations
+
+import json
+import signal
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from typing import Any, NamedTuple, TypeVar
+
+import click
+
+from twisted_kvs.cli.client_options import Incomplete
+from twisted_kvs.cli.terminal import echo, is_terminal
+from twisted_kvs.cli.transfer.cluster_store import ClusterStore
+from twisted_kvs.cli.transfer.comparison import Comparison
+from twisted_kvs.cli.transfer.following import Follower
+from twisted_kvs.cli.transfer.migration import NAMED_MAX, LeftOut, Move
+from twisted_kvs.cli.transfer.progress import Progress
+from twisted_kvs.cli.transfer.redis_connection import RedisTls, RedisUrl
+from twisted_kvs.cli.transfer.redis_store import RedisStore
+from twisted_kvs.cli.transfer.target_status import TargetStatus
+from twisted_kvs.cli.transfer.verification import Verification
+from twisted_kvs.client import Client, KVSError
+from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.protocol import PROTOCOL_VERSION
+
+_Command = TypeVar("_Command", bound=Callable[..., None])
+_FILE = click.Path(exists=True, dir_okay=False)
+_TLS_OPTIONS = (
+    click.option(
+        "--redis-ca",
+        metavar="FILE",
+        type=_FILE,
+        help="Certificates to trust for rediss:// instead of the system's.",
+    ),
+    click.option(
+        "--redis-any-name",
+        is_flag=True,
+        help="Accept a certificate from --redis-ca that does not name the host.",
+    ),
+    click.option(
+        "--redis-cert",
+        metavar="FILE",
+        type=_FILE,
+        help="A client certificate for rediss://.",
+    ),
+    click.option(
+        "--redis-key",
+        metavar="FILE",
+        type=_FILE,
+        help="The private key of the client certificate, if it is in another file.",
+    ),
+)
+
+
+def tls_options(command: _Command) -> _Command:
+    """Decorate a command with the options for ``rediss://``."""
+    for option in reversed(_TLS_OPTIONS):
+        command = option(command)
+    return command
+
+
+def parse_tls(options: dict[str, Any], *, is_used: bool) -> RedisTls:
+    """Return what the options of ``tls_options`` say; raise a usage error if wrong."""
+    tls = RedisTls(**{name.removeprefix("redis_"): x for name, x in options.items()})
+    if tls.any_name and not tls.ca:
+        # Anyone can get a certificate for some name from a public CA.
+        raise click.UsageError("--redis-any-name needs --redis-ca")
+    if tls.key and not tls.cert:
+        raise click.UsageError("--redis-key needs --redis-cert")
+    if (tls.cert or tls.any_name) and not is_used:
+        raise click.UsageError("the options for TLS need a URL with rediss://")
+    return tls
+
+
+class Moving(NamedTuple):
+    """A cluster and a Redis, and how the command prints its result."""
+
+    client: Client
+    url: RedisUrl
+    tls: RedisTls
+    as_json: bool
+    verbose: bool = False
+    exports: bool = False
+    """Whether the cluster is the source."""
+
+    def check(self) -> None:
+        """Print whether the application fits; raise ``Incomplete`` if not."""
+        # Imported late, since the table of commands loads Twisted, which is slow.
+        from twisted_kvs.cli.transfer import fit, fit_report
+
+        found = fit.check(self.url, self.tls, is_live=bool(self.url.port))
+        fields = fit_report.as_fields(found)
+        echo(json.dumps(fields) if self.as_json else fit_report.as_text(found))
+        if found.obstacles:
+            click.get_current_context().exit(Incomplete.exit_code)
+
+    def follow(self, *, replaces: bool) -> None:
+        """Copy all keys and then each change, until a signal."""
+        with self._opened("following", writes=True) as (comparison, progress):
+            move = Move(progress.warn, names_all=self.verbose)
+            follower = Follower(comparison, self.url.database, progress, move=move)
+            follower.begin(replaces=replaces)
+            try:
+                with _ending_on_signals(follower.end):
+                    flaws = follower.run()
+            except KVSError as error:
+                raise type(error)(f"the copy is not exact: {error}") from None
+        counts = {"written": follower.written, "left_out": len(follower.left_out)}
+        if self.as_json:
+            click.echo(json.dumps(counts | {"exact": not flaws}))
+        if flaws:
+            raise Incomplete(f"the copy is not exact: {'; '.join(flaws)}")
+        if not self.as_json:
+            click.echo(f"the copy is exact, after {follower.written} writes of keys")
+
+    def verify(self) -> None:
+        """Compare all keys; raise ``Incomplete`` if some differ."""
+        with self._opened("verifying", writes=False) as (comparison, progress):
+            lacking = comparison.source.settle()
+            result = Verification(comparison, progress).run(self.url.database)
+        found = [LeftOut.key(*key, how) for key, how in result.different.items()]
+        for one in lacking + found[: None if self.verbose else NAMED_MAX]:
+            progress.warn(f"{one.what}: {one.why}")
+        for key in result.changing[: None if self.verbose else NAMED_MAX]:
+            progress.warn(f"{LeftOut.key(*key, '').what}: keeps changing, not compared")
+        counts = {
+            "compared": result.compared,
+            "different": len(found),
+            "changing": len(result.changing),
+        }
+        shown = "{compared} keys compared: {different} differ, {changing} keep changing"
+        click.echo(json.dumps(counts) if self.as_json else shown.format(**counts))
+        if found or lacking or not result.is_complete:
+            rest = "" if result.is_complete else "; the other keys were not compared"
+            raise Incomplete(f"the copy differs from its source{rest}")
+
+    @contextmanager
+    def _opened(
+        self, verb: str, *, writes: bool
+    ) -> Iterator[tuple[Comparison, Progress]]:
+        with (
+            closing(Progress(verb, is_shown=is_terminal(sys.stderr))) as progress,
+            closing(RedisStore(self.url, self.tls)) as redis,
+        ):
+            if self.exports:
+                yield Comparison(ClusterStore(self.client), redis), progress
+                return
+            status = TargetStatus(self.client, progress.warn) if writes else None
+            if status and status.protocol < PROTOCOL_VERSION:
+                raise BadRequest("--follow needs this release at all members; upgrade")
+            yield Comparison(redis, ClusterStore(self.client, status)), progress
+
+
+@contextmanager
+def _ending_on_signals(end: Callable[[], None]) -> Iterator[None]:
+    """Call ``end`` at the first SIGINT or SIGTERM; a second one acts as usual."""
+    before = {one: signal.getsignal(one) for one in (signal.SIGINT, signal.SIGTERM)}
+
+    def restore() -> None:
+        for number, action in before.items():
+            signal.signal(number, action)
+
+    def take(*_: object) -> None:
+        restore()
+        end()
+
+    for number in before:
+        signal.signal(number, take)
+    try:
+        yield
+    finally:
+        restore()

@@ -1,0 +1,122 @@
+"""A cluster as a ``Store``: commands go over HTTP, and the change feed names keys."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Any
+
+from twisted_kvs.client import Client, copying
+from twisted_kvs.commands.sequences.stream_ids import ID_BYTES, id_text, parse_id
+from twisted_kvs.core.errors import BadRequest, TooLarge
+from twisted_kvs.slots import slot_of
+from twisted_kvs.web.commands import COMMANDS_MAX
+
+from .key_reader import size_of
+from .migration import LeftOut
+from .redis_connection import Refusal, Words
+from .redis_store import ASK_BYTES_MAX
+from .stores import Key, News
+from .target_status import TargetStatus
+
+REQUEST_WORDS, REQUEST_BYTES = 5000, 2**20
+"""A request ends with the command that reaches one of these.  More would hold up the
+other clients of the node."""
+_LIMIT = re.compile("limit|too (?:many|large|long|much)")
+
+
+class ClusterStore:
+    """The cluster of a client."""
+
+    has_exact_expiry = True
+
+    def __init__(self, client: Client, status: TargetStatus | None = None) -> None:
+        """:param status: for ``evictions``, if the cluster is the target."""
+        self._client, self._status = client, status
+        self._has_groups = copying.has_groups(client)
+        self._checkpoint = ""
+
+    def __str__(self) -> str:
+        return "the cluster"
+
+    def ask(self, db: int, commands: Sequence[Words], *, writes: bool) -> list[Any]:
+        replies: list[Any] = []
+        room = ASK_BYTES_MAX
+        pending = self._requests(commands)[::-1]
+        while pending:
+            request = pending.pop()
+            try:
+                if room < 0:
+                    replies += [TooLarge("the value is too large")] * len(request)
+                    continue
+                some = copying.run(self._client, db, request, writes=writes)
+                room -= 0 if writes else size_of(some)
+                replies += some
+            except (BadRequest, TooLarge) as error:
+                if type(error) is not TooLarge and error.at is None:
+                    raise
+                # A transaction that fails has written nothing.
+                if half := len(request) // 2:
+                    pending += request[half:], request[:half]
+                else:
+                    why = str(error).removeprefix("commands[0]: ")
+                    # A read of fewer elements may succeed.
+                    is_long = not writes and _LIMIT.search(why)
+                    replies.append(TooLarge(why) if is_long else Refusal(why))
+        return replies
+
+    def _requests(self, commands: Sequence[Words]) -> list[list[Words]]:
+        """Divide commands into transactions; with groups, each has one slot."""
+        requests: list[list[Words]] = []
+        words = size = slot = 0
+        for command in commands:
+            name = command[2 if command[0] in (b"XINFO", b"XGROUP") else 1]
+            before, slot = slot, slot_of(name) if self._has_groups else 0
+            is_full = words >= REQUEST_WORDS or size >= REQUEST_BYTES or slot != before
+            if not requests or is_full or len(requests[-1]) == COMMANDS_MAX:
+                requests.append([])
+                words = size = 0
+            requests[-1].append(command)
+            words, size = words + len(command), size + sum(map(len, command))
+        return requests
+
+    def scan(self, db: int, cursor: str) -> tuple[list[bytes], str]:
+        return copying.names(self._client, db, cursor)
+
+    def delivered(self, key: Key, group: bytes, last: int) -> int:
+        # An entry of another site may have arrived behind the last delivered id (R50).
+        # This cursor names the group, and a place behind its pending entries.
+        place = b"p" + b"\xff" * ID_BYTES
+        cursor = b":".join([id_text(last), *[x.hex().encode() for x in (group, place)]])
+        command = [b"KVS.ELEMENTS", key[1], b"groups", cursor]
+        [reply] = self.ask(key[0], [command], writes=False)
+        part = reply[1] if isinstance(reply, list) else []
+        facts = dict(zip(part[::2], part[1::2], strict=True))
+        if facts.get(b"name") != group:
+            return last
+        return min(last, parse_id(facts[b"last_delivered_id"]))
+
+    def watch(self) -> None:
+        self._checkpoint = copying.changed(self._client, "now").checkpoint
+
+    def news(self) -> News:
+        if not self._checkpoint:
+            return News()
+        changes = copying.changed(self._client, self._checkpoint)
+        if changes.reset:
+            self.watch()
+            return News(upset="the cluster no longer knows which keys have changed")
+        self._checkpoint = changes.checkpoint
+        return News(changes.keys, changes.live)
+
+    def settle(self) -> list[LeftOut]:
+        if copying.catch_up(self._client):
+            return []
+        why = "it does not answer, and the others may lack them"
+        return [LeftOut("the last writes of a member", why, 0)]
+
+    def evictions(self) -> str:
+        return self._status.evictions() if self._status else ""
+
+    def close(self) -> None:
+        self._client.close()

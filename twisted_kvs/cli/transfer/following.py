@@ -1,0 +1,345 @@
+"""
+Keeps a target equal to a source that its clients go on changing.
+
+The source names changed keys before a walk through all keys begins.  Each named key is
+compared after it was named, so the last comparison of a key sees its last change.  If
+names may be missing, as after a lost connection, the walk begins again.
+
+Invariant: a key leaves its queue only when its comparison begins, and returns if that
+fails.  So the copy is exact when the walk has ended and the queues are empty.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable, Sequence
+from itertools import chain, islice
+
+from twisted_kvs import clock
+from twisted_kvs.core.databases import DATABASES
+from twisted_kvs.core.errors import BadRequest, KVSError
+
+from .comparison import BATCH_KEYS, Comparison, Large, Walk
+from .key_reader import KeyChanged, KeyRefused, Repairs, checked
+from .migration import LeftOut, Move
+from .progress import Progress
+from .redis_connection import Words
+from .stores import Key
+
+POLL_S = 0.1
+"""How often an idle follower asks for changes."""
+REST, REST_MAX_S = 9, 50.0
+"""A large value waits so many times as long as its last comparison took, at most 50 s."""
+SLICE_S = 0.25
+"""After this time with large values, the small ones get their turn."""
+READY_S = 1.0
+"""One can switch once the walk has ended, and small values lag by less than this."""
+QUIET_S, FINISH_S = 0.25, 5.0
+"""At the end, the source must be quiet for so long, and within so many seconds."""
+RETRY_S, GIVE_UP_S = 1.0, 600.0
+"""The pause after a store has failed, and for how long it may fail."""
+QUEUE_BYTES_MAX, _KEY_BYTES = 64 * 2**20, 200
+"""The memory limit for changed keys that wait, and what one takes beside its name.
+Beyond it they are dropped, and the walk begins again."""
+WALK_AHEAD = 1000
+"""The walk pauses while this many keys wait."""
+TRACKED_MAX = 100_000
+"""Limit for the streams, for the large values that wait, and for the keys left out."""
+_INTERRUPTED = "interrupted before all keys were copied"
+
+
+class _Interrupted(KVSError):
+    """No store has failed, so nothing is tried again."""
+
+
+class Follower:
+    """One copy that follows its source; ``run`` does all the work."""
+
+    def __init__(
+        self,
+        comparison: Comparison,
+        database: int | None,
+        progress: Progress,
+        *,
+        move: Move,
+        now: Callable[[], float] = clock.seconds,
+        sleep: Callable[[float], object] = time.sleep,
+    ) -> None:
+        """
+        :param database: the only one to copy; None: all.
+        :param move: names the keys that are left out.
+        """
+        self._comparison, self._database = comparison, database
+        self._source, self._target = comparison.source, comparison.target
+        self._progress, self._move, self._now, self._sleep = progress, move, now, sleep
+        self._walk = Walk(comparison, database)
+        self._walked_at: float | None = None
+        self._changed: dict[Key, float] = {}
+        """The keys to compare, oldest first, each with the time when it was named."""
+        self._changed_bytes = 0
+        self._large: dict[Key, tuple[float, bool]] = {}
+        """The same for large values; True if only consumer groups may differ."""
+        self._rests: dict[Key, float] = {}
+        self._streams: dict[Key, None] = {}
+        self._heard_at, self._has_heard_all = now(), False
+        self._is_ready = self._was_ready = self._is_ending = False
+        self.written = 0
+        """How many times a key was written or deleted."""
+        self.left_out: dict[Key, None] = {}
+
+    def begin(self, *, replaces: bool) -> None:
+        """
+        Let the source name its changes.
+
+        :raises BadRequest: if the target has keys, unless these may be replaced.
+        """
+        wanted = range(DATABASES) if self._database is None else [self._database]
+        for db in () if replaces else wanted:
+            names, cursor = self._target.scan(db, "")
+            while cursor and not names:
+                names, cursor = self._target.scan(db, cursor)
+            if names:
+                raise BadRequest(
+                    f"{self._target} is not empty: it has keys in database {db}; with "
+                    "--replace they are overwritten or deleted"
+                )
+        # Raises for a replica that has never reached its master, and so has no keys.
+        self._source.settle()
+        self._source.watch()
+        self._target.news()
+
+    def end(self) -> None:
+        """Let ``run`` copy the last changes and return; safe in a signal handler."""
+        self._is_ending = True
+
+    def run(self) -> list[str]:
+        """
+        Copy and follow until ``end``; return why the copy is not exact, in sentences.
+
+        :raises KVSError: if a store refuses, or fails for too long.
+        """
+        failed_at: float | None = None
+        while not self._is_ending:
+            try:
+                is_busy = self.step()
+            except KVSError as error:
+                if error.status not in (503, 504):
+                    raise
+                if failed_at is None:
+                    failed_at, self._is_ready = self._now(), False
+                    self._progress.warn(f"{error}; do not switch now, trying again")
+                if self._now() - failed_at > GIVE_UP_S:
+                    raise
+                self._progress.show(f"failing for {self._now() - failed_at:.0f} s")
+                self._sleep(RETRY_S)
+                continue
+            failed_at = None
+            if not is_busy:
+                self._sleep(POLL_S)
+        if not self._was_ready:
+            raise _Interrupted(_INTERRUPTED)
+        return self._finish()
+
+    def step(self) -> bool:
+        """Do a bounded piece of work; return whether more is waiting."""
+        self._hear()
+        if not self._walk.has_ended and len(self._large) < WALK_AHEAD:
+            self._enqueue(self._walk.next() if len(self._changed) < WALK_AHEAD else ())
+            self._walked_at = self._heard_at if self._walk.has_ended else None
+        self._copy_small()
+        is_due = self._copy_large()
+        if not self._is_ready and self._is_close():
+            if evictions := self._target.evictions():
+                raise BadRequest(evictions)
+            self._is_ready = self._was_ready = True
+            self._progress.warn(
+                "all keys are copied, and changes follow; to switch, stop the clients "
+                "and press Ctrl-C"
+            )
+        return is_due or self._is_behind()
+
+    def _is_behind(self) -> bool:
+        return bool(self._changed) or not (self._walk.has_ended and self._has_heard_all)
+
+    def _is_close(self) -> bool:
+        """Whether all keys of the walk are copied, and small values hardly lag."""
+        if self._walked_at is None or self._oldest() <= self._walked_at:
+            return False
+        oldest = next(iter(self._changed.values()), self._now())
+        return self._now() - oldest < READY_S and self._has_heard_all
+
+    def _finish(self) -> list[str]:
+        self._progress.warn("copying the last changes")
+        lacking = self._source.settle()
+        until: float | None = None
+        quiet_since = self._now()
+        while True:
+            self._hear()
+            written, began = self.written, self._heard_at
+            # What the source names from now on is for the next round.
+            while not self._walk.has_ended or self._oldest() <= began:
+                self.step()
+            if self.written > written or not self._has_heard_all:
+                quiet_since = self._now()
+            elif began - quiet_since >= QUIET_S and not (self._changed or self._large):
+                break
+            until = until or self._now() + FINISH_S
+            if began > until:
+                return [f"{self._source} still changes; stop all its clients first"]
+            self._sleep(QUIET_S / 5)
+        for one in lacking:
+            self._move.leave_out(one)
+        flaws = [f"it lacks {one.what}" for one in lacking]
+        flaws += [f"keys left out: {len(self.left_out)}"] if self.left_out else []
+        return [*flaws, *filter(None, [self._target.evictions()])]
+
+    def _oldest(self) -> float:
+        """Return when the key that has waited longest was named."""
+        times = [
+            *islice(self._changed.values(), 1),
+            *[x for x, _ in self._large.values()],
+        ]
+        return min(times, default=float("inf"))
+
+    # What has changed.
+
+    def _hear(self) -> None:
+        asked_at, self._has_heard_all = self._now(), False
+        if upset := self._target.news().upset:
+            self._begin_again(upset)
+        news = self._source.news()
+        self._heard_at, self._has_heard_all = asked_at, news.is_all
+        self._enqueue(key for key in news.keys if self._database in (None, key[0]))
+        for key in self._streams if news.groups else ():
+            self._large.setdefault(key, (asked_at, True))
+        if news.upset:
+            self._begin_again(news.upset)
+        elif (
+            self._changed_bytes > QUEUE_BYTES_MAX or len(self._large) > 2 * TRACKED_MAX
+        ):
+            self._begin_again(f"{self._source} changes faster than it is copied")
+        lag_s = max(self._now() - self._oldest(), 0.0)
+        read = "" if self._walk.has_ended else f"{self._walk.count:,} keys read, "
+        waiting = len(self._changed) + len(self._large)
+        self._progress.show(
+            f"{read}{self.written:,} written, {waiting:,} waiting, lag {lag_s:.1f} s"
+        )
+
+    def _enqueue(self, keys: Iterable[Key]) -> None:
+        for key in keys:
+            if key not in self._changed:
+                self._changed[key] = self._heard_at
+                self._changed_bytes += _KEY_BYTES + len(key[1])
+
+    def _begin_again(self, why: str) -> None:
+        self._progress.warn(f"{why}; comparing all keys again, do not switch now")
+        self._walk, self._is_ready = Walk(self._comparison, self._database), False
+        self._changed, self._changed_bytes, self._walked_at = {}, 0, None
+        self._large, self._streams, self.left_out = {}, {}, {}
+
+    # Copying.
+
+    def _copy_small(self) -> None:
+        keys = list(islice(self._changed, BATCH_KEYS))
+        verdicts = self._comparison.small(keys)
+        for db in sorted({db for db, _ in keys}):
+            repairs = {
+                key: verdict
+                for key, verdict in verdicts.items()
+                if key[0] == db and isinstance(verdict, list) and verdict
+            }
+            commands = [*chain(*repairs.values())]
+            replies = iter(self._target.ask(db, commands, writes=True))
+            for key, some in repairs.items():
+                try:
+                    for reply in list(islice(replies, len(some))):
+                        checked(reply)
+                    self.written += 1
+                except (KeyChanged, KeyRefused):
+                    # Page by page it may fit.
+                    verdicts[key] = Large()
+        for key, verdict in verdicts.items():
+            if isinstance(verdict, KeyRefused):
+                self._leave_out(key, str(verdict))
+            named_at = self._changed.pop(key)
+            self._changed_bytes -= _KEY_BYTES + len(key[1])
+            self._streams.pop(key, None)
+            if isinstance(verdict, Large):
+                self._large[key] = self._large.get(key, (named_at,))[0], False
+                if verdict.is_stream:
+                    self._track(self._streams, key, "streams")
+            elif isinstance(verdict, KeyChanged):
+                self._enqueue([key])
+            else:
+                self._large.pop(key, None)
+                if isinstance(verdict, list):
+                    self.left_out.pop(key, None)
+
+    def _copy_large(self) -> bool:
+        """Copy the large values that have rested; return whether more are due."""
+        began = self._now()
+        rests = self._rests = {k: at for k, at in self._rests.items() if at > began}
+        for key, (named_at, _) in list(self._large.items()):
+            is_urgent = self._is_ending or named_at <= (self._walked_at or 0.0)
+            if key in rests and not is_urgent:
+                continue
+            if (at := self._now()) - began > SLICE_S:
+                return True
+            if key not in self._large:
+                continue
+            _, only_groups = self._large.pop(key)
+            try:
+                self._copy_one(key, only_groups=only_groups)
+            except KeyChanged:
+                self._enqueue([key])
+            except KVSError:
+                self._enqueue([key])
+                raise
+            rests[key] = self._now() + min(REST * (self._now() - at), REST_MAX_S)
+        return False
+
+    def _copy_one(self, key: Key, *, only_groups: bool) -> None:
+        comparison = self._comparison
+        if only_groups and key in self.left_out:
+            return
+        try:
+            self._repair(
+                key, (comparison.groups if only_groups else comparison.large)(key)
+            )
+        except KeyRefused:
+            # The target may refuse an edit of a value, and yet take the value anew.
+            try:
+                self._target.ask(key[0], [[b"DEL", key[1]]], writes=True)
+                self._repair(key, comparison.large(key))
+            except KeyRefused as error:
+                self._leave_out(key, str(error))
+                return
+        self.left_out.pop(key, None)
+
+    def _repair(self, key: Key, repairs: Repairs) -> None:
+        is_first = True
+        for commands in repairs:
+            if commands:
+                self.written, is_first = self.written + is_first, False
+                self._write(key[0], commands)
+            if self._is_ending and not self._was_ready:
+                raise _Interrupted(_INTERRUPTED)
+            if self._now() - self._heard_at > READY_S:
+                # Redis closes the connection of a subscriber that reads nothing.
+                self._hear()
+
+    def _write(self, db: int, commands: Sequence[Words]) -> None:
+        for reply in self._target.ask(db, commands, writes=True):
+            checked(reply)
+
+    def _leave_out(self, key: Key, why: str) -> None:
+        """Name a key that cannot be copied, and delete its outdated or partial copy."""
+        self._target.ask(key[0], [[b"DEL", key[1]]], writes=True)
+        if key not in self.left_out:
+            self._move.leave_out(LeftOut.key(*key, why))
+            self._track(self.left_out, key, "keys that cannot be copied")
+
+    def _track(self, keys: dict[Key, None], key: Key, what: str) -> None:
+        keys[key] = None
+        if len(keys) > TRACKED_MAX:
+            raise BadRequest(f"{self._source} has more than {TRACKED_MAX} {what}")

@@ -1,0 +1,217 @@
+"""
+A Redis or Valkey as a ``Store``.
+
+Broadcast tracking names the changed keys, which needs neither the rights of a replica
+nor a setting.  It names no database, and misses ``SWAPDB`` and the changes of consumer
+groups; the counts in ``INFO commandstats`` show these.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from typing import Any
+
+from twisted_kvs.core.databases import DATABASES
+from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge, Unanswered
+
+from .migration import LeftOut
+from .redis_connection import RedisLink, RedisTls, RedisUrl, Refusal, Words
+from .redis_source import SCAN_COUNT, databases_in, fields_of, logged_in
+from .stores import Key, News
+
+ASK_BYTES_MAX = 32 * 2**20
+"""Once the replies of one pipeline have this many bytes, the others are discarded."""
+NAMES_MAX = 100_000
+"""``news`` returns after the message that reaches this many names."""
+_OLDEST = 6, 2
+"""The first version with ``SMISMEMBER``, ``ZMSCORE`` and ``XTRIM MINID``."""
+_OF_ONE_KEY = re.compile(
+    "WRONGTYPE|NOGROUP|BUSYGROUP|NOPERM .*(?i:to access)|ERR (?!unknown command)"
+)
+_PASSES = re.compile("LOADING|BUSY |TRYAGAIN|MASTERDOWN|UNKNOWN")
+_FLUSHES = re.compile("^cmdstat_(?:flushall|flushdb|swapdb):calls=([0-9]+)", re.M)
+_GROUPS = re.compile(
+    "^cmdstat_x(?:readgroup|ack|claim|autoclaim|group|setid)[^:]*:calls=([0-9]+)", re.M
+)
+
+
+class SourceRestarted(KVSError):
+    """The source may have lost data, which the copy still has."""
+
+
+class RedisStore:
+    """One Redis server; it connects again after a failure."""
+
+    def __init__(self, url: RedisUrl, tls: RedisTls) -> None:
+        """:raises KVSError: if the server does not answer, or is of the wrong kind."""
+        self._url, self._tls = url, tls
+        self._links = ExitStack()
+        self._link: RedisLink | None = None
+        self._listener: RedisLink | None = None
+        self._is_watched = False
+        self._selected = 0
+        self._used: set[int] = set()
+        """The databases in which a changed name is looked up."""
+        self._run_id = self._upset = ""
+        self._counts: tuple[list[str], list[str]] | None = None
+        with self._connected():
+            info = self._info(b"default")
+        fields = fields_of(info)
+        version = tuple(map(int, re.findall("[0-9]+", fields.get("redis_version", ""))))
+        if fields.get("cluster_enabled") == "1" or version < _OLDEST:
+            self.close()
+            raise BadRequest(
+                f"--follow and --verify need a Redis 6.2 or later, or Valkey, without "
+                f"cluster mode; {url} has version {fields.get('redis_version')}, and "
+                f"cluster_enabled:{fields.get('cluster_enabled', 0)}"
+            )
+        self.has_exact_expiry = version >= (7,)
+        self._evicted = fields.get("evicted_keys")
+
+    def __str__(self) -> str:
+        return f"Redis at {self._url}"
+
+    def ask(self, db: int, commands: Sequence[Words], *, writes: bool) -> list[Any]:
+        replies: list[Any] = []
+        self._used.add(db)
+        with self._connected(db) as link:
+            limit = link.received + ASK_BYTES_MAX
+            for words, reply in zip(commands, link.pipeline(commands), strict=True):
+                if isinstance(reply, Refusal) and not _OF_ONE_KEY.match(reply.message):
+                    raise _error(link, words[0], reply)
+                is_kept = link.received <= limit or isinstance(reply, int | Refusal)
+                replies.append(reply if is_kept else TooLarge("the value is too large"))
+        return replies
+
+    def scan(self, db: int, cursor: str) -> tuple[list[bytes], str]:
+        # A server may have fewer databases.
+        if not cursor and f"\ndb{db}:" not in self._info(b"keyspace"):
+            return [], ""
+        with self._connected(db) as link:
+            page = _ask(link, b"SCAN", (cursor or "0").encode(), b"COUNT", SCAN_COUNT)
+            following, names = page
+            return names, "" if following == b"0" else following.decode()
+
+    def delivered(self, key: Key, group: bytes, last: int) -> int:
+        return last
+
+    def watch(self) -> None:
+        with self._connected():
+            self._listen()
+        self._is_watched = True
+        self.news()
+
+    def news(self) -> News:
+        with self._connected():
+            names, is_all = self._changed_names()
+            # After the names, so that it has the database of each that still exists.
+            info = self._info(b"keyspace", b"commandstats")
+        self._used.update(map(int, re.findall("^db([0-9]+):", info, re.MULTILINE)))
+        counts = _FLUSHES.findall(info), _GROUPS.findall(info)
+        before, self._counts = self._counts or counts, counts
+        if counts[0] != before[0]:
+            self._upset = f"{self} was flushed, or has swapped databases"
+        upset, self._upset = self._upset, ""
+        wanted = (
+            range(DATABASES) if self._url.database is None else [self._url.database]
+        )
+        keys = [(db, name) for db in wanted if db in self._used for name in names]
+        groups = counts[1] != before[1] or "cmdstat_" not in info
+        return News(keys, is_all, groups, upset)
+
+    def settle(self) -> list[LeftOut]:
+        found = databases_in(self._url, self._info(b"default"))
+        return [one for one in found if isinstance(one, LeftOut)]
+
+    def evictions(self) -> str:
+        if fields_of(self._info(b"stats")).get("evicted_keys") == self._evicted:
+            return ""
+        return f"{self} has evicted keys meanwhile; raise its maxmemory"
+
+    def close(self) -> None:
+        self._links.close()
+        self._link = self._listener = None
+
+    @contextmanager
+    def _connected(self, db: int | None = None) -> Iterator[RedisLink]:
+        """Yield the connection for commands; close all if its user fails."""
+        try:
+            link = self._link or self._connect()
+            if db not in (None, self._selected):
+                _ask(link, b"SELECT", b"%d" % (db or 0))
+                self._selected = db or 0
+            yield link
+        except (TypeError, ValueError):
+            self.close()
+            raise BadRequest(f"{self._url} does not answer as Redis does") from None
+        except BaseException:
+            self.close()
+            raise
+
+    def _connect(self) -> RedisLink:
+        link, info = self._links.enter_context(logged_in(self._url, self._tls))
+        self._link, self._selected = link, 0
+        run_id = fields_of(info).get("run_id", "")
+        if self._run_id not in ("", run_id):
+            self._upset = f"{self} has restarted, or another server has its address"
+            if self._is_watched:
+                raise SourceRestarted(
+                    f"{self._upset}.  It may have lost data, so the copy stays as it "
+                    "was before; to follow what it has now, add --replace"
+                )
+        elif self._is_watched:
+            self._upset = f"the changes of {self} were not received for a while"
+            self._listen()
+        self._run_id = run_id
+        return link
+
+    def _listen(self) -> None:
+        link, _ = self._links.enter_context(logged_in(self._url, self._tls))
+        own = b"%d" % _ask(link, b"CLIENT", b"ID")
+        _ask(link, b"CLIENT", b"TRACKING", b"ON", b"REDIRECT", own, b"BCAST")
+        _ask(link, b"SUBSCRIBE", b"__redis__:invalidate")
+        self._listener = link
+
+    def _changed_names(self) -> tuple[dict[bytes, None], bool]:
+        """Return the names that tracking has sent, and whether these are all."""
+        names: dict[bytes, None] = {}
+        if (link := self._listener) is None:
+            return names, True
+        # Redis sends names at the end of a turn of its event loop, maybe after the
+        # reply to a PING of the same turn.  The second PING is of a later turn.
+        for _ in range(2):
+            mark = b"%d" % link.received
+            link.send([[b"PING", mark]])
+            while (message := link.receive()) != [b"pong", mark]:
+                match message:
+                    case [b"message", _, list() as some]:
+                        names.update(dict.fromkeys(map(bytes, some)))
+                    case [b"message", _, None]:
+                        self._upset = f"{self} was flushed, or has swapped databases"
+                    case TooLarge():
+                        self._upset = f"{self} has changed very many keys at once"
+                    case Refusal():
+                        raise _error(link, b"PING", message)
+                if len(names) >= NAMES_MAX:
+                    return names, False
+        return names, True
+
+    def _info(self, *sections: bytes) -> str:
+        with self._connected() as link:
+            # Before 7.0, INFO takes one section.
+            texts = [_ask(link, b"INFO", one) for one in sections]
+            return b"".join(texts).decode(errors="replace")
+
+
+def _ask(link: RedisLink, *words: bytes) -> Any:
+    [reply] = link.pipeline([words])
+    if isinstance(reply, Refusal):
+        raise _error(link, words[0], reply)
+    return reply
+
+
+def _error(link: RedisLink, command: bytes, refusal: Refusal) -> KVSError:
+    error = link.refused(command, refusal)
+    return Unanswered(str(error)) if _PASSES.match(refusal.message) else error

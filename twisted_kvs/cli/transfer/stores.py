@@ -1,0 +1,72 @@
+"""
+``Store``: a Redis or a cluster, as the source or the target of a copy that follows.
+
+Both take Redis commands, so one comparison serves both directions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple, Protocol, TypeAlias
+
+from .migration import LeftOut
+from .redis_connection import Words
+
+Key: TypeAlias = tuple[int, bytes]
+"""A database and a name."""
+
+
+class News(NamedTuple):
+    """What has happened in a store since it was last asked."""
+
+    keys: Sequence[Key] = ()
+    """Those that may have changed."""
+    is_all: bool = True
+    """False if further keys wait."""
+    groups: bool = False
+    """Whether consumer groups may have changed without naming their streams."""
+    upset: str = ""
+    """Why any key may have changed, as a sentence; or empty."""
+
+
+class Store(Protocol):
+    """
+    One side of a copy; ``str`` names it.
+
+    Its methods raise an error with a status of 503 or 504 if it does not answer.  They
+    may be called again then.
+    """
+
+    has_exact_expiry: bool
+    """Whether it knows ``PEXPIRETIME``."""
+
+    def ask(self, db: int, commands: Sequence[Words], *, writes: bool) -> list[Any]:
+        """
+        Run commands in order, not atomically; return their replies as in RESP2.
+
+        An error about one key is a ``Refusal``, and an overlong reply a ``TooLarge``.
+        """
+
+    def scan(self, db: int, cursor: str) -> tuple[list[bytes], str]:
+        """Return a page of keys and the next cursor; the first and last are empty."""
+
+    def delivered(self, key: Key, group: bytes, last: int) -> int:
+        """Return the id up to which a consumer group has got all entries."""
+
+    def watch(self) -> None:
+        """Let ``news`` name each key that changes from now on."""
+
+    def news(self) -> News:
+        """Return what has happened, without waiting for anything to happen."""
+
+    def settle(self) -> list[LeftOut]:
+        """
+        Let the next ``news`` cover all acknowledged writes; return what no copy of the
+        keys can have.
+        """
+
+    def evictions(self) -> str:
+        """Return a sentence if it has evicted keys since it was opened."""
+
+    def close(self) -> None:
+        """Close its connections."""

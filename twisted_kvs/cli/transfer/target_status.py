@@ -1,0 +1,78 @@
+"""What an import learns from ``/kvs/status``: the protocol version, and evictions."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from twisted_kvs.client import Client, KVSError
+from twisted_kvs.client.copying import status_of
+from twisted_kvs.core.errors import Forbidden
+from twisted_kvs.core.protocol import PROTOCOL_VERSION
+from twisted_kvs.core.settings import NO_EVICTION
+
+EVICTION_S, _POLL_S = 5.0, 0.25
+"""How long to wait for a node above its cap to begin evicting, and how often to ask."""
+_FIRST_PROTOCOL = 3
+"""That of 0.1.0, whose status names none."""
+
+
+class TargetStatus:
+    """The cluster into which keys are imported, as it was before the import."""
+
+    def __init__(self, client: Client, warn: Callable[[str], object]) -> None:
+        """:raises KVSError: if no node answers."""
+        self._client = client
+        self.protocol = PROTOCOL_VERSION
+        """The version that all members speak."""
+        self._before: dict[str, int] = {}
+        """How many keys each member had evicted; empty without a cap."""
+        try:
+            status = status_of(client)
+        except Forbidden:
+            warn(
+                "the token lacks the right admin, so the import does not notice "
+                "evictions, or an earlier release"
+            )
+            return
+        self.protocol = int(status.get("protocol", {}).get("version", _FIRST_PROTOCOL))
+        data = status.get("data", {})
+        if data.get("bytes_max") or data.get("other_caps"):
+            self._before = {name: _evicted(one) for name, one in self._members(status)}
+
+    def evictions(self) -> str:
+        """Return a sentence if a cap has evicted keys since the import began."""
+        for _ in range(int(EVICTION_S / _POLL_S) if self._before else 0):
+            members = self._members(status_of(self._client))
+            # A member that has restarted counts from 0.
+            counts = [(_evicted(x), self._before.get(n, 0)) for n, x in members]
+            count = sum(now - then if now >= then else now for now, then in counts)
+            if count:
+                return (
+                    f"the cap has evicted {count} keys during the import; raise "
+                    "KVS_DATA_BYTES_MAX, and import again"
+                )
+            if not any(_will_evict(one["data"]) for _, one in members):
+                break
+            time.sleep(_POLL_S)
+        return ""
+
+    def _members(self, status: dict[str, Any]) -> list[tuple[str, dict[str, Any]]]:
+        """Return the status of each member that answers: each counts its evictions."""
+        found = {status["name"]: status}
+        for name in status["alive"]:
+            if name not in found:
+                with suppress(KVSError):
+                    found[name] = status_of(self._client, name)
+        return list(found.items())
+
+
+def _evicted(status: dict[str, Any]) -> int:
+    return int(status["data"]["evicted_keys"])
+
+
+def _will_evict(data: dict[str, Any]) -> bool:
+    is_above = 0 < int(data["bytes_max"] or 0) < int(data["bytes"])
+    return is_above and str(data["policy"]) != NO_EVICTION
