@@ -325,6 +325,14 @@ def collections(session: nox.Session) -> None:
 
 
 @with_tools
+def moving(session: nox.Session) -> None:
+    """Move Django and Celery from a Redis and back, as the manual says."""
+    python = install_applications(session)
+    switch = ("env", "KVS_APP_TESTS=1", TIMED)
+    run_tests(session, *switch, python, *TRIAL, "tests.apps.test_move_page")
+
+
+@with_tools
 def failover(session: nox.Session) -> None:
     """Kill and cut off the master of cluster clients, with TLS; needs root."""
     python = install_applications(session)
@@ -347,9 +355,10 @@ def apps(session: nox.Session) -> None:
         install_server(session, "prefect", *prefect)
         programs += " servers/*"
         switch = ("KVS_APP_TESTS=1", "KVS_PROCESS_TESTS=1")
-        moving = ("tests.apps.test_exports", "tests.process.test_moving")
+        imports = ["tests.apps.test_exports", "tests.process.test_moving"]
+        imports.append("tests.process.test_following")
         valkey = "KVS_REDIS_SERVER=valkey-server"
-        run_tests(session, "env", *switch, valkey, PYTHON, *TRIAL, *moving)
+        run_tests(session, "env", *switch, valkey, PYTHON, *TRIAL, *imports)
     elif os.environ.get("CI") == "true":
         session.error("needs micromamba")
     else:

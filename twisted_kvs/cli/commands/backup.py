@@ -102,6 +102,7 @@ _replace_option = click.option(
     help="Copy all keys into the empty Redis at URL, then each change, until Ctrl-C.",
 )
 @_replace_option
+@click.option("--verify", is_flag=True, help="Only compare the cluster and the Redis.")
 @tls_options
 @asks
 def export(
@@ -114,6 +115,7 @@ def export(
     form: str,
     follow: bool,
     replace: bool,
+    verify: bool,
     as_json: bool,
     **redis: Any,
 ) -> None:
@@ -125,15 +127,23 @@ def export(
 
     To keep a Redis up to date: kvs export --follow redis://HOST.
     """
-    if follow:
-        if output != "-" or since or winners or form != "lines" or "://" not in prefix:
-            raise click.UsageError("--follow takes only a URL, such as redis://HOST")
+    if replace and not follow:
+        raise click.UsageError("--replace needs --follow")
+    if follow or verify:
+        has_others = output != "-" or since or winners or form != "lines"
+        if has_others or (follow and verify) or "://" not in prefix:
+            mode = "--follow" if follow else "--verify"
+            raise click.UsageError(f"{mode} takes only a URL, such as redis://HOST")
         url = parse_url(prefix)
         tls = parse_tls(redis, is_used=url.tls)
-        Moving(client, url, tls, as_json, exports=True).follow(replaces=replace)
+        moving = Moving(client, url, tls, as_json, exports=True)
+        if follow:
+            moving.follow(replaces=replace)
+        else:
+            moving.verify()
         return
-    if replace or any(redis.values()):
-        raise click.UsageError("--replace and the options for rediss:// need --follow")
+    if any(redis.values()):
+        raise click.UsageError("the options for rediss:// need --follow or --verify")
     if prefix.startswith(("redis://", "rediss://")):
         click.echo("kvs: this is taken as a prefix; a Redis needs --follow", err=True)
     if form == "resp" and since is not None:

@@ -1,7 +1,7 @@
 """
 Leaves out of a bulk load what the nodes of an earlier release would refuse.
 
-Invariant: a line that is left out becomes a delete or an empty line, so an error of the
+Invariant: a line that is left out becomes a delete or a checkpoint, so an error of the
 node still has the number of its line.  One that cannot be read is sent as it is.
 """
 
@@ -16,6 +16,7 @@ from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.core.databases import is_marked
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.keys import stored_key
+from twisted_kvs.core.values import OCTETS
 from twisted_kvs.web.bulk_lines import LINE_BYTES_MAX, LineSplitter
 
 from .migration import LeftOut
@@ -24,7 +25,13 @@ RELEASES = {3: "0.1.0", 4: "0.2.0", 5: "0.3.0", 6: "0.4.0"}
 """The releases before this one, by their protocol version."""
 _CRDTS, _SEQUENCES = 5, 6
 """The first protocol versions with CRDTs, databases and hidden versions; with lists."""
+_LINE_BYTES = {4: 2**24 + 128 * 1024}
+"""The longest line that a release takes, if that is less than a value needs."""
+_STORED_BYTES, _FIRST_STORED_BYTES = 2**24, 2**20 + 2
+"""Limits for a value with its quotes or media type: up to 0.4.0, and in 0.1.0."""
 _COLLECTIONS = "hash", "set", "zset"
+_NOTHING = b'{"type":"checkpoint"}\n'
+"""A line that nodes skip; 0.1.0 refuses an empty one."""
 _decode = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
@@ -64,10 +71,10 @@ class Downgrade:
         if line is None:
             return before + text + b"\n"
         if why := self._lack(line):
-            return before + (b"\n" if line.offset else self._drop(line, why))
+            return before + (_NOTHING if line.offset else self._drop(line, why))
         if line.kind in _COLLECTIONS:
             self._held = None if line.offset else line
-            return before + b"\n" * bool(line.offset)
+            return before + _NOTHING * bool(line.offset)
         return before + self._encode(line)
 
     def _release_held(self, following: _Line | None) -> bytes:
@@ -83,7 +90,7 @@ class Downgrade:
         """Name a key, and delete it: an earlier backup may have an older value."""
         self._leave_out(LeftOut.key(line.db, line.name, why))
         if not self._has_name(line):
-            return b"\n"
+            return _NOTHING
         names = "type", "db", "key", "key_base64"
         fields = {name: line.fields[name] for name in names if name in line.fields}
         return self._encode(line._replace(fields=fields | {"deleted": True}))
@@ -95,6 +102,12 @@ class Downgrade:
             return f"{release} has no {line.kind}"
         if not self._has_name(line):
             return f"{release} has only the keys of HTTP clients, in database 0"
+        is_long = line.size > _LINE_BYTES.get(self._protocol, line.size)
+        limit = (
+            _FIRST_STORED_BYTES if self._protocol == min(RELEASES) else _STORED_BYTES
+        )
+        if is_long or (not line.kind and _stored_bytes(line.fields) > limit):
+            return f"the value is too large for {release}"
         return ""
 
     def _has_name(self, line: _Line) -> bool:
@@ -110,7 +123,7 @@ class Downgrade:
         follows_group, self._has_groups = self._has_groups, "group" in fields
         if fields.pop("group", None) is not None:
             if follows_group and line.offset:
-                return b"\n"
+                return _NOTHING
             why = f"{self._release} has none"
             self._leave_out(LeftOut(f"the consumer groups of {key}", why, 0))
         if self._protocol < _CRDTS:
@@ -143,6 +156,13 @@ def _parse(text: bytes) -> _Line | None:
         return _Line(fields, db, name, _kind(fields), offset, len(text))
     except (msgspec.MsgspecError, KVSError, KeyError, ValueError, RecursionError):
         return None
+
+
+def _stored_bytes(fields: dict[str, msgspec.Raw]) -> int:
+    if "base64" not in fields:
+        return len(fields.get("value", b""))
+    content = bytes(fields["base64"]).strip(b'"=')
+    return len(content) * 3 // 4 + len(fields.get("content_type", f'"{OCTETS}"'))
 
 
 def _kind(fields: dict[str, msgspec.Raw]) -> str:

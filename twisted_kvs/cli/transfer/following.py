@@ -29,7 +29,7 @@ from .stores import Key
 POLL_S = 0.1
 """How often an idle follower asks for changes."""
 REST, REST_MAX_S = 9, 50.0
-"""A large value waits so many times as long as its last comparison took, at most 50 s."""
+"""A large value waits so many times as long as its last comparison, with a limit."""
 SLICE_S = 0.25
 """After this time with large values, the small ones get their turn."""
 READY_S = 1.0

@@ -1,0 +1,193 @@
+"""A copy that follows its source; two databases of a node stand for the two stores."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.client.memory import MemoryClient, World
+from twisted_kvs.cli.transfer import following
+from twisted_kvs.cli.transfer.cluster_store import ClusterStore
+from twisted_kvs.cli.transfer.comparison import Comparison
+from twisted_kvs.cli.transfer.following import Follower
+from twisted_kvs.cli.transfer.migration import Move
+from twisted_kvs.cli.transfer.progress import Progress
+from twisted_kvs.cli.transfer.redis_connection import Words
+from twisted_kvs.cli.transfer.verification import Verification
+from twisted_kvs.client import Client
+from twisted_kvs.core.errors import BadRequest, KVSError, Unanswered
+
+
+class Side(ClusterStore):
+    """Shows one database as database 0, and lets a test act after each request."""
+
+    def __init__(self, client: Client, db: int) -> None:
+        super().__init__(client)
+        self._db = db
+        self.after: Callable[[Sequence[Words]], object] = len
+        self.written: list[Words] = []
+
+    def ask(self, db: int, commands: Sequence[Words], *, writes: bool) -> list[Any]:
+        replies = super().ask(self._db, commands, writes=writes)
+        self.written += commands if writes else []
+        self.after(commands)
+        return replies
+
+    def scan(self, db: int, cursor: str) -> tuple[list[bytes], str]:
+        return super().scan(self._db, cursor)
+
+    def run(self, *commands: str) -> list[Any]:
+        """Run commands as a client of this store does."""
+        words = [command.encode().split() for command in commands]
+        return super().ask(self._db, words, writes=True)
+
+
+class Said(Progress):
+    """Keeps the messages."""
+
+    text = ""
+
+    def warn(self, message: str) -> None:
+        self.text += f"{message}\n"
+
+
+def numbers(count: int) -> str:
+    """Return so many different words."""
+    return " ".join(map(str, range(count)))
+
+
+class FollowTests(SynchronousTestCase):
+    """The source changes at the worst moments."""
+
+    def setUp(self) -> None:
+        self.world = World()
+        self.world.start(1)
+        client = MemoryClient(self.world, self.world.names)
+        self.addCleanup(client.close)
+        self.source, self.target = Side(client, 0), Side(client, 1)
+        self.comparison = Comparison(self.source, self.target)
+        self.said = Said("", is_shown=False, now=self.world.seconds)
+        self.time: dict[str, Any] = {"now": self.world.seconds, "sleep": self.sleep}
+        move = Move(self.said.warn)
+        self.follower = Follower(self.comparison, 0, self.said, move=move, **self.time)
+
+    def sleep(self, seconds: float) -> None:
+        """Let simulated time pass."""
+        self.world.wait(lambda: False, seconds)
+
+    def follow(self, *, replaces: bool = False) -> None:
+        """Follow until one can switch."""
+        self.follower.begin(replaces=replaces)
+        while "all keys are copied" not in self.said.text:
+            self.follower.step()
+            self.sleep(0.01)
+
+    def finish(self, *reads: str) -> None:
+        """End the copy, and check that some reads are answered alike."""
+        self.follower.end()
+        self.assertEqual(self.follower.run(), [])
+        self.assertEqual(self.target.run(*reads), self.source.run(*reads))
+
+    def change_later(self, requests: int, command: str) -> None:
+        """Run a command at the source after so many requests of the follower."""
+        script = iter([[]] * requests + [[command]])
+        self.source.after = lambda _: self.source.run(*next(script, []))
+
+    def test_list_shifts_between_pages(self) -> None:
+        """A busy queue is written once, and then only at its ends."""
+        self.source.run(f"RPUSH q {numbers(2500)}")
+        jobs = iter(range(10**6))
+        self.source.after = lambda _: self.source.run(
+            f"LPUSH q a{next(jobs)} b{next(jobs)}", "RPOP q"
+        )
+        self.follow()
+        self.source.after = len
+        self.finish("LRANGE q 0 -1")
+        pushed = [
+            x for one in self.target.written if b"PUSH" in one[0] for x in one[2:]
+        ]
+        self.assertEqual(len(pushed), len(set(pushed)))
+
+    def test_edits_inside_a_list(self) -> None:
+        """Elements that are set, inserted and removed arrive without the others."""
+        self.source.run(f"RPUSH q {numbers(300)}")
+        self.follow()
+        self.source.run("LSET q 20 a", "LREM q 1 99", "LINSERT q AFTER 200 b", "LPOP q")
+        self.target.written.clear()
+        self.finish("LRANGE q 0 -1")
+        self.assertLess(sum(map(len, self.target.written)), 40)
+
+    def test_type_changes_while_read(self) -> None:
+        """The copy gets the last value, whichever read the change follows."""
+        for turn in range(1, 7):
+            self.setUp()
+            self.source.run(f"SADD k {numbers(300)}")
+            self.change_later(turn, "SET k new EX 100")
+            self.follow()
+            self.finish("GET k", "PEXPIRETIME k")
+
+    def test_lost_answer(self) -> None:
+        """A push whose answer is lost is not made twice."""
+        self.source.run(f"RPUSH q {numbers(300)}")
+        self.follow()
+
+        def fail(commands: Sequence[Words]) -> None:
+            if commands and commands[0][0] == b"RPUSH":
+                self.target.after = len
+                self.follower.end()
+                raise Unanswered("lost")
+
+        self.target.after = fail
+        self.source.run("RPUSH q last")
+        self.assertEqual(self.follower.run(), [])
+        self.assertIn("lost; do not switch now", self.said.text)
+        self.assertEqual(self.target.run("LLEN q"), [301])
+
+    def test_stream_begins_anew(self) -> None:
+        """A stream with other entries under the same ids is written anew."""
+        self.source.run("XADD s 1-1 a 1", "XADD s 2-1 a 2", "XGROUP CREATE s g 0")
+        self.follow()
+        self.source.run("DEL s", "XADD s 1-1 b 1", "XADD s 2-1 a 2", "XSETID s 9-9")
+        self.finish("XRANGE s - +", "XINFO GROUPS s", "XADD s 9-* c 3")
+
+    def test_too_many_changes(self) -> None:
+        """Beyond the memory for changed keys, all keys are compared again."""
+        self.follow()
+        self.patch(following, "QUEUE_BYTES_MAX", 1000)
+        self.source.run(*[f"SET k{n} {n}" for n in range(9)])
+        self.finish(*[f"GET k{n}" for n in range(9)])
+        self.assertIn("changes faster than it is copied", self.said.text)
+
+    def test_clients_go_on(self) -> None:
+        """The copy of a source that still changes is not called exact."""
+        self.patch(following, "FINISH_S", 0.5)
+        self.source.run("INCR n")
+        self.follow()
+        self.source.after = lambda _: self.source.run("INCR n")
+        self.source.run("INCR n")
+        self.follower.end()
+        self.assertIn("still changes", "".join(self.follower.run()))
+
+    def test_interrupted_early(self) -> None:
+        """Before all keys are copied, an interruption is an error."""
+        self.follower.begin(replaces=False)
+        self.follower.end()
+        self.assertIn("before all", str(self.assertRaises(KVSError, self.follower.run)))
+
+    def test_target_has_keys(self) -> None:
+        """They are deleted only on request."""
+        self.target.run("SET old 1")
+        self.assertRaises(BadRequest, self.follow)
+        self.follow(replaces=True)
+        self.assertEqual(self.target.run("EXISTS old"), [0])
+
+    def test_verify_beside_clients(self) -> None:
+        """A key that keeps changing is not called different, but another one is."""
+        self.source.run("SET busy 1", "SET wrong 1", "SET right 1")
+        self.target.run("SET wrong 2", "SET right 1")
+        self.source.after = lambda _: self.source.run("INCR busy")
+        result = Verification(self.comparison, self.said, **self.time).run(0)
+        self.assertEqual(list(result.different), [(0, b"wrong")])
+        self.assertEqual(result.changing, [(0, b"busy")])
