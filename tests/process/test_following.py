@@ -5,6 +5,7 @@ from __future__ import annotations
 import gzip
 import json
 import random
+import shutil
 import signal
 import socket
 import subprocess
@@ -57,7 +58,7 @@ def change(at: Address, stop: Event) -> None:
     clients = [connect(*at, db) for db in DATABASES]
     while not stop.wait(0.002):
         n, key = rng.randrange(3000), f"k{rng.randrange(50)}"
-        commands: list[list[Any]] = [
+        commands: list[Any] = [
             *[["SET", key, n], ["SET", key, n, "PX", 1 + n // 30], ["DEL", key]],
             *[["HSET", key, n % 5, n], ["RPUSH", key, n], ["SADD", key, n % 5]],
             *[["EXPIRE", key, 5900], ["RENAME", key, f"k{n % 50}"], ["MOVE", key, 1]],
@@ -248,6 +249,19 @@ class FollowTests(FollowingCase):
         self.assertIn("has restarted", self.ended(3, interrupt=False))
         self.assertEqual(self.kvs("get", "a"), b"1\n")
 
+    def test_cluster_loses_its_data(self) -> None:
+        """The Redis that is the way back is not emptied, too."""
+        self.begin()
+        redis = self.server()
+        self.kvs("put", "a", "1")
+        self.spawn("export", "--follow", url(redis))
+        self.wait_for(READY)
+        self.nodes[0].kill()
+        shutil.rmtree(self.nodes[0].settings["KVS_DATA_DIR"])
+        start_all(self.nodes)
+        self.assertIn("may have lost data", self.ended(3, interrupt=False))
+        self.assertEqual(list(content(*redis)), [(0, b"a")])
+
     def test_source_is_gone(self) -> None:
         """Ctrl-C does not pass off the copy as exact."""
         self.begin()
@@ -300,7 +314,8 @@ class FollowTests(FollowingCase):
         redis = self.server()
         fill(redis)
         self.kvs("import", url(redis))
-        with connect(*self.ours) as ours:
+        with connect(*self.ours) as ours, connect(*redis) as theirs:
+            theirs.pfcount("visitors")
             ours.delete("hash")
             ours.set("extra", 1)
             ours.persist("n")

@@ -34,6 +34,8 @@ class ChangedKeys(NamedTuple):
     """Whether these are all."""
     reset: bool
     """Whether the nodes no longer know what has changed."""
+    stale: bool
+    """Whether they lack writes that the session has seen."""
 
 
 def run(
@@ -107,7 +109,8 @@ def changed(client: Client, since: str) -> ChangedKeys:
             page = stream.run(feed.next())
             keys += cast(dict[str, tuple[int, bytes]], page.keys).values()
             if page.live or page.reset or len(keys) >= _CHANGES_MAX:
-                return ChangedKeys(keys, page.checkpoint, page.live, page.reset)
+                flags = page.live, page.reset, page.stale
+                return ChangedKeys(keys, page.checkpoint, *flags)
 
 
 def status_of(client: Client, member: str = "") -> dict[str, Value]:

@@ -92,7 +92,7 @@ class FollowTests(SynchronousTestCase):
 
     def change_later(self, requests: int, command: str) -> None:
         """Run a command at the source after so many requests of the follower."""
-        script = iter([[]] * requests + [[command]])
+        script = iter([list[str]()] * requests + [[command]])
         self.source.after = lambda _: self.source.run(*next(script, []))
 
     def test_list_shifts_between_pages(self) -> None:

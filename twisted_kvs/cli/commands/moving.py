@@ -146,12 +146,14 @@ class Moving(NamedTuple):
             closing(RedisStore(self.url, self.tls)) as redis,
         ):
             if self.exports:
-                yield Comparison(ClusterStore(self.client), redis), progress
+                cluster = ClusterStore(self.client)
+                yield Comparison(cluster, redis, is_rough=not writes), progress
                 return
             status = TargetStatus(self.client, progress.warn) if writes else None
             if status and status.protocol < PROTOCOL_VERSION:
                 raise BadRequest("--follow needs this release at all members; upgrade")
-            yield Comparison(redis, ClusterStore(self.client, status)), progress
+            cluster = ClusterStore(self.client, status)
+            yield Comparison(redis, cluster, is_rough=not writes), progress
 
 
 @contextmanager

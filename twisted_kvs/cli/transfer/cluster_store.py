@@ -16,7 +16,7 @@ from .key_reader import size_of
 from .migration import LeftOut
 from .redis_connection import Refusal, Words
 from .redis_store import ASK_BYTES_MAX
-from .stores import Key, News
+from .stores import Key, News, SourceLost
 from .target_status import TargetStatus
 
 REQUEST_WORDS, REQUEST_BYTES = 5000, 2**20
@@ -103,6 +103,8 @@ class ClusterStore:
         if not self._checkpoint:
             return News()
         changes = copying.changed(self._client, self._checkpoint)
+        if changes.reset and changes.stale:
+            raise SourceLost.after("the cluster lacks writes that it has had")
         if changes.reset:
             self.watch()
             return News(upset="the cluster no longer knows which keys have changed")

@@ -36,6 +36,7 @@ SMALL_ITEMS, SMALL_BYTES = 200, 32 * 1024
 ROUGH_MS = 1000
 """Expiry times that differ by less count as equal if one was computed from a TTL."""
 _NONE, _STREAM = b"none", b"stream"
+_HYPERLOGLOGS = b"HYLL\0\0\0\0", b"HYLL\1\0\0\0"
 _ITEMS = {
     ValueKind.HASH: (b"HMGET", b"HDEL"),
     ValueKind.SET: (b"SMISMEMBER", b"SREM"),
@@ -63,10 +64,11 @@ class _Head(NamedTuple):
 class Comparison:
     """A source and a target."""
 
-    def __init__(self, source: Store, target: Store) -> None:
+    def __init__(self, source: Store, target: Store, *, is_rough: bool = False) -> None:
+        """:param is_rough: whether the target's expiry times may come from TTLs."""
         self.source, self.target = source, target
         is_exact = source.has_exact_expiry and target.has_exact_expiry
-        self._slack_ms = 0 if is_exact else ROUGH_MS
+        self._slack_ms = 0 if is_exact and not is_rough else ROUGH_MS
 
     def small(self, keys: Sequence[Key]) -> dict[Key, Verdict]:
         """Compare up to ``BATCH_KEYS`` keys, as far as their values are small."""
@@ -110,7 +112,9 @@ class Comparison:
             head = heads[name]
             if isinstance(reply, Refusal | TooLarge):
                 verdicts[name] = Large()
-            elif _content(head, found.get(name)) == (content := _content(head, reply)):
+            elif _same(
+                _content(head, found.get(name)), content := _content(head, reply)
+            ):
                 verdicts[name] = [] if content is not None else KeyChanged()
             else:
                 # With its TTL, in one go: the old value may expire at any moment.
@@ -244,6 +248,13 @@ def _content(head: _Head, reply: Any) -> Any:
         return None
     kind = TYPES[head.type].kind
     return items_of(kind, reply) if kind.is_collection else reply
+
+
+def _same(one: Any, other: Any) -> bool:
+    if all(isinstance(x, bytes) and x.startswith(_HYPERLOGLOGS) for x in (one, other)):
+        # PFCOUNT caches its estimate in these bytes.
+        return bool(one[:8] == other[:8] and one[16:] == other[16:])
+    return bool(one == other)
 
 
 def _expire(name: bytes, head: _Head) -> Words:

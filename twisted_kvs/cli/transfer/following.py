@@ -42,7 +42,7 @@ QUEUE_BYTES_MAX, _KEY_BYTES = 64 * 2**20, 200
 """The memory limit for changed keys that wait, and what one takes beside its name.
 Beyond it they are dropped, and the walk begins again."""
 WALK_AHEAD = 1000
-"""The walk pauses while this many keys wait."""
+"""The walk pauses while this many keys wait for their first look."""
 TRACKED_MAX = 100_000
 """Limit for the streams, for the large values that wait, and for the keys left out."""
 _INTERRUPTED = "interrupted before all keys were copied"
@@ -74,6 +74,7 @@ class Follower:
         self._progress, self._move, self._now, self._sleep = progress, move, now, sleep
         self._walk = Walk(comparison, database)
         self._walked_at: float | None = None
+        self._failed_at: float | None = None
         self._changed: dict[Key, float] = {}
         """The keys to compare, oldest first, each with the time when it was named."""
         self._changed_bytes = 0
@@ -118,22 +119,21 @@ class Follower:
 
         :raises KVSError: if a store refuses, or fails for too long.
         """
-        failed_at: float | None = None
         while not self._is_ending:
             try:
                 is_busy = self.step()
             except KVSError as error:
                 if error.status not in (503, 504):
                     raise
-                if failed_at is None:
-                    failed_at, self._is_ready = self._now(), False
+                if self._failed_at is None:
+                    self._failed_at, self._is_ready = self._now(), False
                     self._progress.warn(f"{error}; do not switch now, trying again")
-                if self._now() - failed_at > GIVE_UP_S:
+                if self._now() - self._failed_at > GIVE_UP_S:
                     raise
-                self._progress.show(f"failing for {self._now() - failed_at:.0f} s")
+                self._show()
                 self._sleep(RETRY_S)
                 continue
-            failed_at = None
+            self._failed_at = None
             if not is_busy:
                 self._sleep(POLL_S)
         if not self._was_ready:
@@ -143,7 +143,7 @@ class Follower:
     def step(self) -> bool:
         """Do a bounded piece of work; return whether more is waiting."""
         self._hear()
-        if not self._walk.has_ended and len(self._large) < WALK_AHEAD:
+        if not self._walk.has_ended and len(self._large) < TRACKED_MAX:
             self._enqueue(self._walk.next() if len(self._changed) < WALK_AHEAD else ())
             self._walked_at = self._heard_at if self._walk.has_ended else None
         self._copy_small()
@@ -179,9 +179,10 @@ class Follower:
             # What the source names from now on is for the next round.
             while not self._walk.has_ended or self._oldest() <= began:
                 self.step()
+            waits = self._changed or not all(x for _, x in self._large.values())
             if self.written > written or not self._has_heard_all:
                 quiet_since = self._now()
-            elif began - quiet_since >= QUIET_S and not (self._changed or self._large):
+            elif began - quiet_since >= QUIET_S and not waits:
                 break
             until = until or self._now() + FINISH_S
             if began > until:
@@ -218,6 +219,12 @@ class Follower:
             self._changed_bytes > QUEUE_BYTES_MAX or len(self._large) > 2 * TRACKED_MAX
         ):
             self._begin_again(f"{self._source} changes faster than it is copied")
+        self._show()
+
+    def _show(self) -> None:
+        if self._failed_at is not None:
+            self._progress.show(f"failing for {self._now() - self._failed_at:.0f} s")
+            return
         lag_s = max(self._now() - self._oldest(), 0.0)
         read = "" if self._walk.has_ended else f"{self._walk.count:,} keys read, "
         waiting = len(self._changed) + len(self._large)

@@ -19,7 +19,7 @@ from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge, Unanswered
 from .migration import LeftOut
 from .redis_connection import RedisLink, RedisTls, RedisUrl, Refusal, Words
 from .redis_source import SCAN_COUNT, databases_in, fields_of, logged_in
-from .stores import Key, News
+from .stores import Key, News, SourceLost
 
 ASK_BYTES_MAX = 32 * 2**20
 """Once the replies of one pipeline have this many bytes, the others are discarded."""
@@ -30,15 +30,11 @@ _OLDEST = 6, 2
 _OF_ONE_KEY = re.compile(
     "WRONGTYPE|NOGROUP|BUSYGROUP|NOPERM .*(?i:to access)|ERR (?!unknown command)"
 )
-_PASSES = re.compile("LOADING|BUSY |TRYAGAIN|MASTERDOWN|UNKNOWN")
+_PASSES = re.compile("LOADING|BUSY |TRYAGAIN|MASTERDOWN|UNKNOWN|ERR max number")
 _FLUSHES = re.compile("^cmdstat_(?:flushall|flushdb|swapdb):calls=([0-9]+)", re.M)
 _GROUPS = re.compile(
     "^cmdstat_x(?:readgroup|ack|claim|autoclaim|group|setid)[^:]*:calls=([0-9]+)", re.M
 )
-
-
-class SourceRestarted(KVSError):
-    """The source may have lost data, which the copy still has."""
 
 
 class RedisStore:
@@ -151,24 +147,29 @@ class RedisStore:
             raise
 
     def _connect(self) -> RedisLink:
-        link, info = self._links.enter_context(logged_in(self._url, self._tls))
+        link, info = self._log_in()
         self._link, self._selected = link, 0
         run_id = fields_of(info).get("run_id", "")
         if self._run_id not in ("", run_id):
             self._upset = f"{self} has restarted, or another server has its address"
             if self._is_watched:
-                raise SourceRestarted(
-                    f"{self._upset}.  It may have lost data, so the copy stays as it "
-                    "was before; to follow what it has now, add --replace"
-                )
+                raise SourceLost.after(self._upset)
         elif self._is_watched:
             self._upset = f"the changes of {self} were not received for a while"
             self._listen()
         self._run_id = run_id
         return link
 
+    def _log_in(self) -> tuple[RedisLink, str]:
+        try:
+            return self._links.enter_context(logged_in(self._url, self._tls))
+        except BadRequest as error:
+            if _PASSES.search(str(error)):
+                raise Unanswered(str(error)) from None
+            raise
+
     def _listen(self) -> None:
-        link, _ = self._links.enter_context(logged_in(self._url, self._tls))
+        link, _ = self._log_in()
         own = b"%d" % _ask(link, b"CLIENT", b"ID")
         _ask(link, b"CLIENT", b"TRACKING", b"ON", b"REDIRECT", own, b"BCAST")
         _ask(link, b"SUBSCRIBE", b"__redis__:invalidate")

@@ -9,11 +9,24 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
+from twisted_kvs.core.errors import KVSError
+
 from .migration import LeftOut
 from .redis_connection import Words
 
 Key: TypeAlias = tuple[int, bytes]
 """A database and a name."""
+
+
+class SourceLost(KVSError):
+    """The source may have lost data, which its copy must not lose, too."""
+
+    @classmethod
+    def after(cls, event: str) -> SourceLost:
+        return cls(
+            f"{event}.  It may have lost data, so the copy stays as it was before; to "
+            "follow what it has now, run --follow with --replace"
+        )
 
 
 class News(NamedTuple):

@@ -9,7 +9,8 @@ from typing import Any
 
 from twisted_kvs.client import Client, KVSError
 from twisted_kvs.client.copying import status_of
-from twisted_kvs.core.errors import Forbidden
+from twisted_kvs.client.errors import BadAnswer
+from twisted_kvs.core.errors import Forbidden, NotFound, Unauthorized
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import NO_EVICTION
 
@@ -24,18 +25,16 @@ class TargetStatus:
 
     def __init__(self, client: Client, warn: Callable[[str], object]) -> None:
         """:raises KVSError: if no node answers."""
-        self._client = client
+        self._client, self._warn, self._hidden = client, warn, ""
         self.protocol = PROTOCOL_VERSION
         """The version that all members speak."""
         self._before: dict[str, int] = {}
         """How many keys each member had evicted; empty without a cap."""
         try:
             status = status_of(client)
-        except Forbidden:
-            warn(
-                "the token lacks the right admin, so the import does not notice "
-                "evictions, or an earlier release"
-            )
+        except (BadAnswer, Forbidden, NotFound, Unauthorized) as error:
+            # The token may lack the right, or a gateway may keep operators' paths.
+            self._hidden = str(error)
             return
         self.protocol = int(status.get("protocol", {}).get("version", _FIRST_PROTOCOL))
         data = status.get("data", {})
@@ -44,6 +43,9 @@ class TargetStatus:
 
     def evictions(self) -> str:
         """Return a sentence if a cap has evicted keys since the import began."""
+        if hidden := self._hidden:
+            self._hidden = ""
+            self._warn(f"evictions by a cap would go unnoticed: /kvs/status: {hidden}")
         for _ in range(int(EVICTION_S / _POLL_S) if self._before else 0):
             members = self._members(status_of(self._client))
             # A member that has restarted counts from 0.
