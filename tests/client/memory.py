@@ -7,8 +7,10 @@ Time passes only while a client waits.
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
 from typing import Any, cast
 
 from twisted.internet.address import IPv4Address
@@ -26,13 +28,19 @@ from twisted_kvs.client.session import Resolve
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState
+from twisted_kvs.node import Node
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
+from twisted_kvs.web.api import Answer
 from twisted_kvs.web.port.request import Match
 from twisted_kvs.web.port.site import Site
 
 PORT = 8080
 STEP_S = 0.002
 PATIENCE_S = 60.0
+
+
+def _status(node: Node, _: object) -> Answer:
+    return Answer(200, json.dumps(node.reports.status()).encode())
 
 
 class World(MemoryNetwork):
@@ -52,8 +60,9 @@ class World(MemoryNetwork):
         self.cluster.advance(3)
         self.names = list(names)
         for name in names:
-            node = cast(FakeOperations, self.cluster.nodes[name])
-            self.serve(name, match_of(node))
+            node = self.cluster.nodes[name]
+            status = partial(_status, node)
+            self.serve(name, match_of(cast(FakeOperations, node), status=status))
 
     def serve(self, name: str, match: Match) -> None:
         """Answer requests to an address."""

@@ -32,6 +32,8 @@ class TargetStatus:
         """How many keys each member had evicted; empty without a cap."""
         try:
             status = status_of(client)
+            if "version_vector" not in status:
+                raise BadAnswer("the answer is not that of a node")
         except (BadAnswer, Forbidden, NotFound, Unauthorized) as error:
             # The token may lack the right, or a gateway may keep operators' paths.
             self._hidden = str(error)
