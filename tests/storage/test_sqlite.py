@@ -22,7 +22,7 @@ from zope.interface import implementer
 
 from twisted_kvs.core.causality import Name, make_actor
 from twisted_kvs.core.errors import DiskFull
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
+from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.storage.api import START, SnapshotLost, Storage
@@ -164,7 +164,8 @@ class OldIndexTests(SqliteCase):
 
     def test_a_listing_reads_no_further_than_asked(self) -> None:
         """It does not search all keys for the next tombstone."""
-        self.put(*run_of(A, range(1, 2000)))
+        self.commits.protocol = PROTOCOL_MIN
+        self.put(*run_of(A, range(1, 2000), keys=2000))
         steps = count()
         self.storage._reader.set_progress_handler(lambda: next(steps) < 0, 1)
         self.assertEqual(len(next(self.storage.listed(""))[1]), 1)
