@@ -234,6 +234,11 @@ class RedisLine:
             raise BrokenAnswer("the connection ended")
         return lines
 
+    def read_text(self) -> bytes:
+        """Wait for a reply that is one line, or a string of any number of lines."""
+        [line] = self.read(1)
+        return self._replies.read(int(line[1:]) + 2) if line[:1] == b"$" else line
+
     def succeed(self, commands: bytes, count: int) -> list[bytes]:
         """Send and read; raise ``BrokenAnswer`` if a reply is an error."""
         self.send(commands)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from twisted_kvs.core.lru_cache import LruCache
+from twisted_kvs.requests.lookups import Lookups
 from twisted_kvs.resp.commands import listings
 
 from .redis_case import OneNodeCase
@@ -47,6 +48,18 @@ class ListingTests(OneNodeCase):
             ("SCAN 0 SIZE 5", "syntax error"),
         ):
             self.assert_refused(self.ask(*command.split()), problem)
+
+    def test_counting(self) -> None:
+        """DBSIZE lists no key, and counts none that has expired, however many."""
+        self.patch(Lookups, "list_keys", None)
+        now_ms = self.cluster.wall_us(self.names[0]) // 1000
+        for n in range(150):
+            self.ask("PEXPIREAT", f"k{n:03}", now_ms + (1000 if n < 3 else 1100))
+        self.ask("RPUSH", "list", *["x" * 100] * 300)
+        for after_ms, size in (950, 1004), (1050, 1001), (1150, 854):
+            passed_ms = self.cluster.wall_us(self.names[0]) // 1000 - now_ms
+            self.cluster.advance((after_ms - passed_ms) / 1000)
+            self.assert_replies(("DBSIZE", size))
 
     def test_old_cursors(self) -> None:
         """A node remembers a limited number of them."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from twisted_kvs.requests import key_counts
+from twisted_kvs.requests import key_counts, reads
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 from .redis_case import OneNodeCase, RedisCase
@@ -117,7 +117,18 @@ class FigureTests(RedisCase):
             self.assertRegex(found, r"^keys=2,expires=1,avg_ttl=99\d\d\d$")
 
     def test_many_keys(self) -> None:
-        """They are counted seldom, and INFO does not wait for a long count."""
+        """A proxy, too, knows their number at once."""
+        self.patch(key_counts, "LISTED_MAX", 10)
+        line, ask = self.connect(3), self.connect().ask
+        ask("MSET", *[word for number in range(200) for word in (number, "v")])
+        self.cluster.network.faults.delay_s = 0.02, 0.02
+        self.assertIn("keys=200,", figures(line)["db0"])
+        ask("SET", "more", "v")
+        self.assertIn("keys=201,", figures(line)["db0"])
+
+    def test_replicas_without_counts(self) -> None:
+        """As with release 0.4.0: the keys are listed seldom, and INFO does not wait."""
+        self.patch(reads, "COUNTS", None)
         self.patch(key_counts, "LISTED_MAX", 10)
         line, ask = self.connect(3), self.connect().ask
         ask("MSET", *[word for number in range(200) for word in (number, "v")])
@@ -125,6 +136,7 @@ class FigureTests(RedisCase):
         self.assertNotIn("db0", figures(line))
         self.cluster.advance(1)
         ask("SET", "more", "v")
+        self.assertEqual(line.ask("DBSIZE"), 201)
         self.assertIn("keys=200,", figures(line)["db0"])
         self.cluster.advance(20)
         self.assertIn("keys=200,", figures(line)["db0"])

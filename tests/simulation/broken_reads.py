@@ -13,6 +13,22 @@ _BELOW_HORIZON = "not leq(durable.horizon, since.done))"
 READS = (
     Mutation(
         "R24",
+        "a key counts if any of its siblings has a value",
+        (
+            (
+                "won = visible(siblings, wall_us=max(passed, default=0))",
+                "won = next((v for v in siblings if not v.is_over(0)), None)",
+            ),
+        ),
+    ),
+    Mutation(
+        "R24",
+        "DBSIZE counts the keys that have just expired",
+        (("return recounted(counts, gone, come)", "return counts"),),
+        test="tests.resp.test_listings.ListingTests.test_counting",
+    ),
+    Mutation(
+        "R24",
         "the payload of a page leaves out deleted keys",
         (
             (

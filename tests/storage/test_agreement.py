@@ -28,11 +28,12 @@ from twisted_kvs.core.causality import (
     leq,
     make_actor,
 )
+from twisted_kvs.core.gc.key_counts import recounted
 from twisted_kvs.core.gc.usage import readable_bytes, usage_of
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION, Protocol
 from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
-from twisted_kvs.core.versions import Version, insert, maximal
+from twisted_kvs.core.versions import Version, insert, maximal, visible
 from twisted_kvs.storage import fresh
 from twisted_kvs.storage.api import Snapshot, Storage
 from twisted_kvs.storage.memory import MemoryStorage
@@ -60,6 +61,11 @@ KEYS = ("k", "other", "third")
 GONE_NAME = parse_name("10.0.0.9:8080")
 
 
+def _time(number: int) -> int:
+    """Return one of a few times at which values expire."""
+    return (1 + number % 4) * 1_000_000
+
+
 class _Writer:
     """Mints versions as R3 has it: every past is closed."""
 
@@ -75,6 +81,8 @@ class _Writer:
         past = self.clock if knowing else own
         make = tombstone if deleted else version
         minted = make(actor, own.get(actor, 0) + 1, key, past=join(own, past))
+        if not deleted and minted.counter % 3 == 0:
+            minted = msgspec.structs.replace(minted, expires=_time(minted.counter // 3))
         self._last[actor] = minted
         self.hear(minted)
         return minted
@@ -196,6 +204,8 @@ class TwoStores:
             case "write_far":
                 keys = [key, *KEYS][: number + 1]
                 self.write_far(far_actor, keys, knowing=flag)
+            case "expire":
+                self.finish(replace(self.commits.of(), wall_us=_time(number)))
             case "push":
                 self.push(far_actor)
             case "far_pulls":
@@ -404,7 +414,10 @@ class TwoStores:
             if not store.result.unfolded:
                 left = [dot for siblings in antichains.values() for dot in siblings]
                 assert dots(seen) == sorted(left), "dominated versions were left"
-                size, (wall_us, _) = store.readable
+                size, (wall_us, _), counts = store.readable
+                shown = [visible(store.versions(key), wall_us=wall_us) for key in KEYS]
+                values = [(x.key, x.expires) for x in shown if x]
+                assert counts == recounted({}, (), values)
                 assert size == sum(
                     readable_bytes(store.versions(key), wall_us) for key in KEYS
                 )
@@ -420,14 +433,14 @@ class TwoStores:
 STEPS = (
     *["write", "write_far", "write_far", "push", "pull", "pull", "fold", "snapshot"],
     *["begin", "part", "part", "finish", "drop", "far_pulls", "compare"],
-    *["crash", "forget", "reap", "reap", "settle", "settle"],
+    *["crash", "forget", "reap", "reap", "settle", "settle", "expire"],
 )
 
 
 # Without deltas, most commits are small.
 SMALL_STEPS = (
     *["write", "write", "write", "write_far", "push", "push"],
-    *["settle", "far_pulls", "snapshot", "compare", "crash"],
+    *["settle", "far_pulls", "snapshot", "compare", "crash", "expire"],
 )
 
 

@@ -9,7 +9,10 @@ from typing import cast
 import msgspec
 
 from twisted_kvs.core.causality import Actor
+from twisted_kvs.core.databases import marked_key
+from twisted_kvs.core.gc.key_counts import KeyCount
 from twisted_kvs.core.gc.usage import TOMBSTONE_BYTES, Usage
+from twisted_kvs.core.rows import rows_of
 from twisted_kvs.core.versions import Version
 from twisted_kvs.storage.api import OUTLINES_MAX, START, Expiry, Storage
 from twisted_kvs.storage.directory import DATABASE_FILE
@@ -61,12 +64,27 @@ class SqliteScanTests(test_sqlite.SqliteCase):
         self.forget_usage()
         self.assertEqual(self.storage.usage, wanted)
 
+    def test_counts(self) -> None:
+        """Each key counts once, also after a release that did not count them."""
+        self.fill()
+        other = Actor("10.0.0.8:8080#0000000000000001")
+        self.put(
+            Version(other, 1, "é001", None, 999, {}),
+            Version(other, 2, "é002", b"1", 999, {}),
+            Version(other, 3, marked_key(3, b"k"), b"1", 1, {}, 7000),
+            Version(other, 4, rows_of("list"), b"1", 1, {}),
+        )
+        counted = self.storage.readable
+        self.assertEqual(counted.keys, {0: KeyCount(399, 398), 3: KeyCount(1, 1, 7)})
+        self.forget_usage()
+        self.assertEqual(self.storage.readable, counted)
+
     def forget_usage(self) -> None:
         """Open the store again, with a record as release 0.3.0 writes it."""
         self.close()
         with closing(sqlite3.connect(self.path / DATABASE_FILE)) as database, database:
             record = msgspec.msgpack.decode(read_meta(database, "record"))
-            del record["usage"]
+            del record["usage"], record["readable"]
             update = "UPDATE meta SET value = ? WHERE name = 'record'"
             database.execute(update, (msgspec.msgpack.encode(record),))
         self.reopen()

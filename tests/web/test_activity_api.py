@@ -6,7 +6,6 @@ import msgspec
 
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.metrics import Kind
-from twisted_kvs.requests import key_counts
 from twisted_kvs.web.activity_api import (
     SAMPLES_KEPT,
     STEP_S,
@@ -87,24 +86,6 @@ class ActivityTests(MetricsCase):
                 DatabaseCount(db=3, keys=1, expiring=0),
             ],
         )
-
-    def test_many_keys(self) -> None:
-        """An open page does not count them at each refresh, and never waits for it."""
-        self.patch(key_counts, "LISTED_MAX", 1)
-        self.patch(key_counts, "FEW_KEYS", 2)
-        self.open(4, at=3)
-        for number in range(10):
-            self.put(f"k{number}")
-        self.cluster.network.faults.delay_s = 0.02, 0.02
-        self.step()
-        self.assertIsNone(self.read().counted_s_ago)
-        self.step()
-        self.put("more")
-        for wait_s, keys in ((60, 10), (30, 10), (STEP_S, 11)):
-            self.cluster.advance(wait_s)
-            found = self.read()
-            self.assertEqual([one.keys for one in found.databases or ()], [keys])
-            self.assertEqual((found.counted_s_ago or 0) > 60, keys == 10)
 
     def test_tokens(self) -> None:
         """Only a token that may read all keys is told their number."""

@@ -1,12 +1,13 @@
 """
-Reads from this node's store beyond a single GET: pages of keys (R24), the versions of a
-key, and read-only Redis commands.
+Reads from this node's store beyond a single GET: pages and counts of keys (R24), the
+versions of a key, and read-only Redis commands.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from itertools import chain
 
@@ -27,7 +28,8 @@ from twisted_kvs.core.causality import Dot, Name, covers, join, leq
 from twisted_kvs.core.crdt.consumer_groups import count_groups
 from twisted_kvs.core.crdt.contents import has_rows, is_paged, kind_of
 from twisted_kvs.core.databases import in_words
-from twisted_kvs.core.errors import Overloaded, TooLarge, ValueDamaged
+from twisted_kvs.core.errors import DiskFull, Overloaded, TooLarge, ValueDamaged
+from twisted_kvs.core.gc.key_counts import KeyCounts, recounted, shown_at
 from twisted_kvs.core.messages.requests import Hidden
 from twisted_kvs.core.messages.results import (
     Entry,
@@ -55,6 +57,7 @@ from twisted_kvs.core.versions import (
     winner,
 )
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.storage.api import END, is_full
 
 from .request import TOO_BUSY, KeyRequest
 from .site_rules import SiteRules
@@ -263,6 +266,49 @@ class Lookups:
             payload=seen,
             fresh=fresh,
         )
+
+    async def count_keys(self, request: KeyRequest) -> Listed:
+        """Answer the selection ``COUNTS`` from the counts of the store (R24)."""
+        replica, committer = self._replica_set.replica, self._replica_set.committer
+        counts, began_us = None, self._wall_us()
+        while replica.holds_all and not committer.result.unfolded:
+            counts = self._counts(began_us)
+            is_late = self._runtime.now() >= request.starts_by
+            if counts is not None or is_late or committer.full:
+                break
+            replica.count_expired(self._wall_us())
+            with suppress(DiskFull):
+                await committer.durable(replica.last_commit)
+            await self._runtime.turn.keep()
+        # Only the causal clock covers all deletes.
+        vector = join(request.payload.vector, replica.durable.clock)
+        return Listed(
+            entries=[],
+            folders=[],
+            next=None,
+            counts=counts,
+            payload=replica.seen((), Payload(vector, request.payload.lamport)),
+            fresh=not replica.lacks("", vector),
+        )
+
+    def _counts(self, began_us: int) -> KeyCounts | None:
+        """
+        Return the store's counts, less the values that had expired when a request
+        began; None if these are too many to read at once, or the clock was set back.
+        """
+        storage, replica = self._replica_set.storage, self._replica_set.replica
+        antichains, (_, until, counts) = replica.antichains, storage.readable
+        wall_us = max(began_us, until.expires)
+        due = [one for one in storage.by_expiry(until) if one.expires <= wall_us]
+        if is_full(due) or until.dot != END or until.expires > self._wall_us():
+            return None
+        # The store may already lack versions that an unpublished commit removes.
+        keys = [*{*[one.key for one in due], *antichains.pending_keys()}]
+        antichains.prepare(keys)
+        found = [*map(antichains.durable, keys)]
+        gone = [one for siblings in found for one in shown_at(siblings, until.expires)]
+        come = [one for siblings in found for one in shown_at(siblings, wall_us)]
+        return recounted(counts, gone, come)
 
     def entry(
         self, key: str, siblings: Antichain, *, values: bool, wall_us: int = 0

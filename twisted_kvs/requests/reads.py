@@ -25,6 +25,7 @@ from twisted_kvs.core.errors import (
 )
 from twisted_kvs.core.gc.retired_actors import has_marker
 from twisted_kvs.core.messages.requests import (
+    COUNTS,
     NO_OPTIONS,
     Operation,
     RequestOptions,
@@ -283,7 +284,8 @@ class ReadRequests:
     async def _read_here(self, request: KeyRequest) -> Result:
         """Answer a read here, after waiting for the writes of its payload (R14)."""
         replica, key, payload = self._replica_set.replica, request.key, request.payload
-        if request.operation is Operation.KEYS:
+        counts = request.options.selection == COUNTS
+        if request.operation is Operation.KEYS and not counts:
             await self._throttle.turn()
         if replica.lacks(key, payload.vector):
             await self._fetch.for_read(key, payload.vector, request.deadline)
@@ -310,7 +312,7 @@ class ReadRequests:
                 return replied if is_barrier else self._flagged(replied)
             except RunLater:
                 await self._lookups.wait_for_turn(request)
-        found = self._list(request)
+        found = await self._list(request)
         for _ in range(RELISTS_MAX):
             if (
                 not isinstance(found, Listed)
@@ -322,11 +324,13 @@ class ReadRequests:
             await self._fetch.for_read("", found.payload.vector, request.deadline)
             if replica.lacks("", found.payload.vector):
                 break
-            found = self._list(request)
+            found = await self._list(request)
         return found
 
-    def _list(self, request: KeyRequest) -> Result:
+    async def _list(self, request: KeyRequest) -> Result:
         """Return a page of keys, or the versions of a key, as this node has them."""
+        if request.options.selection == COUNTS:
+            return self._flagged(await self._lookups.count_keys(request))
         began = self._runtime.now()
         try:
             if request.operation is Operation.KEYS:

@@ -35,6 +35,7 @@ from twisted.python.failure import Failure
 from twisted_kvs.core.causality import DOT_COUNTER_MAX, EMPTY, Actor, VersionVector
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.gc.fence import LiveDots
+from twisted_kvs.core.gc.key_counts import KeyCounts
 from twisted_kvs.core.gc.usage import Usage
 from twisted_kvs.core.replica.reader import VersionReader
 from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaState
@@ -54,13 +55,14 @@ class Expiry(NamedTuple):
 
 
 class Readable(NamedTuple):
-    """The bytes of the keys and values that clients can read, which the cap limits."""
+    """What clients can read, without the versions of a stage until they are folded."""
 
     size: int = 0
-    """Leaves out the versions of a stage until they are folded."""
+    """The bytes of the keys and values, which the cap limits."""
     until: Expiry = Expiry(EMPTIED, END)
     """The values that have expired by this position do not count; see
     ``Commit.wall_us``."""
+    keys: KeyCounts = {}  # never modified
 
 
 STORE_FORMAT = 7
@@ -231,7 +233,7 @@ class Storage(VersionReader, Protocol):
 
     @property
     def readable(self) -> Readable:
-        """What counts for the cap (R45), as of the same commit as ``result``."""
+        """The size and number of the keys, as of the same commit as ``result``."""
 
     def disk_space(self) -> tuple[int, int] | None:
         """Return the free and the total bytes of the disk; None if there is none."""

@@ -22,6 +22,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
 from twisted_kvs.core.gc.compaction import loses_by_range
+from twisted_kvs.core.gc.key_counts import Shown, recounted, shown_at
 from twisted_kvs.core.gc.usage import Usage, readable_bytes, usage_of
 from twisted_kvs.core.replica.reader import Change
 from twisted_kvs.core.replica.stage_changes import ValidateStage
@@ -462,7 +463,9 @@ class MemoryStorage(Storage):
             else:
                 self._unsettled.put(other)
             of_key = self._keys[version.key]
-            of_key[of_key.index(record)] = other
+            # Beside an eviction a past decides the winner.
+            with self._recounting([version.key] if len(of_key) > 1 else ()):
+                of_key[of_key.index(record)] = other
             if record.stage:
                 self._stages[record.stage][version.dot] = other
 
@@ -529,15 +532,22 @@ class MemoryStorage(Storage):
     @contextmanager
     def _recounting(self, keys: Collection[str]) -> Iterator[None]:
         """Update ``readable`` for a change of these keys, or of its ``until``."""
-        before = sum(map(self._readable_bytes, keys))
+        had_bytes, gone = self._readable_of(keys)
         yield
-        size, until = self.readable
-        grown = sum(map(self._readable_bytes, keys)) - before
-        self._tally.readable = Readable(size + grown, until)
+        has_bytes, come = self._readable_of(keys)
+        size, until, counts = self.readable
+        if gone != come:
+            counts = recounted(counts, gone, come)
+        self._tally.readable = Readable(size + has_bytes - had_bytes, until, counts)
 
-    def _readable_bytes(self, key: str) -> int:
-        versions = [one.version for one in self._keys.get(key, ()) if not one.stage]
-        return readable_bytes(versions, self.readable.until.expires)
+    def _readable_of(self, keys: Collection[str]) -> tuple[int, list[Shown]]:
+        size, shown, wall_us = 0, [], self.readable.until.expires
+        for key in keys:
+            if records := self._keys.get(key):
+                versions = tuple([one.version for one in records if not one.stage])
+                size += readable_bytes(versions, wall_us)
+                shown += shown_at(versions, wall_us)
+        return size, shown
 
     def _due(self, version: Version) -> Expiry:
         return Expiry(version.expires, self._records.cursor(version.dot))

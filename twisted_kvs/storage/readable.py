@@ -1,34 +1,40 @@
 """
-Counts the bytes that clients can read in an SQLite store, for the cap (R45).
+Counts the keys that clients can read in an SQLite store (R24), and their bytes (R45).
 
-Invariant: ``Readable.size`` is the sum of ``counted_bytes`` over all keys.  Only rows
-in no stage count, and no value that has expired by ``Readable.until``.
+Invariant: ``Readable.size`` is the sum of ``counted_bytes`` over all keys, and
+``Readable.keys`` counts what ``shown_after`` returns for them.  Only rows in no stage
+count, and no value that has expired by ``Readable.until``.
 """
 
 from __future__ import annotations
 
 import sqlite3
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from operator import itemgetter
 from typing import TypeAlias
 
 import msgspec
 
-from twisted_kvs.core.gc.usage import Sized, counted_bytes, measure, value_bytes
-from twisted_kvs.core.rows import AFTER_INTERNAL, RECEIPTS
+from twisted_kvs.core.gc.key_counts import Shown, recounted, shown_after
+from twisted_kvs.core.gc.usage import Sized, counted_bytes, value_bytes
+from twisted_kvs.core.rows import is_internal
 from twisted_kvs.core.values import merges
 
 from .api import END, Cursor, Expiry, Readable
-from .columns import AllColumns
+from .columns import ActorNumbers, AllColumns, Columns
 from .fresh import select_stored
 from .liveness import ANY_LIVENESS
 from .pieces import IS_CRDT, LENGTH
-from .queries import EXPIRING, KEYS_AT_ONCE
+from .queries import EXPIRING, KEYS_AT_ONCE, OF_KEY
 
 PASSED_ROWS, PASSED_BYTES = 2000, 64 * 2**20
 """Limits for the values whose expiry one commit takes into account."""
 _Row: TypeAlias = tuple[int, str, int, int, int, int, int]
 """Dot, key, length, expiry, timestamp, whether it is a CRDT, and stage."""
+LoneRow: TypeAlias = tuple[int, str, int, int]
+"""Dot, key, length and expiry of a row without siblings."""
+_shown = itemgetter(1, 3)
 _decode_rows = msgspec.json.Decoder(list[_Row]).decode
 _OF_KEYS = (
     "SELECT json_group_array(json_array(dot, key, size, expires, ts, crdt, stage))"  # noqa: S608  # constant
@@ -46,33 +52,29 @@ _EXPIRED = (
     + select_stored(_EXPIRY, "expires != 0 AND expires > ?1 AND expires <= ?3")
     + " ORDER BY expires, dot"
 )
-_UNUSUAL = f"""
-SELECT key FROM version GROUP BY key HAVING count(*) > 1
-UNION SELECT key FROM fresh
-UNION SELECT key FROM version WHERE stage != 0
-UNION SELECT key FROM version WHERE key > '{RECEIPTS}' AND key < '{AFTER_INTERNAL}'
-"""  # noqa: S608  # constant
+_SEVERAL = """SELECT CAST(key AS BLOB) FROM (
+SELECT key FROM version GROUP BY key HAVING count(*) > 1 UNION SELECT key FROM fresh)"""
+_ORDINARY = select_stored(f"dot, CAST(key AS BLOB), {LENGTH}, expires", "+stage = 0")
 
 
 class ReadableRows:
     """Computes the next ``Readable`` of a store; call it before the rows change."""
 
-    def __init__(self, connection: sqlite3.Connection) -> None:
-        self._execute = connection.execute
+    def __init__(self, connection: sqlite3.Connection, actors: ActorNumbers) -> None:
+        self._execute, self._actors = connection.execute, actors
 
-    def measure(self, data_bytes: int, stages: Collection[int]) -> Readable:
-        """
-        Count a store that has no count yet; of most keys, only the index is read.
-
-        :param data_bytes: the size of all values in ``stages``.
-        """
-        found = self._execute(f"SELECT CAST(key AS BLOB) FROM ({_UNUSUAL})")  # noqa: S608  # constant
-        size, until = data_bytes, Readable().until
+    def measure(self) -> Readable:
+        """Count a store that has no count yet; this reads all rows."""
+        counted, found = Readable(), self._execute(_ORDINARY)
+        while some := found.fetchmany(KEYS_AT_ONCE):
+            lone = [(r[0], r[1].decode(errors="replace"), r[2], r[3]) for r in some]
+            counted = changed_alone(counted, [], lone)
+        found = self._execute(_SEVERAL)
         while keys := found.fetchmany(KEYS_AT_ONCE):
             rows = self._rows([key.decode(errors="replace") for (key,) in keys])
-            size -= measure([row[1:4] for row in rows if row[6] in stages]).data
-            size += _size(rows, until)
-        return Readable(size, until)
+            counted = changed_alone(counted, [r[:4] for r in rows if not r[6]], [])
+            counted = self._recounted(counted, [], rows, counted.until)
+        return counted
 
     def changed(
         self,
@@ -85,13 +87,18 @@ class ReadableRows:
         old, gone = self._rows(keys), set(removed)
         new = [row for row in old if row[0] not in gone]
         new += [(r[0], r[1], len(r[2]), r[7], r[3], merges(r[2]), 0) for r in added]
-        return _recounted(before, old, new, before.until)
+        unstored = {r[0]: (r[0], r[2], r[3], r[4], r[7], None) for r in added}
+        return self._recounted(before, old, new, before.until, unstored)
+
+    def shown(self, keys: Iterable[str], until: Expiry) -> list[Shown]:
+        """Return those of ``keys`` that count, as their rows are now."""
+        return self._shown(_by_key(self._rows(keys)), until, {})
 
     def folded(self, before: Readable, keys: list[str], dots: set[int]) -> Readable:
         """Count that some rows of ``keys`` leave their stage."""
         old = self._rows(keys)
         new = [(*row[:6], 0) if row[0] in dots else row for row in old]
-        return _recounted(before, old, new, before.until)
+        return self._recounted(before, old, new, before.until)
 
     def passed(self, before: Readable, wall_us: int) -> Readable:
         """Move ``until`` towards a time, also back, by a limited number of values."""
@@ -111,33 +118,74 @@ class ReadableRows:
                 break
         found.close()
         rows = self._rows(keys)
-        return _recounted(before, rows, rows, until)
+        return self._recounted(before, rows, rows, until)
 
     def _rows(self, keys: Iterable[str]) -> list[_Row]:
         (rows,) = self._execute(_OF_KEYS, (msgspec.json.encode([*keys]),)).fetchone()
         return _decode_rows(rows)
 
+    def _recounted(
+        self,
+        before: Readable,
+        old: list[_Row],
+        new: list[_Row],
+        until: Expiry,
+        unstored: Mapping[int, Columns] | None = None,
+    ) -> Readable:
+        had, has = _by_key(old), _by_key(new)
+        size = before.size - _size(had, before.until) + _size(has, until)
+        gone = self._shown(had, before.until, {})
+        come = self._shown(has, until, unstored or {})
+        return Readable(size, until, recounted(before.keys, gone, come))
 
-def lone_bytes(rows: Iterable[tuple[int, str, int, int]], until: Expiry) -> int:
-    """Return what rows without siblings count: each as dot, key, length and expiry."""
-    return sum(
-        [
-            value_bytes(key, length)
-            for dot, key, length, expires in rows
-            if not expires or (expires, dot) > until
-        ]
+    def _shown(
+        self, keys: list[list[_Row]], until: Expiry, unstored: Mapping[int, Columns]
+    ) -> list[Shown]:
+        shown = []
+        for rows in keys:
+            dot, key, length, expires = rows[0][:4]
+            if len(rows) == 1 or all(r[2] and not (r[3] or r[5]) for r in rows):
+                # Which row wins makes no difference, so no value is read.
+                if length and (not expires or (expires, dot) > until):
+                    shown.append((key, expires))
+            elif not is_internal(key):
+                stored = {row[0]: row[:6] for row in self._execute(OF_KEY, (key,))}
+                columns = [unstored.get(row[0]) or stored[row[0]] for row in rows]
+                siblings = tuple(self._actors.unpack(key, one) for one in columns)
+                passed = [row[3] for row in rows if (row[3], row[0]) <= until]
+                shown += shown_after(siblings, passed)
+        return shown
+
+
+def changed_alone(
+    before: Readable, removed: list[LoneRow], added: list[LoneRow]
+) -> Readable:
+    """Count the removal and the addition of rows without siblings."""
+    size, until, counts = before
+    gone, come = _unexpired(removed, until), _unexpired(added, until)
+    size += sum([value_bytes(row[1], row[2]) for row in come])
+    size -= sum([value_bytes(row[1], row[2]) for row in gone])
+    return Readable(
+        size, until, recounted(counts, map(_shown, gone), map(_shown, come))
     )
 
 
-def _size(rows: list[_Row], until: Expiry) -> int:
-    by_key = defaultdict[str, list[Sized]](list)
+def _unexpired(rows: list[LoneRow], until: Expiry) -> list[LoneRow]:
+    return [row for row in rows if row[2] and (not row[3] or (row[3], row[0]) > until)]
+
+
+def _by_key(rows: list[_Row]) -> list[list[_Row]]:
+    """Return the rows that are in no stage, those of each key together."""
+    by_key = defaultdict[str, list[_Row]](list)
     for row in rows:
         if not row[6]:
-            by_key[row[1]].append((row[4], lone_bytes([row[:4]], until), bool(row[5])))
-    return sum(map(counted_bytes, by_key.values()))
+            by_key[row[1]].append(row)
+    return list(by_key.values())
 
 
-def _recounted(
-    before: Readable, old: list[_Row], new: list[_Row], until: Expiry
-) -> Readable:
-    return Readable(before.size - _size(old, before.until) + _size(new, until), until)
+def _size(keys: list[list[_Row]], until: Expiry) -> int:
+    def sized(row: _Row) -> Sized:
+        is_shown = _unexpired([row[:4]], until)
+        return row[4], value_bytes(row[1], row[2]) if is_shown else 0, bool(row[5])
+
+    return sum([counted_bytes([sized(row) for row in rows]) for rows in keys])

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from twisted_kvs.core.gc.usage import measure
 
 from .api import Outline, first_outlines
+from .columns import ActorNumbers
 from .fresh import select_stored
 from .pieces import LENGTH
 from .queries import LIVE_FROM_KEY
@@ -45,7 +46,9 @@ def with_usage(connection: sqlite3.Connection, record: Record) -> Record:
         for key, length, expires, stage in connection.execute(_SIZES)
         if stage in visible
     )
-    readable = record.readable or ReadableRows(connection).measure(usage.data, visible)
+    readable = (
+        record.readable or ReadableRows(connection, ActorNumbers(connection)).measure()
+    )
     return replace(record, usage=usage, readable=readable)
 
 

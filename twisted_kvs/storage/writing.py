@@ -19,6 +19,7 @@ import sqlite3
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from itertools import accumulate
 from typing import TypeAlias, TypeVar
 
@@ -26,6 +27,7 @@ import msgspec
 
 from twisted_kvs.core.causality import Dot, VersionVector, covers
 from twisted_kvs.core.gc.fence import Fence
+from twisted_kvs.core.gc.key_counts import recounted
 from twisted_kvs.core.gc.usage import measure, usage_of
 from twisted_kvs.core.replica.stage_changes import StagePart, ValidateStage
 from twisted_kvs.core.replica.state import Commit, GraveyardChanges, ReplicaState
@@ -34,7 +36,7 @@ from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Version, has_eviction, version_hash
 
 from . import queries as sql
-from .api import STORED_COUNTER_MAX
+from .api import STORED_COUNTER_MAX, Readable
 from .columns import COUNTER_BITS, HASH_MASK, ActorNumbers, AllColumns, join_hashes
 from .faults import report_full_disk
 from .file_space import Due, FileSpace
@@ -51,7 +53,7 @@ from .fresh import (
 from .listed import drop_listed, listed_stages, read_fence, store_listed
 from .marks import KeyMarks
 from .pieces import PieceWriter, row_label
-from .readable import ReadableRows, lone_bytes
+from .readable import ReadableRows, changed_alone
 from .scans import stored_stages
 from .schema import PAGE_BYTES, Record, follow_protocol, make_record
 from .tally import Tally
@@ -98,7 +100,7 @@ class CommitWriter:
         connection.execute("PRAGMA temp_store = MEMORY")
         self._actors = ActorNumbers(connection)
         self._unsettled = UnsettledRows(connection, self._actors)
-        self._readable = ReadableRows(connection)
+        self._readable = ReadableRows(connection, self._actors)
         self._state: ReplicaState | None = None
         """The state that this process last committed, if any, to see what has
         changed."""
@@ -304,7 +306,7 @@ class CommitWriter:
         return dots
 
     def _count_readable(self, commit: Commit, rows: list[AllColumns]) -> None:
-        """Count what a commit changes for the cap, before its rows are written."""
+        """Count the keys and bytes that a commit changes, before it writes rows."""
         tally, known = self._tally, commit.removed
         before, dots = tally.readable, self._stored_dots(commit.remove)
         is_known = commit.lone and not (tally.valid or commit.fold_versions)
@@ -312,8 +314,7 @@ class CommitWriter:
             added = [(row[0], row[1], len(row[2]), row[7]) for row in rows]
             pairs = zip(dots, known, strict=True)
             gone = [(dot, v.key, len(v.value or b""), v.expires) for dot, v in pairs]
-            grown = lone_bytes(added, before.until) - lone_bytes(gone, before.until)
-            tally.readable = before._replace(size=before.size + grown)
+            tally.readable = changed_alone(before, gone, added)
         else:
             keys = {row[3] for row in self._present(dots)} | {row[1] for row in rows}
             tally.readable = self._readable.changed(before, keys, dots, rows)
@@ -343,6 +344,8 @@ class CommitWriter:
             max(len(commit.insert), len(commit.remove)) <= self._small_rows
             and sum([len(v.value or b"") for v in commit.insert]) <= SMALL_BYTES
             and self._is_ordinary(commit)
+            # Beside an eviction a past decides the winner, and so the count of keys.
+            and (commit.lone or not (commit.forget_pasts or commit.forget_ranges))
         )
 
     def _is_ordinary(self, commit: Commit) -> bool:
@@ -429,10 +432,20 @@ class CommitWriter:
                 # Without the rows' pasts nothing would show that.
                 select = f"{self._visible()} AND key IN ({sql.KEYS_OF})"
                 self._drop_dominated(select, (encoded,))
-            smaller += self._unsettled.forget(encoded)
+            keys = set() if commit.lone else {row[3] for row in self._present(rows)}
+            with self._recounting(keys):
+                smaller += self._unsettled.forget(encoded)
         if smaller:
             pages = 1 + 2 * smaller * _ROW_BYTES // PAGE_BYTES
             self.space.count(pages, removed=smaller)
+
+    @contextmanager
+    def _recounting(self, keys: set[str]) -> Iterator[None]:
+        size, until, counts = self._tally.readable
+        gone = self._readable.shown(keys, until)
+        yield
+        counts = recounted(counts, gone, self._readable.shown(keys, until))
+        self._tally.readable = Readable(size, until, counts)
 
     def _bury(self, burials: GraveyardChanges) -> None:
         if burials.emptied:

@@ -12,7 +12,7 @@ import msgspec
 
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.causality import COUNTER_MAX, Dot, Name
-from twisted_kvs.core.databases import STORED_KEY_MAX
+from twisted_kvs.core.databases import BEFORE_MARKED, STORED_KEY_MAX
 from twisted_kvs.core.values import Value
 from twisted_kvs.core.wire import Natural, SiteName
 
@@ -149,6 +149,9 @@ class Selection(
 
 
 ALL_KEYS = Selection()
+COUNTS = Selection(prefix=BEFORE_MARKED, values=False)
+"""Asks for ``Listed.counts``.  No key has this prefix, so release 0.4.0 answers with an
+empty page."""
 NOW = "now"
 
 

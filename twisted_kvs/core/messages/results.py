@@ -14,6 +14,7 @@ import msgspec
 
 from twisted_kvs.core.causality import Dot
 from twisted_kvs.core.errors import KVSError, error_of
+from twisted_kvs.core.gc.key_counts import KeyCounts
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.versions import Version
 from twisted_kvs.core.wire import Natural
@@ -76,6 +77,9 @@ class Listed(_Result, frozen=True, kw_only=True, tag="Listed"):
     folders: list[str]
     next: str | None
     """The cursor for the next page (``Selection.after``); None on the last page."""
+    counts: KeyCounts | None = None
+    """For the selection ``COUNTS``: the keys of each database.  None if the node does
+    not know them; the caller can still list the keys."""
 
 
 class Sibling(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -103,8 +103,8 @@ class Commit:
     """Whether no changed key has siblings, before or after.  A store without stages
     then need not look the keys up to count them."""
     wall_us: int = 0
-    """A time by which values count as expired for the cap from now on; 0: as before.
-    One commit may get only a part of the way (R45)."""
+    """A time by which values count as expired in the store from now on; 0: as
+    before.  One commit may get only a part of the way (R24, R45)."""
     forget_pasts: tuple[Dot, ...] = ()
     """The stored versions whose past compaction drops (R11)."""
     forget_ranges: tuple[Pasts, ...] = ()

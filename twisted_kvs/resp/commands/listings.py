@@ -18,7 +18,8 @@ from twisted_kvs.core.databases import (
     is_marked,
 )
 from twisted_kvs.core.errors import Forbidden
-from twisted_kvs.core.messages.requests import LISTED_MAX, Needs, Selection
+from twisted_kvs.core.gc.key_counts import KeyCount
+from twisted_kvs.core.messages.requests import COUNTS, LISTED_MAX, Needs, Selection
 from twisted_kvs.core.messages.results import Entry
 from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.flushes import Flush
@@ -177,6 +178,9 @@ async def keys(client: RedisClient, args: Args) -> Reply:
 async def dbsize(client: RedisClient, args: Args) -> Reply:
     """DBSIZE: return the number of keys in the client's database."""
     prefixes = _prefixes(client, args.database, b"")
+    page = await client.shared.session.page(COUNTS, client.routing(Needs.READS))
+    if page.counts is not None:
+        return page.counts.get(args.database, KeyCount()).keys
     return await _walk(client, prefixes, lambda page: client.shared.turn.keep())
 
 

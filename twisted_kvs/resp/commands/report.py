@@ -18,7 +18,7 @@ from .connection import VERSION
 
 Fields = dict[str, object]
 REST = 20
-"""INFO reuses a count of many keys for this many times as long as the count took."""
+"""If INFO has to list many keys, it reuses their count this many times as long."""
 _NOT_COMMANDS = frozenset({Kind.PEER, Kind.HEALTH, Kind.METRICS, Kind.STATUS})
 
 
@@ -147,7 +147,7 @@ async def _keyspace(client: RedisClient) -> Fields:
     counts = await shared.node.key_counter.databases(shared.session.past, rest=REST)
     return {
         f"db{number}": f"keys={one.keys},expires={one.expiring},"
-        f"avg_ttl={one.left_ms // max(one.expiring, 1)}"
+        f"avg_ttl={one.mean_ttl_ms(shared.node.runtime.wall_us())}"
         for number, one in counts.items()
     }
 

@@ -54,6 +54,7 @@ from .idempotency import IdempotencyChecks
 from .ids import IdChecks
 from .invariants import Invariants, minted
 from .job_log import JobLog
+from .key_counts import check_key_counts
 from .pages import PageChecks
 from .refusals import RefusalChecks
 from .renewals import RenewalChecks
@@ -339,6 +340,9 @@ class Monitor:
             for process in self.cluster.processes:
                 self.verdicts.count("buffers")
                 check_buffers(process.node, self.cluster.settings)
+                # Not after every step: a wrong count stays wrong.
+                with checking("invariants"):
+                    check_key_counts(process.node)
 
     def _look_strictly(self, changed: Sequence[Process]) -> None:
         for process in changed:

@@ -1,0 +1,81 @@
+"""
+The number of keys in each Redis database, which a store keeps up to date (R24).
+
+A key counts while a listing shows it.  So rows, receipts and keys whose winner is a
+tombstone or has expired do not count.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import TypeAlias
+
+from msgspec import Struct
+
+from twisted_kvs.core.databases import DATABASES, FIRST_PLAIN
+from twisted_kvs.core.rows import is_internal
+from twisted_kvs.core.versions import Antichain, visible
+from twisted_kvs.core.wire import Natural
+
+_MODULUS = 2**63
+Shown: TypeAlias = tuple[str, int]
+"""A key with a value, and when that expires; 0: never."""
+
+
+class KeyCount(Struct, frozen=True, array_like=True, gc=False):
+    """How many keys a database has, and how many of them have a TTL."""
+
+    keys: int = 0
+    expiring: int = 0
+    expires_ms: Natural = 0
+    """The sum of the expiry times, modulo 2^63 so that it can be stored."""
+
+    def mean_ttl_ms(self, wall_us: int) -> int:
+        """Return the mean of the remaining TTLs; 0 if they have passed."""
+        left_ms = (self.expires_ms - self.expiring * (wall_us // 1000)) % _MODULUS
+        return left_ms // self.expiring if self.expiring and left_ms < 2**62 else 0
+
+
+KeyCounts: TypeAlias = dict[int, KeyCount]
+"""By database; one without keys is left out.  Replaced, and never modified."""
+
+
+def recounted(
+    counts: Mapping[int, KeyCount], gone: Iterable[Shown], come: Iterable[Shown]
+) -> KeyCounts:
+    """Return the counts after some values have gone, and others have come."""
+    changed = dict(counts)
+    for sign, shown in (-1, gone), (1, come):
+        plain: list[int] = []
+        expiries = {0: plain}
+        for key, expires in shown:
+            if key >= FIRST_PLAIN:
+                plain.append(expires)
+            elif key and not is_internal(key):
+                expiries.setdefault(ord(key[0]) % DATABASES, []).append(expires)
+        for database, times in expiries.items():
+            if times:
+                old = changed.get(database) or KeyCount()
+                times_ms = [expires // 1000 for expires in times if expires]
+                changed[database] = KeyCount(
+                    old.keys + sign * len(times),
+                    old.expiring + sign * len(times_ms),
+                    (old.expires_ms + sign * sum(times_ms)) % _MODULUS,
+                )
+    return {database: one for database, one in changed.items() if one.keys}
+
+
+def shown_at(siblings: Antichain, wall_us: int) -> list[Shown]:
+    """Return the key of some siblings if it counts at a time, or else nothing."""
+    return shown_after(siblings, [v.expires for v in siblings if v.expires <= wall_us])
+
+
+def shown_after(siblings: Antichain, passed: Collection[int]) -> list[Shown]:
+    """
+    Return ``shown_at`` for a store, which may stop between equal expiry times.
+
+    :param passed: those expiry times of the siblings that have passed.  A store looks
+        at a key again only at these times, so no other time may change the result.
+    """
+    won = visible(siblings, wall_us=max(passed, default=0))
+    return [] if won is None else [(won.key, won.expires)]

@@ -1,0 +1,26 @@
+"""The counts of keys that a store keeps are those of a listing (R24)."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from twisted_kvs.core.databases import BEFORE_MARKED, database_and_name
+from twisted_kvs.core.versions import visible
+from twisted_kvs.node import Node
+
+
+def check_key_counts(node: Node) -> None:
+    """Raise ``AssertionError`` unless a node's store has counted its keys right."""
+    storage = node.replica_set.storage
+    if storage.result.unfolded:
+        return
+    _, (wall_us, _), counts = storage.readable
+    listed = Counter[tuple[int, str]]()
+    for key, siblings in node.replica.antichains.lister()(BEFORE_MARKED):
+        if won := visible(siblings, wall_us=wall_us):
+            database, _ = database_and_name(key)
+            listed[database, "keys"] += 1
+            listed[database, "expiring"] += bool(won.expires)
+    counted = Counter({(db, "keys"): one.keys for db, one in counts.items()})
+    counted.update({(db, "expiring"): one.expiring for db, one in counts.items()})
+    assert counted == listed, f"{node.me} has counted {counted}, and lists {listed}"
