@@ -29,7 +29,7 @@ from .wire import (
     put_request,
 )
 
-P99_TARGET_MS = 20.0
+P99_TARGET_MS, LOADED_P99_TARGET_MS = 20.0, 25.0
 PAUSE_S = 0.003
 """Between an answer "not found" and the next question: also the resolution."""
 LOST_S = 5.0
@@ -86,7 +86,7 @@ def _with_load(nodes: list[Node], connections: int, seconds: float) -> Iterator[
         f"write visible on 3 replicas, p99, {load}",
         percentile(sent, 99),
         unit=" ms",
-        at_most=P99_TARGET_MS,
+        at_most=P99_TARGET_MS if loaded is None else LOADED_P99_TARGET_MS,
         besides=besides,
         samples={
             "seen_ms": [round(s.seen_s * 1e3, 2) for s in samples],

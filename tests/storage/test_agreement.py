@@ -476,7 +476,8 @@ class AgreementTests(SynchronousTestCase):
         self, steps: list[tuple[str, str, int, bool]]
     ) -> None:
         """It does not matter when rows of small commits are moved."""
-        self.patch(fresh, "FRESH_MAX", 8)
+        self.patch(fresh, "FRESH_MAX", 4)
+        self.patch(fresh, "BACKLOG_MAX", 2)
         self.agree(steps, PROTOCOL_VERSION)
 
     def agree(

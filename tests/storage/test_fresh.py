@@ -23,10 +23,10 @@ class FreshTests(test_sqlite.SqliteCase):
         # The first commit of a process never counts as small.
         self.put()
 
-    def waiting(self) -> int:
-        """Return how many versions wait to be moved."""
+    def waiting(self, table: str = "fresh") -> int:
+        """Return how many versions, or removals, wait to be moved."""
         with closing(sqlite3.connect(self.path / "kvs.sqlite")) as connection:
-            return int(connection.execute("SELECT count(*) FROM fresh").fetchone()[0])
+            return len(connection.execute(f"SELECT dot FROM {table}").fetchall())
 
     def test_removed_versions_leave_the_checksum(self) -> None:
         """It is right if a commit brings the versions along, also a damaged one."""
@@ -50,13 +50,23 @@ class FreshTests(test_sqlite.SqliteCase):
         for counter in range(1, 100):
             self.put(version(A, counter, f"k{counter}", value=value))
             most = max(most, self.waiting())
-        self.assertTrue(2**20 < most * len(value) < 4 * 2**20, most)
+        self.assertTrue(2**19 < most * len(value) < 2**20, most)
 
-    def test_a_large_store_moves_fewer_at_once(self) -> None:
-        """There each row is on a page of its own, so a move takes longer."""
-        self.patch(fresh, "LARGE_STORE_ROWS", 30)
-        self.patch(fresh, "LARGE_FRESH_MAX", 10)
-        self.put(*run_of(A, range(1, 21)))
-        self.assertEqual(self.waiting(), 20)
-        self.put(*run_of(A, range(21, 31)))
-        self.assertEqual(self.waiting(), 0)
+    def test_a_backlog_of_removals(self) -> None:
+        """Moves are short, and the removals that they leave stay few and in effect."""
+        self.patch(fresh, "FRESH_MAX", 10)
+        self.patch(fresh, "BACKLOG_MAX", 15)
+        live, backlogs = run_of(A, range(1, 51), keys=50), []
+        self.put(*live)
+        for first in range(51, 251, 5):
+            places = [(first + n) * 7 % 50 for n in range(5)]
+            old = [live[at] for at in places]
+            for n, at in enumerate(places):
+                live[at] = version(A, first + n, live[at].key)
+            new = [live[at] for at in places]
+            self.finish(self.commits.of(insert=new, remove=dots(old)))
+            self.assertEqual(self.waiting(), 0)
+            backlogs.append(self.waiting("replaced"))
+        self.assertTrue(10 < min(backlogs[5:]) <= max(backlogs) < 25, backlogs)
+        self.restart()
+        self.assertEqual(dots(listed(self.storage.snapshot())), dots(live))

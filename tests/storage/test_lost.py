@@ -12,7 +12,6 @@ from pathlib import Path
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import StoreRefused
-from twisted_kvs.storage import sqlite
 from twisted_kvs.storage.api import START
 from twisted_kvs.storage.faults import is_damage
 from twisted_kvs.storage.file_space import Due
@@ -181,7 +180,6 @@ class LostStoreTests(SqliteCase):
 
     def test_maintenance_that_misses_the_files_says_so(self) -> None:
         """Not SQLite's words alone: that it cannot open a file."""
-        self.patch(sqlite, "BESIDE_BYTES", -1)
         self.put(version(A, 1))
         shutil.rmtree(self.path)
         self.storage._maintain(Due.CHECKPOINT)

@@ -7,6 +7,10 @@ Instead it adds its rows to the table ``fresh``, and the dots (primary keys) of 
 that it removes to ``replaced``; both are a few pages.  Later one transaction moves many
 rows to ``version``, where they share pages.
 
+Commits wait for such a *move*, so it has only a few hundred rows.  So few removals
+would each change a page of their own.  Hence a *backlog* of them stays, and each move
+takes the next ones in the order of the table.
+
 Invariant: the stored versions are the rows of ``version`` and ``fresh`` whose dots are
 not in ``replaced``.  No dot is in both.
 """
@@ -19,14 +23,14 @@ from itertools import zip_longest
 
 from .columns import AllColumns
 
-FRESH_MAX = 3000
-"""The write buffer (``fresh`` and ``replaced``) is flushed to the main table when it
-has this many rows."""
+FRESH_MAX = 700
+"""A move is due when commits have added this many rows to ``fresh`` and ``replaced``.
+It takes about 5 ms."""
+BACKLOG_MAX = 1500
+"""How many removals a move leaves in ``replaced``."""
 LARGE_STORE_ROWS = 50_000
-"""From this many rows on, a store flushes its write buffer at ``LARGE_FRESH_MAX``."""
-LARGE_FRESH_MAX = 1000
-"""The write buffer of a large store is flushed at this many rows.  There few rows share
-a page, so a flush takes longer, and commits wait for it."""
+"""From this many rows on, a store keeps no backlog.  There its rows would share no
+pages, but a removal shares one of the key index with the row that replaces it."""
 BYTES_OF_ROW = 1024
 """In the write buffer, this many bytes of a value count as one more row, which limits
 the bytes of a flush."""
@@ -53,12 +57,13 @@ TABLES = (
 )
 """The SQL that creates the tables of the write buffer.  A store of format 3 may have
 them already, empty."""
-_MOVE = (
-    "DELETE FROM version WHERE dot IN replaced",
-    "INSERT INTO version SELECT * FROM fresh WHERE dot NOT IN replaced ORDER BY dot",
-    "DELETE FROM fresh",
-    "DELETE FROM replaced",
-)
+_MOVE = """
+DELETE FROM version WHERE dot IN (SELECT dot FROM replaced WHERE {span});
+INSERT INTO version SELECT * FROM fresh WHERE dot NOT IN replaced ORDER BY dot;
+DELETE FROM fresh;
+DELETE FROM replaced WHERE {span}"""
+_LAST_TAKEN = """SELECT dot FROM replaced WHERE dot > ? ORDER BY dot
+LIMIT 1 OFFSET (SELECT count(*) FROM replaced) - ?"""
 # All changes of a small commit are one statement, and so one transaction.  Python's
 # lock is released while it runs.  After each of several statements, the commit would
 # wait until the busy event loop gives the lock back.
@@ -140,14 +145,28 @@ def store_small(
     return len(removed) + sum([1 + len(row[2]) // BYTES_OF_ROW for row in rows])
 
 
-def is_move_due(waiting: int, stored: int) -> bool:
-    """
-    Whether to flush a write buffer of ``waiting`` rows, at ``stored`` rows in all.
-    """
-    return waiting >= (FRESH_MAX if stored < LARGE_STORE_ROWS else LARGE_FRESH_MAX)
+def is_move_due(added: int) -> bool:
+    """Whether a move is due, now that the write buffer has ``added`` more rows."""
+    return added >= FRESH_MAX
 
 
 def move_fresh(connection: sqlite3.Connection) -> None:
     """Flush the write buffer: apply its rows and removals to the table ``version``."""
-    for statement in _MOVE:
+    for statement in _MOVE.format(span="1").split(";"):
         connection.execute(statement)
+
+
+def move_some(connection: sqlite3.Connection, after: int, *, stored: int) -> int:
+    """
+    Begin a transaction, and flush the write buffer except for its backlog.
+
+    :param after: 0, or what the last call has returned.
+    :param stored: the number of all rows.
+    """
+    found = None
+    if stored < LARGE_STORE_ROWS:
+        found = connection.execute(_LAST_TAKEN, (after, BACKLOG_MAX)).fetchone()
+    span = f"dot > {after:d}" + (f" AND dot <= {found[0]:d}" if found else "")
+    # A script, so that the GIL is released only once.
+    connection.executescript("BEGIN IMMEDIATE;" + _MOVE.format(span=span))
+    return found[0] if found else 0

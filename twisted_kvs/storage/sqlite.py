@@ -59,7 +59,6 @@ from .reading import reads
 from .scans import BY_DOT, BY_EXPIRY, BY_KEY, scan, with_usage
 from .schema import (
     BUSY_MS,
-    LOG_KEPT_BYTES,
     SNAPSHOT_CACHE_KIB,
     START_BUSY_MS,
     Record,
@@ -77,10 +76,6 @@ from .thread import CallRunner
 from .unsettled import UnsettledRows
 from .writing import CommitWriter
 
-BESIDE_BYTES = 32 * 2**20
-"""A write-ahead log larger than this is checkpointed on another thread, so that commits
-need not wait: 80 MB take 0.1 s, more on slow disks."""
-assert LOG_KEPT_BYTES < BESIDE_BYTES
 CUT_TRIES = 4
 DAMAGED_MAX = 1000
 IDLE_SNAPSHOTS_MAX = 4
@@ -534,11 +529,10 @@ class SqliteStorage(Storage):
             self._maintaining = False
 
     async def _checkpoint(self, writer: CommitWriter) -> Due:
-        if self.wal_bytes > BESIDE_BYTES:
-            # This takes too long to let commits wait for it.  Afterwards the checkpoint
-            # on the writing thread has little left to do.
-            path = self._directory.database
-            await self._thread.run_beside(partial(_checkpoint_beside, path))
+        # This takes too long to let commits wait for it.  Afterwards the checkpoint on
+        # the writing thread has little left to do.
+        path = self._directory.database
+        await self._thread.run_beside(partial(_checkpoint_beside, path))
         log_bytes, due = await self._thread.run(partial(_checkpoint_slice, writer))
         for _ in range(CUT_TRIES):
             if log_bytes <= self._wal_bytes_max or not self._snapshots:
@@ -654,11 +648,14 @@ def _checkpoint_slice(writer: CommitWriter) -> tuple[int, Due]:
 
 def _checkpoint_beside(path: Path) -> None:
     """Checkpoint the log on a connection of its own, while commits go on."""
-    connection = connect(path)
     try:
+        connection = connect(path)
+    except sqlite3.OperationalError:
+        if path.exists():
+            return  # The process may be out of files; the writing thread needs none.
+        raise
+    with closing(connection):
         checkpoint_log(connection)
-    finally:
-        connection.close()
 
 
 def _read_beside(path: Path, key: str) -> Prefetched:

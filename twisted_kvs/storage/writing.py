@@ -47,6 +47,7 @@ from .fresh import (
     count_waiting,
     is_move_due,
     move_fresh,
+    move_some,
     prepare_arrivals,
     store_small,
 )
@@ -113,7 +114,9 @@ class CommitWriter:
                 self.fences[stage] = fence
             self._tally = record.tally(self.fences)
         self._fresh = count_waiting(connection)
-        """Rows in the write buffer: inserts and removals of small commits."""
+        """Inserts and removals that the write buffer has got since its last move."""
+        self._backlog: int | None = None
+        """Where the next move goes on with the backlog; None: there is none."""
         found = {*stored_stages(connection), *listed_stages(connection)}
         self._garbage = sorted(found - self._tally.valid.keys())
         self.first_stage = max(found | self._tally.valid.keys(), default=0)
@@ -158,7 +161,7 @@ class CommitWriter:
             return due
         if self._garbage:
             return Due.SWEEP
-        if is_move_due(self._fresh, self._tally.versions):
+        if is_move_due(self._fresh):
             return Due.MOVE
         return Due.PIECES if self.pieces.has_excess else due
 
@@ -181,7 +184,7 @@ class CommitWriter:
             case Due.CUT:
                 self.space.cut()
             case Due.MOVE:
-                self._in_transaction(self._move_fresh)
+                self._in_transaction(self._move_some, begun=False)
             case Due.PIECES:
                 self._in_transaction(self.pieces.sweep)
             case Due.REST:
@@ -208,7 +211,7 @@ class CommitWriter:
         """
         before, fences = self._tally, self.fences
         self._tally, self.fences = before.copy(), dict(fences)
-        garbage, fresh = list(self._garbage), self._fresh
+        garbage, fresh = list(self._garbage), (self._fresh, self._backlog)
         try:
             with report_full_disk(self._connection):
                 if begun:
@@ -218,7 +221,7 @@ class CommitWriter:
                     self._connection.execute("COMMIT")
         except BaseException:
             self._tally, self.fences, self._garbage = before, fences, garbage
-            self._fresh = fresh
+            self._fresh, self._backlog = fresh
             # After some errors SQLite has rolled back already.
             if self._connection.in_transaction:
                 self._connection.execute("ROLLBACK")
@@ -359,12 +362,23 @@ class CommitWriter:
         )
 
     def _move_fresh(self) -> None:
+        self._renew_marks()
+        if self._fresh or self._backlog is not None:
+            move_fresh(self._connection)
+            self._moved(None)
+
+    def _move_some(self) -> None:
+        self._renew_marks()
+        after, stored = self._backlog or 0, self._tally.versions
+        self._moved(move_some(self._connection, after, stored=stored))
+
+    def _moved(self, backlog: int | None) -> None:
+        self.space.count(2 * self._scattered(self._fresh), removed=self._fresh)
+        self._fresh, self._backlog = 0, backlog
+
+    def _renew_marks(self) -> None:
         if not self._tally.filling:
             self.marks.renew(self._tally.usage.tombstones)
-        if self._fresh:
-            move_fresh(self._connection)
-            self.space.count(2 * self._scattered(self._fresh), removed=self._fresh)
-            self._fresh = 0
 
     def _store_meta(self, name: str, value: bytes) -> None:
         row = name, value
