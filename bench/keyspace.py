@@ -90,7 +90,7 @@ def _count_us(node: Node, command: str, keys: int, calls: int) -> float:
 def _removals(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     node, keys = start_node(sandbox), plan.removed
     began = time.monotonic()
-    written_s = _write(node, keys, "")
+    written_s = _write(node, keys)
     took_s = time.monotonic() - began
     with closing(RedisLine(node.redis, WAIT_S)) as line:
         replied_s = _cpu_s(node, lambda: line.succeed(pipeline(["FLUSHDB"]), 1))
@@ -99,8 +99,8 @@ def _removals(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     yield _removal("flush", "FLUSHDB", (removed_s, written_s), plan, more)
     node.kill()
 
-    node, expires = start_node(sandbox), time.time() + 1.5 * took_s + 2
-    written_s = _write(node, keys, f"PXAT {expires * 1000:.0f}")
+    node, expires = start_node(sandbox), time.time() + 2 * took_s + 2
+    written_s = _write(node, keys, expires)
     time.sleep(max(expires - time.time(), 0))
     removed_s = _cpu_s(node, lambda: _until_compacted(node, 0))
     yield _removal("expiry", "the expiry", (removed_s, written_s), plan)
@@ -123,17 +123,18 @@ def _removal(
     )
 
 
-def _write(node: Node, keys: int, options: str) -> float:
+def _write(node: Node, keys: int, expires: float = 0) -> float:
     """Write new keys in scattered order; return the node's CPU seconds."""
     # An odd factor permutes the numbers.
     names = [key_name(number * 2654435761 % 2**32) for number in range(keys)]
+    options = f"PXAT {expires * 1000:.0f}" if expires else ""
 
     def write() -> None:
         with closing(RedisLine(node.redis, WAIT_S)) as line:
             for at in range(0, keys, PIPELINE):
                 some = [f"SET {k} {VALUE} {options}" for k in names[at : at + PIPELINE]]
                 line.succeed(pipeline(some), len(some))
-        _until_compacted(node, keys)
+        _until_compacted(node, keys, expires - time.time() if expires else WAIT_S)
 
     return _cpu_s(node, write)
 
@@ -144,7 +145,7 @@ def _cpu_s(node: Node, work: Callable[[], object]) -> float:
     return node.cpu_s() - before
 
 
-def _until_compacted(node: Node, versions: int) -> None:
+def _until_compacted(node: Node, versions: int, within_s: float = WAIT_S) -> None:
     """Wait until the node stores so many versions, and none of them has a past."""
     with node.client() as client:
 
@@ -153,4 +154,4 @@ def _until_compacted(node: Node, versions: int) -> None:
             is_settled = found["floor"] == found["version_vector"]
             return (is_settled and found["versions"] == versions) or None
 
-        node.until("end of compaction", compacted, within_s=WAIT_S, every_s=POLL_S)
+        node.until("end of compaction", compacted, within_s=within_s, every_s=POLL_S)

@@ -94,7 +94,12 @@ READS = (
     Mutation(
         "R26",
         "a dropped seal leaves no grave",
-        (("for seal in seals if not is_internal(seal.key)", "for seal in seals[:0]"),),
+        (("for seal in seals if not is_internal(seal[1])", "for seal in ()"),),
+    ),
+    Mutation(
+        "R26",
+        "a seal that is dropped by range leaves no grave",
+        (("self._graveyard.bury(pasts.seals)", "pass"),),
     ),
     Mutation(
         "R26",
@@ -203,8 +208,9 @@ READS = (
         "an expired value is replaced by an ordinary tombstone",
         (
             (
-                "ts=SEAL_TS, past=self._vv",
-                "ts=max(v.expires - 1 for v in before), past=self._vv",
+                "((key, None, 0), SEAL_TS, ()) for key in sealed",
+                "((key, None, 0), max(v.expires - 1 for v in "
+                "self.antichains.applied(key)), ()) for key in sealed",
             ),
         ),
     ),

@@ -181,8 +181,25 @@ RULES = (
         "a seal is written while the clock is ahead of VV (H18)",
         (
             ("return leq(self._clock, self._vv)", "return True"),
-            ("past=self._vv)", "past=join(self._vv, self._clock))"),
+            (
+                "self.writers.begin(here, self._vv, writes=len(writes))",
+                "self.writers.first, join(self._vv, self._clock)",
+            ),
         ),
+    ),
+    Mutation(
+        "R9",
+        "a tombstone is dropped by range, as a seal is",
+        (
+            ("if one.is_seal or loses(one)]", "if not one.value or loses(one)]"),
+            ("for one in found if one.is_seal]", "for one in found if not one.value]"),
+        ),
+    ),
+    Mutation(
+        "R9",
+        "a write removes a seal that a commit in flight drops",
+        (("if v.dot not in seals]", "if seals]"),),
+        test="tests.core.replica.test_pending.RangeTests",
     ),
     Mutation(
         "R10",
@@ -214,8 +231,8 @@ RULES = (
         "pasts are forgotten without raising the floor",
         (
             (
-                "self._floor = join(self._floor, floor)\n            is_sealer",
-                "assert floor\n            is_sealer",
+                "self._floor = join(self._floor, floor)\n                changed",
+                "assert floor\n                changed",
             ),
         ),
     ),

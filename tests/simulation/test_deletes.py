@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from twisted.internet.defer import ensureDeferred
 
 from tests.simulation.cluster_case import ClusterCase
@@ -12,6 +14,8 @@ from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.core.messages.peer import HelloAnswer
 from twisted_kvs.core.messages.requests import WatchOptions
 from twisted_kvs.core.names import parse_name
+from twisted_kvs.core.replica.outcomes import Compacted
+from twisted_kvs.core.versions import Version
 from twisted_kvs.simulation.world.cluster import Client
 from twisted_kvs.storage.api import Cursor
 
@@ -227,20 +231,39 @@ class CompactionTests(DeleteCase):
         client = self.client()
         for number in range(80):
             client.put(self.names[0], f"k{number}", LARGE)
-        storage, sizes = self.node(0).replica_set.storage, list[int]()
-        whole = storage.unsettled
+        antichains, sizes = self.node(0).replica.antichains, list[int]()
 
-        def slow(
-            upto: VersionVector, after: Cursor, *, versions_max: int, bytes_max: int
-        ) -> tuple[list[str], Cursor | None]:
-            sizes.append(versions_max)
+        def slow(keys: list[str]) -> None:
+            sizes.extend([len(keys)] if keys else [])
             if len(sizes) < 6:
-                self.cluster.clock.rightNow += 0.002 * versions_max
-            return whole(upto, after, versions_max=versions_max, bytes_max=bytes_max)
+                self.cluster.clock.rightNow += 0.002 * len(keys)
 
-        self.patch(storage, "unsettled", slow)
+        self.patch(antichains, "prepare", slow)
         self.cluster.advance(REST_S)
         self.assertEqual(sizes[:9], [20, 10, 5, 5, 5, 5, 7, 9, 12])
+
+    def test_seals_are_dropped_without_reading_their_keys(self) -> None:
+        """Nothing is left of them, also in the cache, and each has a grave."""
+        self.start(2, k=2)
+        client, replica = self.client(), self.node(1).replica
+        keys = [f"k{number}" for number in range(5)]
+        for key in keys:
+            client.put(self.names[0], key, "v")
+            client.delete(self.names[0], key)
+        read, compact = list[Version](), replica.compact
+
+        def noting(keys: list[str], *args: Any, **options: Any) -> Compacted:
+            read.extend(
+                [one for key in keys for one in replica.antichains.applied(key)]
+            )
+            return compact(keys, *args, **options)
+
+        self.patch(replica, "compact", noting)
+        self.cluster.advance(3 * REST_S)
+        self.assertEqual([one for one in read if one.is_seal], [])
+        self.assertEqual([replica.antichains.durable(key) for key in keys], [()] * 5)
+        storage = self.node(1).replica_set.storage
+        self.assertEqual((storage.count(), storage.count_graves()), (0, 5))
 
     def test_a_store_survives_a_kill_in_the_middle_of_it(self) -> None:
         """Whichever slice was under way: the rest follows after the start."""

@@ -8,6 +8,7 @@ from dataclasses import replace
 import msgspec
 
 from twisted_kvs.core.causality import Dot, VersionVector, make_actor
+from twisted_kvs.core.gc.usage import usage_of
 from twisted_kvs.core.replica.state import CommitResult
 from twisted_kvs.core.values import CRDT
 from twisted_kvs.core.versions import Version
@@ -176,6 +177,24 @@ class DeletesContract(StorageCase):
         kept = [one.key for one in self.visible() if one.past]
         self.assertCountEqual(kept, ["k3", "k4", "k5", "k9"])
         self.assertEqual(self.storage.count(), 10)
+
+    def test_seals_are_dropped_by_range(self) -> None:
+        """A range takes seals, also beside a value, and skips one that is gone."""
+        kept = [version(B, 1, "k1"), tombstone(A, 1, "deleted")]
+        self.put(*kept)
+        for first, count in (2, 3), (5, 400):
+            counters = range(first, first + count)
+            seals = [tombstone(A, n, f"k{n - first}", seal=True) for n in counters]
+            self.put(*seals)
+            found = self.storage.pasts({A: counters[-1]}, START, versions_max=999)
+            assert found and found[0]
+            self.assertCountEqual(found[0].seals, [(x.dot, x.key) for x in seals])
+            self.put(remove=[seals[0].dot])
+            self.finish(self.commits.of(forget_ranges=[found[0]]))
+            self.assertEqual(self.storage.count(), 2)
+            self.assertEqual(self.storage.usage, usage_of(kept))
+        self.restart()
+        self.assertCountEqual([one.key for one in self.visible()], ["k1", "deleted"])
 
     def test_eviction(self) -> None:
         """An eviction keeps what it names, and a range leaves its siblings' pasts."""

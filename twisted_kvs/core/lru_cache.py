@@ -51,7 +51,9 @@ class LruCache(Generic[K, V]):
         return found[0]
 
     def pop(self, key: K) -> V | None:
-        """Remove a key and return its value, if any; ``large`` is not searched."""
+        """Remove a key and return its value; None if it has none, or a large one."""
+        if self._large is not None:
+            self._large.pop(key)
         found = self._old.pop(key, None)
         if key in self._young:
             found = self._young.pop(key)

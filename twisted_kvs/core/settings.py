@@ -194,7 +194,7 @@ class Settings:
     lost_after_s: float = 30.0
     """A write that other writes or clients depend on is given up as lost if no member
     has had it for this long.  Longer than any message is in transit (R28)."""
-    compact_versions: int = 100
+    compact_versions: int = 500
     """Limit for the versions in one slice of compaction, which is one turn of the event
     loop and one commit."""
     compact_bytes: int = 1 * MIB

@@ -10,7 +10,8 @@ and the pass continues in their reactor turn until it is ahead of them.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
+from itertools import islice
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred
@@ -32,6 +33,11 @@ a TTL is read up to three times until it is gone."""
 RANGE_SHARE = 10
 """Dropping the pasts of this many versions as one range counts as reading one key; it
 takes less time than that."""
+RANGE_MAX = 1000
+"""Limit for the versions of one range; commits wait while the store rewrites them."""
+SORTED_SLICES = 10
+"""The keys of so many slices are found at once and sorted, so that those of one slice
+share pages of the key index."""
 BEHIND_TURN_S = 0.25
 """How long a pass that has fallen behind the writes may keep the event loop: enough for
 a batch of 500 writes on a slow machine."""
@@ -173,18 +179,19 @@ class CompactionPasses:
 
     async def _forget_pasts(self, stable: VersionVector) -> None:
         """
-        Drop the stable pasts of small plain values, a range of dots at a time (R11).
+        Drop stable seals, and pasts of small plain values, a range at a time (R9, R11).
         """
         replica, after = self._replica_set.replica, START
         covered: list[Pasts] = []
         while found := self._replica_set.storage.pasts(
-            stable, after, versions_max=RANGE_SHARE * self._versions
+            stable, after, versions_max=min(RANGE_SHARE * self._versions, RANGE_MAX)
         ):
             pasts, after = found
             if pasts is not None and leq(pasts.upto, stable):
                 replica.raise_floor(pasts.upto)
                 covered.append(pasts)
-            if not self._hurries(pasts.count / RANGE_SHARE if pasts else 0):
+            visits = max(pasts.count / RANGE_SHARE, len(pasts.seals)) if pasts else 0
+            if not self._hurries(visits):
                 await self._forget(covered)
         await self._forget(covered)
         # Wait for the commit, or the next slices would find these versions again.
@@ -222,19 +229,29 @@ class CompactionPasses:
             keys, after = storage.unsettled(
                 goal.stable,
                 after,
-                versions_max=self._versions,
+                versions_max=SORTED_SLICES * self._versions,
                 bytes_max=settings.compact_bytes,
             )
-            yield keys
+            yield from self._sorted(keys)
         seen = (before and before.due) or Expiry(0, START)
         below = goal.due and goal.due._replace(dot=Cursor(goal.due.dot + 1))
         while below is not None:
             expired = storage.expiring(
-                below, versions_max=self._versions, bytes_max=LARGE_BYTES
+                below,
+                versions_max=SORTED_SLICES * self._versions,
+                bytes_max=LARGE_BYTES,
             )
             found = [one for one in expired if one[0] > seen]
             below = found[-1][0] if found else None
-            yield list(dict.fromkeys(key for _, key in found))
+            yield from self._sorted({key for _, key in found})
+
+    def _sorted(self, keys: Collection[str]) -> Iterator[list[str]]:
+        """Yield keys in slices; the search for many counts as an empty slice."""
+        left = iter(sorted(keys))
+        if not 0 < len(keys) <= self._versions:
+            yield []
+        while some := list(islice(left, self._versions)):
+            yield some
 
     def _count_writes(self) -> int:
         """Return how many writes this node has applied, without most seals."""

@@ -298,7 +298,7 @@ class Storage(VersionReader, Protocol):
         self, upto: VersionVector, after: Cursor, *, versions_max: int
     ) -> tuple[Pasts | None, Cursor] | None:
         """
-        Return the next range of one actor's versions whose pasts can be dropped.
+        Return the next range of one actor's versions whose pasts or seals can go.
 
         Compaction drops them by range, without loading the versions.  The scan examines
         the versions that ``unsettled`` would, but those of one actor only.  Call it

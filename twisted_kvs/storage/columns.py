@@ -71,6 +71,9 @@ class ActorNumbers:
         table, and the greatest in the table when ``find_stored`` last looked."""
         self._last_past: tuple[VersionVector, bytes | None] = {}, None
         """The last past that was encoded, cached: the versions of a batch share one."""
+        self._last_read: tuple[bytes | None, tuple[dict[Actor, int], Evicted]]
+        self._last_read = None, ({}, ())
+        """The same for the last past that was decoded."""
         self._prefetched: Prefetched = {}
         self.refresh()
 
@@ -217,7 +220,9 @@ class ActorNumbers:
             )
             if value == DAMAGED:
                 self._on_damage(self.named(dot))
-        past, evicted = self.unpack_past(packed)
+        if packed != self._last_read[0]:
+            self._last_read = packed, self.unpack_past(packed)
+        past, evicted = self._last_read[1]
         version = Version(
             self.name(dot >> COUNTER_BITS),
             dot & STORED_COUNTER_MAX,

@@ -359,6 +359,8 @@ class MemoryStorage(Storage):
             self._add(version, 0)
         for key in hidden:
             self._drop_dominated(key)
+        for dot in commit.dropped_seals:
+            self._remove(dot)
         self._forget_pasts(commit.forget_pasts)
         for pasts in commit.forget_ranges:
             self._forget_pasts(self._unsettled.within(pasts, self._loses_by_range))

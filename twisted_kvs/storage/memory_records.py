@@ -181,10 +181,14 @@ class Records:
             )
             if examined := [record.version for record in islice(records, versions_max)]:
                 cursor = Cursor(first | examined[-1].counter)
-                found = list(filter(loses, examined))
+                found = [one for one in examined if one.is_seal or loses(one)]
                 if not found:
                     return None, cursor
-                return Pasts.until(found[-1], above=above, count=len(found)), cursor
+                seals = [(one.dot, one.key) for one in found if one.is_seal]
+                count = len(found)
+                return Pasts.until(
+                    found[-1], above=above, count=count, seals=seals
+                ), cursor
         return None
 
     def within(self, pasts: Pasts, loses: Callable[[Version], bool]) -> list[Dot]:

@@ -8,10 +8,13 @@ import heapq
 import sqlite3
 from collections.abc import Iterator, Sequence
 
+import msgspec
+
 from twisted_kvs.core.causality import VersionVector
 from twisted_kvs.core.gc.compaction import RANGE_VALUE_BYTES_MAX
 from twisted_kvs.core.replica.state import Pasts
 from twisted_kvs.core.values import CRDT
+from twisted_kvs.core.versions import SEAL_TS
 
 from .api import STORED_COUNTER_MAX, Cursor
 from .columns import ActorNumbers
@@ -22,13 +25,15 @@ from .schema import IS_UNSETTLED
 
 _INDEXED = "version INDEXED BY version_unsettled"
 _IS_WANTED = f"stage = ?1 AND {IS_UNSETTLED} AND dot > ?2 AND dot <= ?3"
-_LOSES_BY_RANGE = (
-    f"{_IS_WANTED} AND ({IS_PLAIN_REFERENCE}"
-    f" OR {LENGTH} BETWEEN 1 AND {RANGE_VALUE_BYTES_MAX}"
+_IS_SEAL = f"(length(value) = 0 AND ts = {SEAL_TS})"
+_IS_SHORT = (
+    f"({IS_PLAIN_REFERENCE} OR {LENGTH} BETWEEN 1 AND {RANGE_VALUE_BYTES_MAX}"
     f" AND substr(value, 1, 1) != x'{CRDT.hex()}')"
 )
 """The SQL condition for rows whose past can be dropped without a look at their key:
 short rows that hold no CRDT.  It mirrors ``compaction.loses_by_range``."""
+_LOSES_BY_RANGE = f"{_IS_WANTED} AND {_IS_SHORT}"
+_IN_RANGE = f"{_IS_WANTED} AND ({_IS_SHORT} OR {_IS_SEAL})"
 _TOMBSTONES = select_stored(
     "1", f"{IS_DEAD} = 1 AND key = own.key AND length(value) = 0"
 )
@@ -50,9 +55,12 @@ _END = f"SELECT max(dot) FROM ({_select('dot', _IS_WANTED)}{_FIRST})"  # noqa: S
 # With max(), SQLite takes the other columns from that row.
 _LAST = (
     "SELECT max(dot), key, past, count(*)"  # noqa: S608  # constant
-    f" FROM ({_select('dot, key, past', _LOSES_BY_RANGE)}) AS own"
-    f" WHERE {_NO_EVICTION}"
+    f", json_group_array(json_array(dot & {STORED_COUNTER_MAX}, key))"
+    " FILTER (WHERE is_seal)"
+    f" FROM ({_select(f'dot, key, past, {_IS_SEAL} AS is_seal', _IN_RANGE)}) AS own"
+    f" WHERE is_seal OR {_NO_EVICTION}"
 )
+_decode_seals = msgspec.json.Decoder(list[tuple[int, str]]).decode
 _FORGET_RANGE = f"UPDATE %s SET past = NULL WHERE {_LOSES_BY_RANGE} AND {_NO_EVICTION}"  # noqa: S608  # constant
 _FORGET_DOTS = (
     "UPDATE %s SET past = NULL"
@@ -95,12 +103,14 @@ class UnsettledRows:
             (end,) = self._execute(_END, (0, above, last, versions_max)).fetchone()
             if end is None:
                 continue
-            dot, key, past, count = self._execute(_LAST, (0, above, end)).fetchone()
+            found = self._execute(_LAST, (0, above, end))
+            dot, key, past, count, encoded = found.fetchone()
             if not count:
                 return None, end
             version = self._actors.unpack(key, (dot, b"", 0, past, 0, None))
             first = above & STORED_COUNTER_MAX
-            return Pasts.until(version, above=first, count=count), end
+            seals = [((version.actor, n), key) for n, key in _decode_seals(encoded)]
+            return Pasts.until(version, above=first, count=count, seals=seals), end
         return None
 
     def note_evictions(self) -> None:

@@ -255,6 +255,7 @@ class CommitWriter:
             self._fold(commit.fold_versions)
         if commit.insert or commit.remove:
             self._change(commit)
+        self._delete(self._stored_dots(commit.dropped_seals))
         self._forget_pasts(commit)
         if commit.burials is not None:
             self._bury(commit.burials)
@@ -274,6 +275,8 @@ class CommitWriter:
         rows = self._pack(commit.insert, 0, lone=commit.lone)
         self._count_readable(commit, rows)
         removed = self._count_removed(commit)
+        if seals := self._stored_dots(commit.dropped_seals):
+            removed += [row[0] for row in self._count_gone(seals)]
         self._count_added(rows, 0)
         tally.serial += 1
         record = make_record(state, tally)
@@ -343,8 +346,9 @@ class CommitWriter:
 
     def _can_wait(self, commit: Commit) -> bool:
         """Whether a commit can use the write buffer: it is small and ordinary."""
+        removed = len(commit.remove) + len(commit.dropped_seals)
         return (
-            max(len(commit.insert), len(commit.remove)) <= self._small_rows
+            max(len(commit.insert), removed) <= self._small_rows
             and sum([len(v.value or b"") for v in commit.insert]) <= SMALL_BYTES
             and self._is_ordinary(commit)
             # Beside an eviction a past decides the winner, and so the count of keys.
@@ -612,9 +616,18 @@ class CommitWriter:
     def _count_gone(self, dots: list[int]) -> list[_Sized]:
         """Take these rows out of the store's checksum and counts; return them."""
         rows = self._present(dots)
-        for _, stage, hash_, key, length, expires in rows:
-            usage = measure([(key, length, expires)])
-            self._tally.count_removed(stage, hash_ & HASH_MASK, usage)
+        ordinary = [row for row in rows if not row[1]]
+        self._tally.count_added(
+            0,
+            versions=-len(ordinary),
+            joined_hash=join_hashes([row[2] for row in ordinary]),
+            usage=-measure([row[3:] for row in ordinary]),
+        )
+        for row in rows:
+            if row[1]:
+                self._tally.count_removed(
+                    row[1], row[2] & HASH_MASK, measure([row[3:]])
+                )
         return rows
 
     def _count_added(self, rows: list[AllColumns], stage: int) -> None:

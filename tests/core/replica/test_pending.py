@@ -11,11 +11,11 @@ from msgspec.structs import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests import strategies as kvs
-from twisted_kvs.core.causality import Dot, VersionVector, covers, join
+from twisted_kvs.core.causality import Actor, Dot, VersionVector, covers, join
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.replica.reader import Change
 from twisted_kvs.core.values import UNREAD
-from twisted_kvs.core.versions import Antichain, Version, insert, maximal
+from twisted_kvs.core.versions import SEAL_TS, Antichain, Version, insert, maximal
 
 KEYS = ("k", "l")
 State = dict[str, Antichain]
@@ -266,3 +266,27 @@ class LargeValueTests(SynchronousTestCase):
         found = PendingSiblings(disk).durable_versions(["absent", *KEYS, "none"])
         stored = [version for key in KEYS for version in disk.state[key]]
         self.assertEqual([v.upto for v in found], [v.upto for v in stored])
+
+
+class RangeTests(SynchronousTestCase):
+    """Seals that a commit drops while their keys are read and written."""
+
+    def test_a_seal_is_removed_once(self) -> None:
+        """No write removes it again, and afterwards no key has it."""
+        one, other = Actor("10.0.0.1:80#01"), Actor("10.0.0.2:80#01")
+        seals = [Version(one, n, key, None, SEAL_TS, {}) for n, key in enumerate("klm")]
+        disk = Disk()
+        disk.state = {seal.key: (seal,) for seal in seals}
+        pending = PendingSiblings(disk)
+        pending.drop_seals([(seal.dot, seal.key) for seal in seals], 1)
+        later = Version(other, 1, "k", b"1", 5, {one: 2})
+        concurrent = Version(other, 2, "l", b"1", 5, {})
+        for version in later, concurrent:
+            siblings = insert(pending.applied(version.key), version)
+            pending.change(version.key, siblings, 2)
+        self.assertEqual(pending.difference("kl", 2).removed, [])
+        self.assertEqual(pending.durable("m"), (seals[2],))
+        disk.state = {}
+        pending.published(1)
+        self.assertEqual([*map(pending.durable, "klm")], [(), (), ()])
+        self.assertEqual([*map(pending.applied, "kl")], [(later,), (concurrent,)])

@@ -32,6 +32,7 @@ import msgspec
 from twisted_kvs.core.causality import (
     COUNTER_MAX,
     EMPTY,
+    Dot,
     VersionVector,
     join,
     leq,
@@ -123,11 +124,12 @@ def _is_emptied(won: Version | None) -> bool:
     return won is not None and won.expires == EMPTIED and merges(won.value)
 
 
-def dropped_seals(before: Antichain, after: Antichain) -> list[Version]:
+def dropped_seals(before: Antichain, after: Antichain) -> list[tuple[Dot, str]]:
     """
     Return the seals that ``forget_stable`` has dropped; the change feed needs them.
     """
-    return [v for v in before if v.is_seal and all(v is not left for left in after)]
+    gone = [v for v in before if v.is_seal and all(v is not left for left in after)]
+    return [(seal.dot, seal.key) for seal in gone]
 
 
 def awaits_seal(

@@ -78,6 +78,7 @@ class CommitCollector:
 
     def forget(self, pasts: Pasts) -> None:
         self._pasts.append(pasts)
+        self._pending.drop_seals(pasts.seals, self.number)
         self._changed = True
 
     def stage(self, part: StagePart) -> None:

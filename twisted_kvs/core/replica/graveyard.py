@@ -16,10 +16,11 @@ store may show a commit before it is published, and until then the old horizon c
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from twisted_kvs.core.causality import EMPTY, VersionVector
 from twisted_kvs.core.gc.retired_actors import Retired
 from twisted_kvs.core.rows import is_internal
-from twisted_kvs.core.versions import Version
 
 from .reader import Change, VersionReader
 from .state import GraveyardChanges, ReplicaState
@@ -62,13 +63,11 @@ class Graveyard:
         self.horizon = horizon
         self.packed_horizon = stored.floor if stored.horizon is None else stored.horizon
 
-    def bury(self, seals: list[Version]) -> None:
+    def bury(self, seals: Iterable[Change]) -> None:
         """Keep graves for the seals that the open commit drops."""
         # Also if other versions of the key are left: a reader may have received these
         # while the deletion won against them.
-        self._new += [
-            (seal.dot, seal.key) for seal in seals if not is_internal(seal.key)
-        ]
+        self._new += [seal for seal in seals if not is_internal(seal[1])]
 
     def lose(self) -> None:
         """

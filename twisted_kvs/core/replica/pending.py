@@ -92,6 +92,9 @@ class PendingSiblings:
             large=LruCache(LARGE_CACHE_BYTES_MAX, size=_size),
         )
         self._published = 0
+        self._dropping: dict[int, dict[Dot, str]] = {}
+        """By commit in flight: the seals that it drops without steps, with their keys.
+        Until it is durable their keys may read with or without them."""
         self.summaries = Summaries()
         self.durable_rows = RowIndex(
             reader.keys, self.pending_keys, lambda: self._published
@@ -363,6 +366,8 @@ class PendingSiblings:
             removed += [v for v in before if v.dot not in stayed]
             without_past += [d for d, v in stayed.items() if old[d].past and not v.past]
             conflicts += len(after) > 1 and bool(came)
+        for seals in self._dropping.values():
+            removed = [v for v in removed if v.dot not in seals]
         return Difference(inserted, removed, without_past, conflicts, lone)
 
     def validate(
@@ -387,6 +392,11 @@ class PendingSiblings:
             if after is not before:
                 steps.append((commit, after))
         self._validations.append(validation)
+
+    def drop_seals(self, seals: Sequence[Change], commit: int) -> None:
+        """Record that ``commit`` drops some seals, whose keys need not be read."""
+        if seals:
+            self._dropping.setdefault(commit, {}).update(seals)
 
     def forget_all(self, commit: int) -> None:
         """Record that ``commit`` drops all keys.  No other commit may be in flight."""
@@ -416,11 +426,19 @@ class PendingSiblings:
                 del steps[0]
             left[key] = steps
         self._steps = left
+        for dot, key in self._dropping.pop(commit, {}).items():
+            self._recent.pop(key)
+            if key in left:
+                left[key] = [
+                    (number, tuple([v for v in siblings if v.dot != dot]))
+                    for number, siblings in left[key]
+                ]
 
     def clear(self) -> None:
         """Drop every change that is not durable, after a failed commit (R6)."""
         self._steps.clear()
         self._validations.clear()
+        self._dropping.clear()
         self._forgotten = None
         self._recent.clear()
 

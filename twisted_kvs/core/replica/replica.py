@@ -64,6 +64,7 @@ from twisted_kvs.core.versions import (
 
 from .applied import AppliedState
 from .outcomes import Compacted, Minted, Stage, Taken
+from .reader import Change
 from .stage_changes import ValidateStage
 from .staging import refuse_early, refuse_floor
 from .state import Pasts
@@ -439,8 +440,8 @@ class Replica(AppliedState):
         """
         assert self.compactable, "staged versions may need the pasts"
         seal = seal and self.may_seal
-        changed = seals = 0
-        checked, dropped = EMPTY, list[Version]()
+        changed, sealed = 0, list[str]()
+        checked, dropped = EMPTY, list[Change]()
         self.antichains.prepare(keys)
         for key in keys:
             before = self.antichains.applied(key)
@@ -450,8 +451,20 @@ class Replica(AppliedState):
                     if upto is not checked:
                         checked, self._floor = upto, join(self._floor, upto)
                     self._change(key, (), before)
-                    dropped.append(lone)
+                    dropped.append((lone.dot, key))
                 continue
+            is_sealer = seal or (compaction.is_in_doubt(before) and self.may_seal)
+            is_due = is_sealer and compaction.awaits_seal(
+                before,
+                stable,
+                passed_us=passed_us,
+                cuts=self.cuts.heard,
+                kept_from_us=kept_from_us,
+            )
+            if is_due:
+                sealed.append(key)
+                if len(before) == 1:
+                    continue
             siblings, floor = compaction.forget_stable(before, stable)
             if siblings is not before:
                 self.editor.inspect(before)
@@ -459,24 +472,13 @@ class Replica(AppliedState):
                 if len(siblings) < len(before):
                     self._graveyard.bury(compaction.dropped_seals(before, siblings))
                 self._floor = join(self._floor, floor)
-            is_sealer = seal or (compaction.is_in_doubt(before) and self.may_seal)
-            sealed = is_sealer and compaction.awaits_seal(
-                before,
-                stable,
-                passed_us=passed_us,
-                cuts=self.cuts.heard,
-                kept_from_us=kept_from_us,
-            )
-            if sealed:
-                writer = self.writers.first
-                version = writer.mint((key, None, 0), ts=SEAL_TS, past=self._vv)
-                self._add(version, before)
-                self._advance(writer, version.past)
-                seals += 1
-            changed += sealed or siblings is not before
+                changed += not is_due
+        if sealed:
+            # One batch, so that its past is stored, sent and checked only once.
+            self.put_dated([((key, None, 0), SEAL_TS, ()) for key in sealed])
         self._graveyard.bury(dropped)
-        changed += len(dropped)
-        return Compacted(commit=self.last_commit, changed=changed, seals=seals)
+        changed += len(dropped) + len(sealed)
+        return Compacted(commit=self.last_commit, changed=changed, seals=len(sealed))
 
     def drop_seals(self, keys: list[str], reported: VersionVector) -> None:
         """
@@ -497,7 +499,7 @@ class Replica(AppliedState):
 
     def forget_pasts(self, pasts: Pasts) -> None:
         """
-        Drop the stored pasts of a range of versions, if the floor covers them (R11).
+        Drop the pasts and seals in a range, if the floor covers them (R9, R11).
 
         That floor must already be on disk: a read may see a commit's changes in the
         store before the node uses the commit's floor.  Versions in the cache keep their
@@ -506,6 +508,7 @@ class Replica(AppliedState):
         assert self.compactable, "staged versions may need the pasts"
         if leq(pasts.upto, meet(self.durable.floor, self._floor)):
             self._commits.forget(pasts)
+            self._graveyard.bury(pasts.seals)
 
     def give_up(self, named: VersionVector) -> VersionVector:
         """

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 import msgspec
@@ -12,6 +13,7 @@ from twisted_kvs.core.messages.peer import Bypass
 from twisted_kvs.core.versions import Version
 from twisted_kvs.core.wire import Cuts, Natural, WireVector
 
+from .reader import Change
 from .stage_changes import StagePart, ValidateStage
 
 
@@ -62,8 +64,8 @@ class GraveyardChanges:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pasts:
     """
-    A range of one actor's versions whose pasts compaction drops in bulk.  Only versions
-    for which ``loses_by_range`` holds are affected (R11).
+    A range of one actor's versions whose pasts and seals compaction drops in bulk.
+    Only the versions for which ``loses_by_range`` holds lose their pasts (R9, R11).
     """
 
     actor: Actor
@@ -75,12 +77,22 @@ class Pasts:
     upto: VersionVector
     """The last version's dot and past.  That version comes after the others, so this
     covers their pasts, too."""
+    seals: tuple[Change, ...] = ()
+    """The seals in the range, which ``count`` includes.  Some may be gone already."""
 
     @classmethod
-    def until(cls, last: Version, *, above: int, count: int) -> Pasts:
+    def until(
+        cls, last: Version, *, above: int, count: int, seals: Iterable[Change]
+    ) -> Pasts:
         """Return the range after the counter ``above``, up to the version ``last``."""
-        actor, counter = last.dot
-        return cls(actor=actor, above=above, last=counter, count=count, upto=last.upto)
+        return cls(
+            actor=last.actor,
+            above=above,
+            last=last.counter,
+            count=count,
+            upto=last.upto,
+            seals=tuple(seals),
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -108,8 +120,8 @@ class Commit:
     forget_pasts: tuple[Dot, ...] = ()
     """The stored versions whose past compaction drops (R11)."""
     forget_ranges: tuple[Pasts, ...] = ()
-    """Ranges of versions whose pasts compaction drops; only while no stage is
-    folded."""
+    """Ranges of versions whose pasts and seals compaction drops; only while no stage
+    is folded.  ``remove`` names none of these seals."""
     stage: StagePart | None = None
     validate: ValidateStage | None = None
     drop_stage: int | None = None
@@ -127,6 +139,10 @@ class Commit:
     """This node's own new writes in the order of their counters, including those that
     were overwritten within the commit.  They are pushed to peers when the commit is
     durable; the store ignores them."""
+
+    @property
+    def dropped_seals(self) -> list[Dot]:
+        return [dot for pasts in self.forget_ranges for dot, _ in pasts.seals]
 
 
 class CommitResult(msgspec.Struct, frozen=True, gc=False):

@@ -114,7 +114,9 @@ class StabilityChecks:
             # A node without a view is alone.
             members = process.node.members.view.members or (name,)
             passed_us = min(self._cluster.latest_us.get(m, 0) for m in members)
-            live = self._oracle.live(seal.key, seal.past)
+            # In a batch, the past covers the seal itself (R21).
+            before = {**seal.past, seal.actor: seal.counter - 1}
+            live = self._oracle.live(seal.key, before)
             if seal.key in self._oracle.merging:
                 hidden = self._merges.hidden_by(seal, live, passed_us)
                 assert not hidden, f"{seal} hides {hidden}"
