@@ -138,10 +138,11 @@ EVICTIONS = (
         "awaited or has_eviction(siblings)",
         "awaited",
     ),
-    _broken(
+    Mutation(
+        "R45",
         "a lone seal is dropped without raising the floor",
-        "checked, self._floor = upto, join(self._floor, upto)",
-        "checked = upto",
+        (("checked, self._floor = upto, join(self._floor, upto)", "checked = upto"),),
+        test="tests.core.replica.test_replica.SealTests",
     ),
     _broken(
         "two evictions of one value cancel each other",

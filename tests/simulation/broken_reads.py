@@ -109,6 +109,10 @@ READS = (
                 "bury(compaction.dropped_seals(before, siblings))",
                 "bury([] if siblings else compaction.dropped_seals(before, siblings))",
             ),
+            (
+                "bury(pasts.seals)",
+                "bury(s for s in pasts.seals if not self.antichains.applied(s[1])[1:])",
+            ),
         ),
     ),
     Mutation(

@@ -35,7 +35,7 @@ RANGE_SHARE = 10
 takes less time than that."""
 RANGE_MAX = 1000
 """Limit for the versions of one range; commits wait while the store rewrites them."""
-SORTED_SLICES = 10
+SORTED_SLICES = 5
 """The keys of so many slices are found at once and sorted, so that those of one slice
 share pages of the key index."""
 BEHIND_TURN_S = 0.25

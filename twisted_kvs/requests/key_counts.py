@@ -70,7 +70,7 @@ class KeyCounter:
     async def _renew(self, payload: Payload, began: float, *, may_list: bool) -> None:
         try:
             page = await self._page(COUNTS, payload)
-            counts = page and page.counts
+            counts = page.counts if page else None
             if page and counts is None and may_list:
                 counts = await self._list(payload, began)
             if counts is not None:

@@ -273,12 +273,13 @@ class Lookups:
         counts, began_us = None, self._wall_us()
         while replica.holds_all and not committer.result.unfolded:
             counts = self._counts(began_us)
-            is_late = self._runtime.now() >= request.starts_by
-            if counts is not None or is_late or committer.full:
+            left_s = request.starts_by - self._runtime.now()
+            if counts is not None or left_s <= 0 or committer.full:
                 break
             replica.count_expired(self._wall_us())
-            with suppress(DiskFull):
-                await committer.durable(replica.last_commit)
+            with suppress(DiskFull, DeferredTimeoutError):
+                counted = committer.durable(replica.last_commit)
+                await counted.addTimeout(left_s, self._runtime.clock)
             await self._runtime.turn.keep()
         # Only the causal clock covers all deletes.
         vector = join(request.payload.vector, replica.durable.clock)

@@ -100,6 +100,22 @@ class WriteTests(ReplicaCase):
         self.assertEqual(b.vv, a.vv)
 
 
+class SealTests(ReplicaCase):
+    """Compaction of deleted keys (R9)."""
+
+    def test_the_seals_of_a_slice_are_one_batch(self) -> None:
+        """They share their past, and the floor covers them when they are dropped."""
+        [a] = self.stations(1)
+        for key in "kl":
+            a.put(key, None, at=5)
+        self.assertEqual(a.compact(a), 2)
+        [first], [second] = map(a.storage.versions, "kl")
+        self.assertEqual((first.past, second.past), (a.replica.durable.vv,) * 2)
+        a.compact(a)
+        self.assertEqual(a.storage.count(), 0)
+        self.assertEqual(a.replica.durable.floor, a.replica.durable.vv)
+
+
 class ReadTests(ReplicaCase):
     """``read`` and what it must not show (R6, R14)."""
 

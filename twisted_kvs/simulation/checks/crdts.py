@@ -55,6 +55,7 @@ from twisted_kvs.simulation.model.oracle import (
     Write,
     after,
     covered,
+    earlier_than,
     joined,
 )
 from twisted_kvs.simulation.violation import checking
@@ -290,8 +291,8 @@ class CrdtChecks:
     def _expired_under(self, seal: Write) -> set[Effect]:
         """Return the effects that had expired when a seal was written."""
         now_us = self._oracle.latest_us()
-        known = self._known(seal.key, seal.past, but=seal)
-        live = [w for w in self._oracle.live(seal.key, seal.past) if w is not seal]
+        known = self._known(seal.key, earlier_than(seal))
+        live = self._oracle.live(seal.key, earlier_than(seal))
         ttls = self._allowed_ttls(live, known, self.bounds(known, live))
         return {
             effect
@@ -521,7 +522,7 @@ class CrdtChecks:
         """Return the writes that must still show, and that a seal would hide."""
         if seal.key not in KEYS:
             return []
-        known = self._known(seal.key, seal.past)
+        known = self._known(seal.key, earlier_than(seal))
         bounds = self.bounds(known, live)
         if has_expired(self._allowed_ttls(live, known, bounds), passed_us):
             return []

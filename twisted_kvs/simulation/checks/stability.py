@@ -25,7 +25,13 @@ from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.versions import Version
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import SETTLED_S
-from twisted_kvs.simulation.model.oracle import Write, covered, joined, shown_of
+from twisted_kvs.simulation.model.oracle import (
+    Write,
+    covered,
+    earlier_than,
+    joined,
+    shown_of,
+)
 from twisted_kvs.simulation.world.cluster import Process
 from twisted_kvs.simulation.world.disk import SimulatedDisk
 
@@ -114,9 +120,7 @@ class StabilityChecks:
             # A node without a view is alone.
             members = process.node.members.view.members or (name,)
             passed_us = min(self._cluster.latest_us.get(m, 0) for m in members)
-            # In a batch, the past covers the seal itself (R21).
-            before = {**seal.past, seal.actor: seal.counter - 1}
-            live = self._oracle.live(seal.key, before)
+            live = self._oracle.live(seal.key, earlier_than(seal))
             if seal.key in self._oracle.merging:
                 hidden = self._merges.hidden_by(seal, live, passed_us)
                 assert not hidden, f"{seal} hides {hidden}"

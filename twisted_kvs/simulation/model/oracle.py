@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
 from twisted_kvs.core.values import merges
+from twisted_kvs.core.versions import Version
 
 
 @dataclass(frozen=True)
@@ -65,6 +66,11 @@ def after(later: Write, earlier: Write) -> bool:
     """Return whether the write ``earlier`` is in the causal past of ``later``."""
     # Writes of one batch come after each other, but not after themselves.
     return later is not earlier and covered(earlier, later.past)
+
+
+def earlier_than(write: Write | Version) -> VersionVector:
+    """Return the past of a write without itself and the rest of its batch (R21)."""
+    return {**write.past, write.actor: write.counter - 1}
 
 
 def twins(one: Write, other: Write) -> bool:
