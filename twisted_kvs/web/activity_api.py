@@ -26,8 +26,8 @@ from .port.request import HttpRequest
 STEP_S = 2.0
 SAMPLES_KEPT = 150
 REST = 200
-"""After a count of keys, the node rests this many times as long as the count took. The
-web UI stays open for days, so counting gets half a percent of the time."""
+"""If the node has to list the keys, it then rests this many times as long.  The web UI
+stays open for days, so listing gets half a percent of the time."""
 _WRITES = (Kind.PUT, Kind.DELETE, Kind.BATCH, Kind.BULK)
 _SERVER_ERROR = 500
 

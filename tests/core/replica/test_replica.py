@@ -111,9 +111,9 @@ class SealTests(ReplicaCase):
         self.assertEqual(a.compact(a), 2)
         [first], [second] = map(a.storage.versions, "kl")
         self.assertEqual((first.past, second.past), (a.replica.durable.vv,) * 2)
-        a.compact(a)
-        self.assertEqual(a.storage.count(), 0)
-        self.assertEqual(a.replica.durable.floor, a.replica.durable.vv)
+        a.replica.compact(["k", "l"], first.past, seal=True)
+        self.assertEqual(a.replica.antichains.applied("k"), ())
+        self.assertEqual(a.replica.applied.floor, first.past)
 
 
 class ReadTests(ReplicaCase):
