@@ -8,12 +8,14 @@ from typing import cast
 
 import msgspec
 
-from twisted_kvs.core.causality import Actor
+from twisted_kvs.core.causality import Actor, Dot
+from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.databases import marked_key
 from twisted_kvs.core.gc.key_counts import KeyCount
 from twisted_kvs.core.gc.usage import TOMBSTONE_BYTES, Usage
+from twisted_kvs.core.replica.crdt_editor import CrdtEditor
 from twisted_kvs.core.rows import rows_of
-from twisted_kvs.core.versions import Version
+from twisted_kvs.core.versions import Antichain, Version
 from twisted_kvs.storage.api import OUTLINES_MAX, START, Expiry, Storage
 from twisted_kvs.storage.directory import DATABASE_FILE
 from twisted_kvs.storage.memory import MemoryStorage
@@ -78,6 +80,27 @@ class SqliteScanTests(test_sqlite.SqliteCase):
         self.assertEqual(counted.keys, {0: KeyCount(399, 398), 3: KeyCount(1, 1, 7)})
         self.forget_usage()
         self.assertEqual(self.storage.readable, counted)
+
+    def test_counts_of_crdts(self) -> None:
+        """Siblings count as their merge does, which may be empty."""
+        other = Actor("10.0.0.8:8080#0000000000000002")
+
+        def edit(dot: Dot, siblings: Antichain, *removed: bytes) -> Version:
+            draft = CrdtEditor(lambda: dot[0], evicts=False).begin(siblings, dot[1])
+            draft.state.kind = ValueKind.HASH
+            if removed:
+                draft.remove([*removed])
+            else:
+                draft.put({b"a": b"1", b"b": b"2"})
+            return Version(*dot, "k", draft.close(), dot[1], {})
+
+        both = (edit((ACTOR, 1), ()),)
+        self.put(edit((ACTOR, 2), both, b"a"))
+        self.assertEqual(self.storage.readable.keys, {0: KeyCount(1)})
+        self.put(edit((other, 3), both, b"b"))
+        self.assertEqual(self.storage.readable.keys, {})
+        self.put(edit((other, 4), both), remove=[(other, 3)])
+        self.assertEqual(self.storage.readable.keys, {0: KeyCount(1)})
 
     def forget_usage(self) -> None:
         """Open the store again, with a record as release 0.3.0 writes it."""

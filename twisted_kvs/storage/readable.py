@@ -18,8 +18,10 @@ import msgspec
 
 from twisted_kvs.core.gc.key_counts import Shown, recounted, shown_after
 from twisted_kvs.core.gc.usage import Sized, counted_bytes, value_bytes
+from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.rows import is_internal
 from twisted_kvs.core.values import merges
+from twisted_kvs.core.versions import has_eviction
 
 from .api import END, Cursor, Expiry, Readable
 from .columns import ActorNumbers, AllColumns, Columns
@@ -30,6 +32,9 @@ from .queries import EXPIRING, KEYS_AT_ONCE, OF_KEY
 
 PASSED_ROWS, PASSED_BYTES = 2000, 64 * 2**20
 """Limits for the values whose expiry one commit takes into account."""
+DECIDED_MAX = 1000
+"""For so many sets of siblings the result is cached, so that the next write of their
+key need not merge them again."""
 _Row: TypeAlias = tuple[int, str, int, int, int, int, int]
 """Dot, key, length, expiry, timestamp, whether it is a CRDT, and stage."""
 LoneRow: TypeAlias = tuple[int, str, int, int]
@@ -62,6 +67,9 @@ class ReadableRows:
 
     def __init__(self, connection: sqlite3.Connection, actors: ActorNumbers) -> None:
         self._execute, self._actors = connection.execute, actors
+        self._decided = LruCache[tuple[frozenset[int], frozenset[int]], list[Shown]](
+            DECIDED_MAX, size=lambda siblings, shown: 1
+        )
 
     def measure(self) -> Readable:
         """Count a store that has no count yet; this reads all rows."""
@@ -149,11 +157,23 @@ class ReadableRows:
                 if length and (not expires or (expires, dot) > until):
                     shown.append((key, expires))
             elif not is_internal(key):
-                stored = {row[0]: row[:6] for row in self._execute(OF_KEY, (key,))}
-                columns = [unstored.get(row[0]) or stored[row[0]] for row in rows]
-                siblings = tuple(self._actors.unpack(key, one) for one in columns)
-                passed = [row[3] for row in rows if (row[3], row[0]) <= until]
-                shown += shown_after(siblings, passed)
+                shown += self._shown_among(rows, until, unstored)
+        return shown
+
+    def _shown_among(
+        self, rows: list[_Row], until: Expiry, unstored: Mapping[int, Columns]
+    ) -> list[Shown]:
+        key, dots = rows[0][1], frozenset(row[0] for row in rows)
+        passed = frozenset(row[3] for row in rows if (row[3], row[0]) <= until)
+        shown = self._decided.get((dots, passed))
+        if shown is None:
+            stored = {row[0]: row[:6] for row in self._execute(OF_KEY, (key,))}
+            columns = [unstored.get(row[0]) or stored[row[0]] for row in rows]
+            siblings = tuple(self._actors.unpack(key, one) for one in columns)
+            shown = shown_after(siblings, passed)
+            # Beside an eviction, the winner can change with a past.
+            if not has_eviction(siblings):
+                self._decided.put((dots, passed), shown)
         return shown
 
 
