@@ -50,7 +50,7 @@ class FreshTests(test_sqlite.SqliteCase):
         for counter in range(1, 100):
             self.put(version(A, counter, f"k{counter}", value=value))
             most = max(most, self.waiting())
-        self.assertTrue(2**19 < most * len(value) < 2**20, most)
+        self.assertTrue(2**19 < most * len(value) < 2**21, most)
 
     def test_a_backlog_of_removals(self) -> None:
         """Moves are short, and the removals that they leave stay few and in effect."""

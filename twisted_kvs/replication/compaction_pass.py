@@ -10,8 +10,7 @@ and the pass continues in their reactor turn until it is ahead of them.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
-from itertools import islice
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred
@@ -35,9 +34,6 @@ RANGE_SHARE = 10
 takes less time than that."""
 RANGE_MAX = 1000
 """Limit for the versions of one range; commits wait while the store rewrites them."""
-SORTED_SLICES = 5
-"""The keys of so many slices are found at once and sorted, so that those of one slice
-share pages of the key index."""
 BEHIND_TURN_S = 0.25
 """How long a pass that has fallen behind the writes may keep the event loop: enough for
 a batch of 500 writes on a slow machine."""
@@ -229,29 +225,19 @@ class CompactionPasses:
             keys, after = storage.unsettled(
                 goal.stable,
                 after,
-                versions_max=SORTED_SLICES * self._versions,
+                versions_max=self._versions,
                 bytes_max=settings.compact_bytes,
             )
-            yield from self._sorted(keys)
+            yield keys
         seen = (before and before.due) or Expiry(0, START)
         below = goal.due and goal.due._replace(dot=Cursor(goal.due.dot + 1))
         while below is not None:
             expired = storage.expiring(
-                below,
-                versions_max=SORTED_SLICES * self._versions,
-                bytes_max=LARGE_BYTES,
+                below, versions_max=self._versions, bytes_max=LARGE_BYTES
             )
             found = [one for one in expired if one[0] > seen]
             below = found[-1][0] if found else None
-            yield from self._sorted({key for _, key in found})
-
-    def _sorted(self, keys: Collection[str]) -> Iterator[list[str]]:
-        """Yield keys in slices; the search for many counts as an empty slice."""
-        left = iter(sorted(keys))
-        if not 0 < len(keys) <= self._versions:
-            yield []
-        while some := list(islice(left, self._versions)):
-            yield some
+            yield list(dict.fromkeys(key for _, key in found))
 
     def _count_writes(self) -> int:
         """Return how many writes this node has applied, without most seals."""

@@ -7,8 +7,8 @@ Instead it adds its rows to the table ``fresh``, and the dots (primary keys) of 
 that it removes to ``replaced``; both are a few pages.  Later one transaction moves many
 rows to ``version``, where they share pages.
 
-Commits wait for such a *move*, so it has only a few hundred rows.  So few removals
-would each change a page of their own.  Hence a *backlog* of them stays, and each move
+Commits wait for such a *move*, so it must be short.  The few removals of one move
+would each change a page of their own.  So a *backlog* of them stays, and each move
 takes the next ones in the order of the table.
 
 Invariant: the stored versions are the rows of ``version`` and ``fresh`` whose dots are
@@ -23,9 +23,9 @@ from itertools import zip_longest
 
 from .columns import AllColumns
 
-FRESH_MAX = 700
+FRESH_MAX = 1000
 """A move is due when commits have added this many rows to ``fresh`` and ``replaced``.
-It takes about 5 ms."""
+In a small store it takes about 6 ms."""
 BACKLOG_MAX = 1500
 """How many removals a move leaves in ``replaced``."""
 LARGE_STORE_ROWS = 50_000
