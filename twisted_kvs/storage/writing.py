@@ -74,7 +74,7 @@ EXAMINED_PER_REMOVED = 20
 """A slice of removing doomed versions examines at most this many for each that it may
 remove, since usually nearly all of them stay."""
 _COMMIT_PAGES = 3
-_FRESH_PAGES = 16
+_FRESH_PAGES = 10
 """For estimating the size of the write-ahead log: a small commit writes a page for each
 of its rows, but about this many at most."""
 _ROW_BYTES = 100
