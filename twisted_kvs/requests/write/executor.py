@@ -442,7 +442,7 @@ class WriteExecutor:
             batch.wall_us,
             rng,
             self._lua,
-            self._may_renew,
+            partial(self._may_renew, request),
             editor,
             self._listed,
             self._runtime.holds,
@@ -500,7 +500,7 @@ class WriteExecutor:
             first
         )
 
-    def _may_renew(self, version: Version) -> bool:
+    def _may_renew(self, request: KeyRequest, version: Version) -> bool:
         """
         Whether this node may write a value again with a new TTL, without the risk of
         reviving one whose delete was compacted (R31).
@@ -509,12 +509,14 @@ class WriteExecutor:
         have it.  One of the first K members always pulls, so compaction waits until it
         has the delete.  Any other node may have kept a value without hearing of its
         delete.
+
+        :raises Removed: if this node was removed while its client's request was routed.
         """
-        return (
-            self._standing.serves
-            or self._members.me in self._members.first
-            or self._replica_set.replica.writers.is_unsent(version)
-        )
+        if self._standing.serves or self._members.me in self._members.first:
+            return True
+        if request.asker_left is None:
+            self._members.check_member()
+        return self._replica_set.replica.writers.is_unsent(version)
 
     def _must_delete(self, write: Write, request: KeyRequest) -> bool:
         """

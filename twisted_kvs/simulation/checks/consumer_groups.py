@@ -72,11 +72,16 @@ class ConsumerGroupChecks(QueueChecks):
         return any(not c.answered or self._repeated(c) for c in self._of(Act.CLAIM))
 
     def _split_near(self, read: QueueCall) -> Cause | None:
-        """Return a fault that may have kept a delivery from a later primary."""
+        """
+        Return a fault that may have kept a delivery from a later primary, or has killed
+        the consumer's node before it could confirm the reply.
+        """
         written = self._log.stream_writes.get(read.key, [])
         later = sorted({node for at, node in written if at >= read.sent})
-        excuses = self._splits(read.ended, {read.node, *later}, later)
-        return next(filter(None, excuses), None)
+        nodes = {read.node, *later}
+        until = self._stored_by(read.ended, nodes)
+        killed = self._faults.find((Cause.KILL,), read.ended, until, read.node)
+        return next(filter(None, self._splits(read.ended, nodes, later)), killed)
 
 
 def _has_ended_all(ack: QueueCall) -> bool:
