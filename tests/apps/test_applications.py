@@ -107,7 +107,7 @@ class ApplicationTests(CuttableCase):
         """Each program does with nodes what it does with Redis."""
         programs = find_programs(*CHOSEN)
         self.assertTrue(programs, f"no program matches {CHOSEN}")
-        *names, self.spare = free_names(4)
+        names = free_names(3)
         if WITH_REDIS:
             servers = [self.start_redis(names[0])]
             programs = [path for path in programs if path.stem not in NEED_NODES]
@@ -137,7 +137,8 @@ class ApplicationTests(CuttableCase):
             "cut": lambda: self.change_network(at),
             "heal": lambda: self.change_network(None),
         }
-        settings = addresses | {"SPARE": self.spare}
+        # The server of the previous program may still listen.
+        settings = addresses | {"SPARE": free_names(1)[0]}
         return run_program(program, self.directory, settings, orders)
 
     def change_network(self, alone: int | None) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.protocol.written import LOCAL, play
 from tests.resp.redis_case import RedisCase
 from tests.resp.test_notifications import PATTERN, told
 
@@ -110,6 +111,12 @@ class RenewalTests(RedisCase):
         self.simulation.injector.heal()
         self.cluster.advance(5)
         self.assertIsNone(replica.ask("GET", "k"))
+
+    def test_at_a_node_that_is_being_removed(self) -> None:
+        """Its client hears of the removal, and not of a missing replica."""
+        for seed in range(4):
+            history = "batch 0 0 0; advance 100; view 0 0; renew 0"
+            play(history, settings=LOCAL, seed=seed, nodes=2, k=2, keys=1)
 
 
 class MissingWriteTests(RedisCase):
