@@ -42,7 +42,7 @@ def fill(at: Address) -> None:
         client.rpush("queue", *range(3000))
         client.hset("wide", mapping={f"f{n}": n for n in range(1500)})
         client.sadd("many", *range(1500))
-        client.zadd("ranks", {f"m{n}": n / 7 for n in range(1500)})
+        client.zadd("ranks", {f"m{n}": -(n / 7) for n in range(1500)})
         client.expire("ranks", 9900)
         client.pfadd("visitors", *range(100))
         client.xgroup_create("unused", "g", "$", mkstream=True)

@@ -170,6 +170,22 @@ class FollowTests(SynchronousTestCase):
         self.follower.end()
         self.assertIn("still changes", "".join(self.follower.run()))
 
+    def test_target_is_flushed(self) -> None:
+        """The copy is not called exact, although the source has named no key since."""
+        self.source.run("MSET a 1 b 2")
+        self.follow()
+        self.target.run("DEL a b")
+        self.follower.end()
+        self.assertEqual(self.follower.run(), ["the cluster has lost database 0"])
+
+    def test_idle_consumer(self) -> None:
+        """A read without entries creates it, and the feed does not name the stream."""
+        self.source.run("XGROUP CREATE log g $ MKSTREAM")
+        self.follow()
+        self.source.run("XREADGROUP GROUP g idle STREAMS log >")
+        self.finish("XLEN log")
+        self.assertIn(b"idle", self.target.run("XINFO CONSUMERS log g")[0][0])
+
     def test_interrupted_early(self) -> None:
         """Before all keys are copied, an interruption is an error."""
         self.follower.begin(replaces=False)
@@ -184,10 +200,10 @@ class FollowTests(SynchronousTestCase):
         self.assertEqual(self.target.run("EXISTS old"), [0])
 
     def test_verify_beside_clients(self) -> None:
-        """A key that keeps changing is not called different, but another one is."""
+        """A changing key is not called different, but one that is only named is."""
         self.source.run("SET busy 1", "SET wrong 1", "SET right 1")
         self.target.run("SET wrong 2", "SET right 1")
-        self.source.after = lambda _: self.source.run("INCR busy")
+        self.source.after = lambda _: self.source.run("INCR busy", "SET wrong 1")
         result = Verification(self.comparison, self.said, **self.time).run(0)
         self.assertEqual(list(result.different), [(0, b"wrong")])
         self.assertEqual(result.changing, [(0, b"busy")])

@@ -24,7 +24,7 @@ from .key_reader import KeyChanged, KeyRefused, Repairs, checked
 from .migration import LeftOut, Move
 from .progress import Progress
 from .redis_connection import Words
-from .stores import Key
+from .stores import Key, Store
 
 POLL_S = 0.1
 """How often an idle follower asks for changes."""
@@ -36,6 +36,9 @@ READY_S = 1.0
 """One can switch once the walk has ended, and small values lag by less than this."""
 QUIET_S, FINISH_S = 0.25, 5.0
 """At the end, the source must be quiet for so long, and within so many seconds."""
+GROUPS_S, STREAM_S = 1.0, 0.05
+"""Consumer groups are compared at this interval, and later for each stream, even if the
+source names no change: a cluster names none for a new consumer."""
 RETRY_S, GIVE_UP_S = 1.0, 600.0
 """The pause after a store has failed, and for how long it may fail."""
 QUEUE_BYTES_MAX, _KEY_BYTES = 64 * 2**20, 200
@@ -46,6 +49,14 @@ WALK_AHEAD = 1000
 TRACKED_MAX = 100_000
 """Limit for the streams, for the large values that wait, and for the keys left out."""
 _INTERRUPTED = "interrupted before all keys were copied"
+
+
+def _first_names(store: Store, db: int) -> list[bytes]:
+    """Return the first page of a database that has keys; empty if there is none."""
+    names, cursor = store.scan(db, "")
+    while cursor and not names:
+        names, cursor = store.scan(db, cursor)
+    return names
 
 
 class _Interrupted(KVSError):
@@ -70,6 +81,7 @@ class Follower:
         :param move: names the keys that are left out.
         """
         self._comparison, self._database = comparison, database
+        self._databases = range(DATABASES) if database is None else [database]
         self._source, self._target = comparison.source, comparison.target
         self._progress, self._move, self._now, self._sleep = progress, move, now, sleep
         self._walk = Walk(comparison, database)
@@ -83,6 +95,7 @@ class Follower:
         self._rests: dict[Key, float] = {}
         self._streams: dict[Key, None] = {}
         self._heard_at, self._has_heard_all = now(), False
+        self._groups_due_at = 0.0
         self._is_ready = self._was_ready = self._is_ending = False
         self.written = 0
         """How many times a key was written or deleted."""
@@ -94,12 +107,8 @@ class Follower:
 
         :raises BadRequest: if the target has keys, unless these may be replaced.
         """
-        wanted = range(DATABASES) if self._database is None else [self._database]
-        for db in () if replaces else wanted:
-            names, cursor = self._target.scan(db, "")
-            while cursor and not names:
-                names, cursor = self._target.scan(db, cursor)
-            if names:
+        for db in () if replaces else self._databases:
+            if _first_names(self._target, db):
                 raise BadRequest(
                     f"{self._target} is not empty: it has keys in database {db}; with "
                     "--replace they are overwritten or deleted"
@@ -170,7 +179,7 @@ class Follower:
 
     def _finish(self) -> list[str]:
         self._progress.warn("copying the last changes")
-        lacking = self._source.settle()
+        lacking, self._groups_due_at = self._source.settle(), 0.0
         until: float | None = None
         quiet_since = self._now()
         while True:
@@ -192,7 +201,19 @@ class Follower:
             self._move.leave_out(one)
         flaws = [f"it lacks {one.what}" for one in lacking]
         flaws += [f"keys left out: {len(self.left_out)}"] if self.left_out else []
-        return [*flaws, *filter(None, [self._target.evictions()])]
+        if evictions := self._target.evictions():
+            return [*flaws, evictions]
+        emptied = filter(self._is_emptied, self._databases)
+        return flaws + [f"{self._target} has lost database {db}" for db in emptied]
+
+    def _is_emptied(self, db: int) -> bool:
+        """Whether the target lacks a whole sample of the source, as after a flush."""
+        names = _first_names(self._source, db)[:BATCH_KEYS]
+        exist = [[b"EXISTS", name] for name in names if (db, name) not in self.left_out]
+        # The source comes last: the keys may have expired meanwhile.
+        return 1 not in self._target.ask(db, exist, writes=False) and (
+            1 in self._source.ask(db, exist, writes=False)
+        )
 
     def _oldest(self) -> float:
         """Return when the key that has waited longest was named."""
@@ -211,8 +232,10 @@ class Follower:
         news = self._source.news()
         self._heard_at, self._has_heard_all = asked_at, news.is_all
         self._enqueue(key for key in news.keys if self._database in (None, key[0]))
-        for key in self._streams if news.groups else ():
-            self._large.setdefault(key, (asked_at, True))
+        if news.groups or asked_at >= self._groups_due_at:
+            self._groups_due_at = asked_at + GROUPS_S + STREAM_S * len(self._streams)
+            for key in self._streams:
+                self._large.setdefault(key, (asked_at, True))
         if news.upset:
             self._begin_again(news.upset)
         elif (

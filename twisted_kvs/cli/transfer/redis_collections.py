@@ -31,7 +31,8 @@ def items_of(kind: ValueKind, words: list[bytes]) -> Items:
         return dict.fromkeys(words, b"")
     contents = words[1::2]
     if kind is ValueKind.ZSET:
-        contents = [spell_score(float(score)) for score in contents]
+        # The sum turns -0 into 0, as a node does.
+        contents = [spell_score(float(score) + 0.0) for score in contents]
     return dict(zip(words[::2], contents, strict=True))
 
 

@@ -32,6 +32,7 @@ _OF_ONE_KEY = re.compile(
 )
 _PASSES = re.compile("LOADING|BUSY |TRYAGAIN|MASTERDOWN|UNKNOWN|ERR max number")
 _FLUSHES = re.compile("^cmdstat_(?:flushall|flushdb|swapdb):calls=([0-9]+)", re.M)
+_INFOS = re.compile("^cmdstat_info:calls=([0-9]+)", re.M)
 _GROUPS = re.compile(
     "^cmdstat_x(?:readgroup|ack|claim|autoclaim|group|setid)[^:]*:calls=([0-9]+)", re.M
 )
@@ -52,6 +53,8 @@ class RedisStore:
         """The databases in which a changed name is looked up."""
         self._run_id = self._upset = ""
         self._counts: tuple[list[str], list[str]] | None = None
+        self._asked = 0
+        """The calls of INFO; fewer show that the other counts were reset."""
         with self._connected():
             info = self._info(b"default")
         fields = fields_of(info)
@@ -107,7 +110,10 @@ class RedisStore:
         self._used.update(map(int, re.findall("^db([0-9]+):", info, re.MULTILINE)))
         counts = _FLUSHES.findall(info), _GROUPS.findall(info)
         before, self._counts = self._counts or counts, counts
-        if counts[0] != before[0]:
+        asked, self._asked = self._asked, sum(map(int, _INFOS.findall(info)))
+        if self._asked < asked:
+            self._upset = self._upset or f"{self} has reset its statistics"
+        elif counts[0] != before[0]:
             self._upset = f"{self} was flushed, or has swapped databases"
         upset, self._upset = self._upset, ""
         wanted = (

@@ -54,6 +54,8 @@ class Verification:
         self._different: dict[Key, str] = {}
         self._streams: set[Key] = set()
         self._changing: set[Key] = set()
+        self._repairs: dict[Key, int | None] = {}
+        """For small values: a hash of their repairs; None if these have varied."""
         self._heard_at = now()
         self._patience_s = PATIENCE_S
 
@@ -70,6 +72,8 @@ class Verification:
                     break
         else:
             self._compare_again()
+        # Redis names no database, so a name may have changed in another one.
+        self._changing -= {key for key, one in self._repairs.items() if one is not None}
         changing = sorted(self._changing & self._different.keys())
         different = {
             k: x for k, x in self._different.items() if k not in self._changing
@@ -94,8 +98,12 @@ class Verification:
                     self._different[key] = how
                     if verdict == Large(is_stream=True):
                         self._streams.add(key)
+                    found = hash(repr(verdict)) if isinstance(verdict, list) else None
+                    if self._repairs.setdefault(key, found) != found:
+                        self._repairs[key] = None
                 else:
                     self._different.pop(key, None)
+                    self._repairs.pop(key, None)
 
     def _difference(self, key: Key, verdict: Verdict) -> str:
         """Return how a key differs; empty if it is equal."""
