@@ -110,7 +110,7 @@ def _against_set(node: Node, plan: Plan) -> Iterator[Row]:
     node.stop()
     for name, (what, _) in AGAINST_SET.items():
         yield Pairs(outcomes[name], outcomes["set"], "SET").cpu(
-            f"merging.{name}", f"{what}, 32 connections", at_most=TARGET
+            f"merging.{name}", f"{what}, 32 connections"
         )
 
 

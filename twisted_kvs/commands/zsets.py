@@ -8,12 +8,13 @@ from decimal import Decimal
 
 from twisted_kvs.core.crdt.contents import Items, ValueKind
 from twisted_kvs.core.crdt.numbers import spell_score
-from twisted_kvs.core.crdt.ranking import entry_of
+from twisted_kvs.core.crdt.ranking import entry_of, scores_in
 
 from .args import SYNTAX, Args, wrong_count
 from .floats import score, scores, texts_of
 from .keyspace import ItemsDraft, Keyspace
 from .meter import ITEM_US
+from .pages import PagedItems
 from .replies import RedisError, Reply, Shape, Shaped
 
 ZSET = ValueKind.ZSET
@@ -133,9 +134,14 @@ def zrank(keyspace: Keyspace, args: Args, *, reverse: bool) -> Reply:
         raise wrong_count(args.name)
     scored = bool(args.options({b"WITHSCORE": 0}))
     items = keyspace.items(key, ZSET)
-    if name not in items:
+    if isinstance(items, PagedItems):
+        # The order is in memory, and the member's page most likely is not.
+        entry = items.summary(ranked=True).entry(name)
+    else:
+        entry = entry_of(name, float(items[name])) if name in items else None
+    if entry is None:
         return Shaped(Shape.MISSING, []) if scored else None
-    ranking, points = keyspace.ranking(key), float(items[name])
-    place = ranking.rank(entry_of(name, points))
+    ranking = keyspace.ranking(key)
+    place = ranking.rank(entry)
     rank = len(ranking) - 1 - place if reverse else place
-    return [rank, points] if scored else rank
+    return [rank, *scores_in([entry])] if scored else rank

@@ -365,7 +365,7 @@ BY_ROUTE: Mapping[str, RouteFacts] = {
     "GET /kvs/status": RouteFacts({200: JSON}, ("group",)),
     "GET /kvs/activity": RouteFacts({200: RecentActivity}),
     "POST /kvs/console": RouteFacts(
-        {200: ConsoleReply}, ("group",), {JSON: ConsoleCommand}
+        {200: ConsoleReply, 404: bodies.Error}, ("group",), {JSON: ConsoleCommand}
     ),
 }
 

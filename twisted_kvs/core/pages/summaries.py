@@ -18,10 +18,10 @@ from sortedcontainers import SortedDict, SortedList, SortedSet
 
 from twisted_kvs.core.crdt.contents import Items
 from twisted_kvs.core.crdt.numbers import doubles
-from twisted_kvs.core.crdt.ranking import Ranking, entries_of
+from twisted_kvs.core.crdt.ranking import SCORE_BYTES, Ranking, entries_of
 from twisted_kvs.core.rows import ROWS, head_of, rows_of
 
-from .paths import PAGE, following, parse_page_name
+from .paths import PAGE, following, parse_page_name, path_of
 from .tree import PageTree
 
 BYTES_MAX = 256 * 2**20
@@ -133,6 +133,14 @@ class Summary:
         coarser = [first[:n] for n in range(len(first)) if first[:n] in self._leaves]
         for path in self._leaves.irange(coarser[0] if coarser else first):
             yield path, self._leaves[path][1]
+
+    def entry(self, name: bytes) -> bytes | None:
+        """Return the entry of a member of a ranked summary; None if there is none."""
+        path = path_of(name)
+        for depth in range(self.depth, -1, -1):
+            if leaf := self._leaves.get(path[:depth]):
+                return next((x for x in leaf[1] if x[SCORE_BYTES:] == name), None)
+        return None
 
     def draw(self, rng: random.Random) -> tuple[str, int]:
         """Return a leaf and an index in it; each item is as likely as any other."""
