@@ -115,6 +115,6 @@ def load_lines(node: Node, left: Iterator[str], at_once: int = PIECE_LINES) -> f
     connection.request("POST", "/v1/bulk", pieces(), headers, encode_chunked=True)
     answer = json.loads(connection.getresponse().read())
     connection.close()
-    if answer.get("written") != sent:
+    if answer.get("lines") != sent or answer.get("skipped"):
         raise RunFailed(f"a load has failed: {answer!r:.200}")
     return most / 1e6
