@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 
 from .processes import Node, RunFailed, Sandbox, start_replicas
@@ -58,6 +59,8 @@ async def _cores(primary: Node, node: Node, plan: Plan) -> float:
     await asyncio.sleep(2 * TIMEOUT_S)
     before = primary.cpu_s()
     await asyncio.sleep(plan.seconds)
-    if working.done():
-        working.result()
-    return (primary.cpu_s() - before) / plan.seconds
+    spent_s = primary.cpu_s() - before
+    working.cancel()
+    with suppress(asyncio.CancelledError):
+        await working
+    return spent_s / plan.seconds
