@@ -7,6 +7,7 @@ import math
 import random
 import sys
 import tracemalloc
+import weakref
 from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -14,6 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.core.replica.test_pending import Disk
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.replica import pending
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import WriteAges
@@ -36,6 +38,17 @@ COMMANDS = (
 )
 """Those of a web site; most keys are used once."""
 SMALL_BYTES = 2**14
+
+
+def blocks_of_sqlite() -> int:
+    """
+    Count what the connections keep, up to limits that take long to reach: prepared
+    statements, and references to their last 200 cursors.
+    """
+    found = gc.get_objects()
+    statements = sum(type(one).__name__ == "Statement" for one in found)
+    cursors = sum(type(one) is weakref.ref and one() is None for one in found)
+    return 4 * statements + cursors
 
 
 class SteadyLoad:
@@ -78,10 +91,11 @@ class SteadyLoad:
             line.hang_up()
         # Until the last keys have expired and are compacted.
         self.cluster.advance(20)
+        stored_key.cache_clear()  # Its limit cannot be lowered, and is not reached yet.
         gc.collect()
         # Python keeps up to 4,096 names of attributes there.
         sys._clear_type_cache()
-        return sys.getallocatedblocks()
+        return sys.getallocatedblocks() - blocks_of_sqlite()
 
     def close(self) -> None:
         for node in self.cluster.nodes.values():
@@ -101,8 +115,7 @@ class MemoryTests(SynchronousTestCase):
         load = SteadyLoad(Path(self.mktemp()))
         self.addCleanup(load.close)
         before, rounds = load.run(100), 200
-        # One object for each round at each node would be three blocks a round.  Less
-        # than one comes from SQLite's cache of statements, which is not full yet.
+        # One object for each round at each node would be three blocks a round.
         self.assertLess(load.run(rounds) - before, 2 * rounds)
 
     def test_long_keys(self) -> None:
