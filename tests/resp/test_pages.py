@@ -278,6 +278,17 @@ class SummaryTests(PagesCase):
         self.assertEqual(self.line.received(), [])
         self.assertEqual(self.line.answer(limit_s=30), 300)
 
+    def test_pages_keep_changing(self) -> None:
+        """A command is answered although more pages change than a first try reads."""
+        self.begin()
+        self.fill()
+        self.assertEqual(self.line.ask("ZRANK", "k", 0, limit_s=30), 299)
+        summaries: Any = self.node(0).replica.antichains.summaries
+        summary, size = summaries.find("k"), self.node(0).settings.page_size
+        paths = [path for path, _ in summary.entries("")][: 3 * size.summarized]
+        self.patch(summaries, "use", lambda *_: summary.dirty.update(paths))
+        self.assertEqual(self.line.ask("ZRANK", "k", 0), 299)
+
     def test_next_primary_is_prepared(self) -> None:
         """The replica that would take over keeps the order; the third one does not."""
         self.begin(nodes=3)

@@ -37,6 +37,9 @@ GATHERED_MAX = 4096
 _PROBED_MAX, _MOVED_MAX = 32, 4
 """The pages that are searched for an item or for one to move, and those that each
 change moves from a younger tree into the oldest."""
+_DOUBLINGS_MAX = 2
+"""Pages may change again before a step is sent anew, as while the sweeper works.  So
+each miss doubles what the next step may read for the summary, at most this often."""
 
 
 class PagedItems(PageTree, Mapping[bytes, bytes]):
@@ -153,7 +156,8 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
             viewer = view.rows.commit() if view.rows.commit else view.identity
             summary.follow(self, viewer)
             # The background sees only the durable state.
-            budget = view.page_size.summarized + 2 * len(self.unstored)
+            budget = view.page_size.summarized << min(summary.misses, _DOUBLINGS_MAX)
+            budget += 2 * len(self.unstored)
             budget = 0 if self.key in summaries.wanted else budget
             summaries.use(self.key, view.wall_us)
         if summary.dirty:
@@ -163,9 +167,10 @@ class PagedItems(PageTree, Mapping[bytes, bytes]):
             is_complete = summaries.refresh(self, summary, budget)
             self._meter.divisible, self._meter.command_us = divisible, spent_us
             if not is_complete:
+                summary.misses += self.key not in summaries.wanted
                 summaries.want(self.key)
                 raise NotReady("this node is indexing a large value; try again")
-        self._followed = summary
+        self._followed, summary.misses = summary, 0
         return summary
 
 

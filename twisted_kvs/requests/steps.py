@@ -213,12 +213,13 @@ class StepRequests:
 
         :param since: when the first try was not ready.
         """
+        waits = None if since is None else (since, self._runtime.now())
         # The last try of a blocked pop is routed as a write, but may fetch a pop.
         if Needs.DECISION in (routing.needs, batch.needs):
             running = ensureDeferred(self._decide(client, batch, routing))
         else:
             running = client.send(batch, routing)
-        return running.addCallback(self._send_again, client, batch, routing, since)
+        return running.addCallback(self._send_again, client, batch, routing, waits)
 
     def _send_again(
         self,
@@ -226,16 +227,20 @@ class StepRequests:
         client: StepClient,
         batch: StepBatch,
         routing: Routing,
-        since: float | None,
+        waits: tuple[float, float] | None,
     ) -> list[Reply] | Deferred[list[Reply]]:
+        """:param waits: when the first try was not ready, and when this one began."""
         if outcomes[0] == NOT_READY:
             now, settings = self._runtime.now(), self._runtime.settings
-            waited_s = 0 if since is None else now - since
+            since, began = waits or (now, now)
+            waited_s = now - since
             if waited_s > (settings.redis_wait_s if client.waits else _HTTP_WAIT_S):
                 raise Overloaded("the replica is still indexing a value; try again")
             pause_s = min(max(waited_s / 4, _PAUSES_S[0]), _PAUSES_S[1])
+            if now - began > pause_s:
+                pause_s = _PAUSES_S[0]  # The trip to a distant replica is pause enough.
             return deferLater(self._runtime.clock, pause_s).addCallback(
-                lambda _: self.run(client, batch, routing, now - waited_s)
+                lambda _: self.run(client, batch, routing, since)
             )
         if outcomes[0] != LEAVE_SITE:
             return outcomes

@@ -47,6 +47,8 @@ class Summary:
         """No leaf has a longer path."""
         self.size_bytes = _SUMMARY_BYTES
         self.used_us = 0
+        self.misses = 0
+        """How often in a row a step has had to leave it to the background."""
         self.ranking = Ranking(SortedList()) if ranked else None
         self.dirty = SortedSet([""])
         self._leaves: SortedDict[str, tuple[int, tuple[bytes, ...]]] = SortedDict()
