@@ -28,7 +28,7 @@ from .redis_collections import SourceCollection, items_of
 from .redis_connection import Refusal, Words
 from .redis_source import TYPES
 from .stores import Key, Store
-from .stream_repairs import group_repairs, stream_repairs
+from .stream_repairs import group_repairs, last_id, stream_repairs
 
 BATCH_KEYS = 500
 SMALL_ITEMS, SMALL_BYTES = 200, 32 * 1024
@@ -161,8 +161,7 @@ class Comparison:
     def groups(self, key: Key) -> Repairs:
         """Yield the repairs of the consumer groups of a stream, as ``large`` does."""
         source, target = KeyReader(self.source, key), KeyReader(self.target, key)
-        last = _last_id(source)
-        if _last_id(target) != last:
+        if last_id(source) != last_id(target):
             # XSETID, too, does not name its key.
             raise KeyChanged
         yield from group_repairs(source, target)
@@ -230,11 +229,6 @@ def _known(head: _Head) -> _Head:
     if head.type not in TYPES:
         raise KeyRefused(f"it is a {str(head.type, 'latin-1')}")
     return head
-
-
-def _last_id(reader: KeyReader) -> bytes:
-    facts = reader.ask(b"XINFO", b"STREAM", reader.name)
-    return bytes(facts[facts.index(b"last-generated-id") + 1])
 
 
 def _read(name: bytes, type_name: bytes) -> Words:

@@ -46,7 +46,7 @@ def stream_repairs(source: KeyReader, target: KeyReader) -> Repairs:
     if not (yield from _entries(source, target, new)):
         yield [[b"DEL", name]]
         yield from _entries(source, target, new)
-    if _last_id(target) != end:
+    if last_id(target) != end:
         yield [[b"XSETID", name, id_text(end)]]
     yield from group_repairs(source, target)
 
@@ -187,7 +187,8 @@ def _consumers(reader: KeyReader, group: bytes) -> set[bytes]:
     return {_facts(one)[b"name"] for one in listed}
 
 
-def _last_id(reader: KeyReader) -> int:
+def last_id(reader: KeyReader) -> int:
+    """Return the greatest id that a stream has had."""
     facts = _facts(reader.ask(b"XINFO", b"STREAM", reader.name))
     return parse_id(facts[b"last-generated-id"])
 
