@@ -177,6 +177,16 @@ class LimitTests(OneNodeCase):
         self.cluster.advance(1)
         self.assertEqual(len(self.line.received()), 100)
 
+    def test_a_lone_get_fills_the_socket(self) -> None:
+        """Its reply counts as unread until the client reads."""
+        self.ask("SET", "a", "x" * 1000)
+        protocol, unread = self.protocol(), self.port_of().state.answers
+        self.patch(protocol.outbox, "_send", lambda _: protocol.pauseProducing())
+        self.line.send("GET", "a")
+        self.assertEqual(unread.used, len("$1000\r\n\r\n") + 1000)
+        protocol.resumeProducing()
+        self.assertEqual(unread.used, 0)
+
     def test_a_pipeline_before_any_read(self) -> None:
         """The node goes on reading, up to a limit that its last reply names."""
         pipeline = encode_command("SET", "a", "x" * 2**20) * 40

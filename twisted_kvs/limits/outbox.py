@@ -79,6 +79,14 @@ class Outbox:
             elif not was_full:
                 self._full_since = self._now()
 
+    def send_alone(self, answer: bytes) -> None:
+        """Do ``put`` and ``send`` in one step, if all earlier answers have left."""
+        self._send(answer)
+        if self.full:
+            self.unread_bytes += len(answer)
+            self._all.used += len(answer)
+            self._full_since = self._now()
+
     def forget(self) -> None:
         """Release the unread bytes: the client has read them, or has disconnected."""
         if self.unread_bytes:
