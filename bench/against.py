@@ -9,8 +9,8 @@ from pathlib import Path
 
 from .load import KEY, REDIS_GET, REDIS_SET, Order, fill, get, put
 from .merging import HGET, HSET, KEYS, fill_hashes
-from .observing import children, cpu_s, median
-from .pairs import Pairs, alternate, spread
+from .observing import cpu_s, median
+from .pairs import side_by_side, spread
 from .processes import PROJECT, Node, NotInstalled, Sandbox, start_node
 from .report import Row, row, shown
 
@@ -43,8 +43,10 @@ QUICK = Plan(turns=1, seconds=0.5, jobs=50)
 
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure one kind of request after the other."""
-    ours = start_node(sandbox)
-    theirs = start_node(sandbox, {"PYTHONPATH": str(plan.checkout)})
+    # On a slow machine, BullMQ's jobs exceed the default limit of a transaction.
+    settings = {"KVS_SCRIPT_CPU_S": "1"}
+    ours = start_node(sandbox, settings)
+    theirs = start_node(sandbox, settings | {"PYTHONPATH": str(plan.checkout)})
     for node in ours, theirs:
         fill(node)
         fill_hashes(node)
@@ -52,9 +54,8 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         order = Order([ours], request, plan.seconds)
         if request in (HGET, HSET):
             order = replace(order, keys=KEYS)
-        orders = {"ours": order, "theirs": replace(order, servers=[theirs])}
-        outcomes = alternate(orders, plan.turns)
-        yield Pairs(outcomes["ours"], outcomes["theirs"], plan.checkout.name).cpu(
+        reference = replace(order, servers=[theirs])
+        yield side_by_side(order, reference, plan.checkout.name, plan.turns).cpu(
             f"against.{what.lower().replace(' ', '_')}", f"{what}, 32 connections"
         )
     if find_spec("bullmq") is None:
@@ -74,7 +75,7 @@ def _add_s(node: Node, plan: Plan) -> float:
     """Return the CPU time that a node and its Lua process take for BullMQ's jobs."""
 
     def spent_s() -> float:
-        return sum(map(cpu_s, [node.pid, *children(node.pid)]))
+        return sum(map(cpu_s, node.pids()))
 
     assert node.redis is not None
     before = spent_s()

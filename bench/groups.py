@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import json
-import os
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import pairwise
-from pathlib import Path
 
 from .load import (
     LAST_PAYLOAD,
@@ -21,10 +18,9 @@ from .load import (
     key_name,
     put,
     run,
-    run_at_once,
 )
-from .observing import children, cpu_s, median, pss_bytes
-from .pairs import Pairs, alternate
+from .observing import cpu_s, median, pss_bytes
+from .pairs import Pairs, alternate, side_by_side
 from .processes import Node, NotInstalled, Sandbox
 from .report import Row, row, shown, without
 from .wire import get_request, http_request
@@ -57,18 +53,8 @@ QUICK = Plan(groups=(2,), turns=1, seconds=0.5, together_s=0.5, rest_s=0.5)
 class Machine(Node):
     """A launcher with its children; with one group, a node."""
 
-    def pids(self) -> list[int]:
-        return [self.pid, *children(self.pid)]
-
     def cpu_s(self) -> float:
         return sum(map(cpu_s, self.pids()))
-
-    def keep_to(self, cores: list[int]) -> None:
-        """Let all threads of all processes run on these cores only."""
-        for pid in self.pids():
-            for thread in Path(f"/proc/{pid}/task").iterdir():
-                with suppress(ProcessLookupError):
-                    os.sched_setaffinity(int(thread.name), cores)
 
     def fill(self, keys: list[str]) -> str:
         """Write keys of any slots; return a payload that covers them."""
@@ -186,32 +172,12 @@ def _compare(
         how = "directly" if way == "direct" else "at one port"
         load = f"{what}, {groups} groups, {how}, {connections} connections"
         if connections == CONNECTIONS * groups:
-            pairs = _side_by_side(orders[groups, way, connections], orders[one], plan)
+            ours, theirs = (
+                replace(orders[key], seconds=plan.together_s)
+                for key in ((groups, way, connections), one)
+            )
+            pairs = side_by_side(ours, theirs, "one group", plan.turns)
             at_most = DIRECT_AT_MOST if way == "direct" else PUBLIC_AT_MOST
             yield pairs.cpu(name, load, at_most=at_most)
         pairs = Pairs(measured, reference, "one group")
         yield pairs.rate(f"{name}_rate", f"rate of {load}")
-
-
-def _side_by_side(order: Order, reference: Order, plan: Plan) -> Pairs:
-    """
-    Load two machines at the same time, on the same cores; the generators have others.
-
-    On a shared core, each reply wakes the generator, which interrupts the server.  One
-    group alone never meets that, because it leaves a core free.
-    """
-    orders = [replace(one, seconds=plan.together_s) for one in (reference, order)]
-    servers = *order.servers, *reference.servers
-    machines = [server for server in servers if isinstance(server, Machine)]
-    cores = sorted(os.sched_getaffinity(0))
-    half = len(cores) // 2
-    try:
-        os.sched_setaffinity(0, cores[:half] or cores)
-        for machine in machines:
-            machine.keep_to(cores[half:])
-        turns = [run_at_once(*orders) for _ in range(plan.turns)]
-    finally:
-        os.sched_setaffinity(0, cores)
-        for machine in machines:
-            machine.keep_to(cores)
-    return Pairs([turn[1] for turn in turns], [turn[0] for turn in turns], "one group")

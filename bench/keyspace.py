@@ -127,11 +127,13 @@ def _write(node: Node, keys: int, expires: float = 0) -> float:
     """Write new keys in scattered order; return the node's CPU seconds."""
     # An odd factor permutes the numbers.
     names = [key_name(number * 2654435761 % 2**32) for number in range(keys)]
-    options = f"PXAT {expires * 1000:.0f}" if expires else ""
 
     def write() -> None:
         with closing(RedisLine(node.redis, WAIT_S)) as line:
             for at in range(0, keys, PIPELINE):
+                # Not PXAT: it costs more than the options that applications send.
+                life_ms = max((expires - time.time()) * 1000, 1)
+                options = f"PX {life_ms:.0f}" if expires else ""
                 some = [f"SET {k} {VALUE} {options}" for k in names[at : at + PIPELINE]]
                 line.succeed(pipeline(some), len(some))
         _until_compacted(node, keys, expires - time.time() if expires else WAIT_S)

@@ -7,11 +7,12 @@ of the same turn, and the median of the ratios counts.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import TypeVar
 
-from .load import Order, Outcome, run
+from .load import Order, Outcome, run, run_at_once
 from .observing import median
 from .report import Row, row, shown
 
@@ -107,3 +108,25 @@ class Pairs:
             "measured": [asdict(one) for one in self.measured],
             "reference": [asdict(one) for one in self.reference],
         }
+
+
+def side_by_side(measured: Order, reference: Order, than: str, turns: int) -> Pairs:
+    """
+    Run two loads at the same time on the same cores; the generators have the others.
+
+    The ratio of the CPU times then varies far less than in alternating runs, but the
+    rates mean nothing.  On a server's core, a generator interrupts it at each reply.
+    """
+    servers = *measured.servers, *reference.servers
+    cores = sorted(os.sched_getaffinity(0))
+    half = len(cores) // 2
+    try:
+        os.sched_setaffinity(0, cores[:half] or cores)
+        for server in servers:
+            server.keep_to(cores[half:])
+        runs = [run_at_once(reference, measured) for _ in range(turns)]
+    finally:
+        os.sched_setaffinity(0, cores)
+        for server in servers:
+            server.keep_to(cores)
+    return Pairs([one[1] for one in runs], [one[0] for one in runs], than)

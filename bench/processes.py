@@ -23,7 +23,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import TypeVar
 
-from .observing import cpu_s, rss_bytes
+from .observing import children, cpu_s, rss_bytes
 from .wire import Address, BrokenAnswer, Client, get_request
 
 T = TypeVar("T")
@@ -292,6 +292,16 @@ class Node:
 
     def cpu_s(self) -> float:
         return cpu_s(self.pid)
+
+    def pids(self) -> list[int]:
+        return [self.pid, *children(self.pid)]
+
+    def keep_to(self, cores: list[int]) -> None:
+        """Let all threads of all processes run on these cores only."""
+        for pid in self.pids():
+            for thread in Path(f"/proc/{pid}/task").iterdir():
+                with suppress(ProcessLookupError):
+                    os.sched_setaffinity(int(thread.name), cores)
 
     def rss_bytes(self) -> int:
         return rss_bytes(self.pid)

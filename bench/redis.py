@@ -21,6 +21,8 @@ SHAPES = {
     "one connection": (1, 1),
 }
 """The number of connections, and of commands that each sends together."""
+RATE_TARGETS = {"redis.set_32_1": 0.3}
+"""Relative to Redis."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,8 +82,9 @@ def _against_redis(node: Node, redis: Node, plan: Plan) -> Iterator[Row]:
                 )
                 for server in (node, redis)
             )
+            figure = f"redis.{name.lower()}_{connections}_{together}"
             yield _pairs(ours, theirs, "Redis", plan).rate(
-                f"redis.{name.lower()}_{connections}_{together}", f"{name}, {shape}"
+                figure, f"{name}, {shape}", at_least=RATE_TARGETS.get(figure)
             )
 
 

@@ -25,7 +25,7 @@ from .processes import Node, Sandbox, installed, start_node, start_replicas
 from .report import Row, row, without
 from .wire import RedisLine, pipeline
 
-ETCD_TARGETS = {1: 1.1, 3: 1.0}
+ETCD_TARGETS = {1: 1.2, 3: 1.2}
 """For each number of nodes."""
 CPU_TARGET = 1.15
 PIPELINED = 500
