@@ -17,6 +17,8 @@ from .browser import Browser
 
 SEEN_S = limit_s(20.0)
 """A change shows on the page within this time."""
+LOADED_AT_ONCE = 5000
+"""So that each request is answered in time on a busy machine."""
 MARKUP = "<img src=x onerror=alert(1)>"
 
 
@@ -52,11 +54,16 @@ class BrowserCase(NodesCase):
 
         wait_until(f"{selector} no longer shows {text}", look, SEEN_S)
 
-    def check_page(self) -> None:
-        """The console has no errors of the page, and the page is accessible."""
+    def check_page(self, *handled: int) -> None:
+        """
+        The console has no errors of the page, and the page is accessible.
+
+        :param handled: statuses that the page must expect here.
+        """
         # A node on a slow machine refuses what it could not answer in time.
-        busy = "status of 503 (Service Unavailable)"
-        self.assertEqual([f for f in self.browser.faults() if busy not in f], [])
+        known = [f"status of {status} (" for status in (503, *handled)]
+        faults = self.browser.faults()
+        self.assertEqual([f for f in faults if not any(k in f for k in known)], [])
         for width, is_dark in ((1400, False), (400, True)):
             self.browser.emulate(width=width, is_dark=is_dark)
             self.assertEqual(self.browser.barriers(), [])
@@ -84,15 +91,16 @@ class OneNodeCase(BrowserCase):
 
     def load(self, numbers: range, prefix: str = "k") -> None:
         """Write a key for each number."""
-        lines = (json.dumps({"key": f"{prefix}{n:06}", "value": n}) for n in numbers)
-        answer = ask(
-            self.nodes[0].name,
-            "POST",
-            "/v1/bulk",
-            body="\n".join(lines).encode(),
-            headers={"Content-Type": "application/x-ndjson"},
-        )
-        self.assertEqual(answer.status, 200, answer.fields)
+        lines = [json.dumps({"key": f"{prefix}{n:06}", "value": n}) for n in numbers]
+        for at in range(0, len(lines), LOADED_AT_ONCE):
+            answer = ask(
+                self.nodes[0].name,
+                "POST",
+                "/v1/bulk",
+                body="\n".join(lines[at : at + LOADED_AT_ONCE]).encode(),
+                headers={"Content-Type": "application/x-ndjson"},
+            )
+            self.assertEqual(answer.status, 200, answer.fields)
 
     def commands(self, *commands: list[object]) -> None:
         """Run Redis commands over HTTP."""

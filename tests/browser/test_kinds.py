@@ -90,7 +90,8 @@ class KindTests(OneNodeCase):
         self.shows("#recent", "Searched 1,505 keys")
         self.assertEqual(self.browser.run(NAMES)[:3], ["z/bytes", "z/list", "text"])
         self.shows("#keys", "2\xa0MB", "\xa0kB", "600\xa0B")
-        self.check_page()
+        # The page asks for fewer values at once if they are too large together.
+        self.check_page(413)
         self.browser.click_first("#only [value=hash]")
         self.shows_not("#keys", "z/list")
         self.shows("#keys", "hash", "7\xa0B")
