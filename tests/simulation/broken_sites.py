@@ -68,11 +68,11 @@ SITES = (
         ),
         sites=True,
     ),
-    _broken(
+    Mutation(
         "R39",
         "each site runs its scripts in spite of KVS_REDIS_LOCAL",
-        '"" if settings.redis_local else self.own',
-        "self.own",
+        (('"" if settings.redis_local else self.own', "self.own"),),
+        test="tests.resp.test_sites.LatencyTests.test_redis_local",
     ),
     _broken(
         "R39",
@@ -165,7 +165,6 @@ SITES = (
         "R39",
         "a step leaves for the cluster's primary without the barrier of its site",
         (("payload = await self.barrier(payload) or payload", "pass"),),
-        sites=True,
-        queues=True,
+        test="tests.resp.test_sites.OrderTests.test_a_condition_sees_its_site",
     ),
 )
