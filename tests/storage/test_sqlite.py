@@ -506,6 +506,21 @@ class LogTests(SqliteCase):
             self.finish(self.commits.of(fold=500))
             self.assertLess(self.storage.wal_bytes, 24 * 2**20)
 
+    def test_commits_do_not_outrun_a_checkpoint(self) -> None:
+        """With a cap they wait for a slow one, so that the log stays short."""
+        self.close()
+        thread, slow = CallersThread(), Deferred[None]()
+        self.patch(thread, "run_beside", lambda _: slow)
+        self.storage = self.in_directory(thread, wal_bytes_max=20 * 2**20)
+        self.storage.open()
+        while self.storage.wal_bytes <= 30 * 2**20:
+            self.grow(1)
+        waiting = self.give(self.commits.of(insert=[version(B, 1, "late")]))
+        self.assertNoResult(waiting)
+        slow.callback(None)
+        self.successResultOf(waiting)
+        self.assertLess(self.storage.wal_bytes, 20 * 2**20)
+
     def test_log_shrinks_although_transfers_resume(self) -> None:
         """A peer that asks for a new snapshot at once does not keep the old log."""
         self.close()

@@ -77,6 +77,9 @@ from .unsettled import UnsettledRows
 from .writing import CommitWriter
 
 CUT_TRIES = 4
+LOG_SHARE_MAX = 1.5
+"""If the log of a store with a cap has grown to this many times its limit, commits wait
+for the checkpoint.  On a busy machine they could else outrun it."""
 DAMAGED_MAX = 1000
 IDLE_SNAPSHOTS_MAX = 4
 """How many connections of closed snapshots are kept for reuse."""
@@ -146,7 +149,10 @@ class SqliteStorage(Storage):
         self._clock = clock
         self._resting: IDelayedCall | None = None
         self._wrote = False
-        self._wal_bytes_max, self._log_is_full = wal_bytes_max, False
+        self._wal_bytes_max = wal_bytes_max
+        self._log_share = 0.0
+        """The size of the log relative to its limit; 0 in a store without a cap."""
+        self._checkpointing = DeferredLock()
         self._writer: CommitWriter | None = None
         self._maintaining = False
         self._maintained: Deferred[None] = succeed(None)
@@ -456,15 +462,19 @@ class SqliteStorage(Storage):
             self._schedule_rest()
             # The writer only estimates the log, too roughly for a store with a cap.
             limit = self._wal_bytes_max
-            self._log_is_full = limit < WAL_BYTES_MAX and self.wal_bytes > limit
-            self._maintain(Due.CHECKPOINT if self._log_is_full else due)
+            self._log_share = self.wal_bytes / limit if limit < WAL_BYTES_MAX else 0
+            self._maintain(Due.CHECKPOINT if self._log_share > 1 else due)
             done.callback(self._tally.result)
 
         def fail_with(failure: Failure) -> None:
             done.errback(self._explained(failure))
 
         write = partial(_write_commit, writer, commit, self._directory)
-        self._thread.run(write).addCallbacks(publish, fail_with)
+        if self._log_share > LOG_SHARE_MAX:
+            writing = self._checkpointing.run(self._thread.run, write)
+        else:
+            writing = self._thread.run(write)
+        writing.addCallbacks(publish, fail_with)
         return done
 
     async def preload(self, value: bytes) -> None:
@@ -520,9 +530,10 @@ class SqliteStorage(Storage):
             # In slices, so that commits can run between them.
             while due and (writer := self._writer) is not None:
                 writer.pieces.release()
-                if due is Due.CHECKPOINT or self._log_is_full:
-                    due = await self._checkpoint(writer)
-                    self._log_is_full = False
+                if due is Due.CHECKPOINT or self._log_share > 1:
+                    async with self._checkpointing:
+                        due = await self._checkpoint(writer)
+                        self._log_share = 0
                 else:
                     due = await self._thread.run(partial(_maintain_slice, writer, due))
         finally:
