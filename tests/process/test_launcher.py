@@ -176,7 +176,8 @@ class StopTests(LauncherCase):
         self.assertEqual(refused.status, 504)
         self.assertGreater(refused.seconds, LATE_S)
         self.assertIn(patiently(put, other, KEYS[0], "value").status, (200, 201))
-        wait_until("the other process says so", lambda: self.probe() == 504)
+        # Every second probe reaches the stopped process, and times out.
+        wait_until("the other process says so", lambda: self.probe() == 504, 90)
         os.kill(self.children[1], signal.SIGCONT)
         wait_ready(machine)
         self.assertEqual(patiently(get, other, KEYS[1]).status, 404)
