@@ -30,6 +30,11 @@ class NumberTests(SynchronousTestCase):
             self.assertEqual(to_json(read(value)), value)
             self.assertEqual(read(text), float(text))
 
+    def test_integers(self) -> None:
+        """The integers of Redis stay integers, whichever encoder writes them again."""
+        text = json.dumps([-1, 0, 10**15, 2**63 - 1, -(2**63)])
+        self.assertEqual(json.dumps(read(text)), text)
+
     @given(json_values)
     def test_other_values(self, value: Value) -> None:
         """Other values are printed as Python's ``json`` does it."""

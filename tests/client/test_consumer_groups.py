@@ -7,6 +7,7 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.cli.transfer.test_foreign_exports import EXPORTS
 from twisted_kvs.client import backup
 from twisted_kvs.commands.sequences import consumer_group, group_pages
 from twisted_kvs.core.causality import Name
@@ -64,6 +65,15 @@ class GroupBackupTests(SynchronousTestCase):
         for only_new in True, False:
             self.assertEqual(backup.load(self.kvs, saved, only_new=only_new).written, 2)
             self.assertEqual((self.state("s"), self.state("empty")), before)
+
+    def test_idle_consumer_of_0_5_0(self) -> None:
+        """That release wrote -1.0 for a consumer that never got an entry."""
+        saved = (EXPORTS / "idle-consumer-0.5.0.ndjson").read_bytes()
+        self.assertIn(b",-1.0]", saved)
+        backup.load(self.kvs, [saved])
+        [consumer] = self.ask("XINFO", "CONSUMERS", "jobs", "workers")
+        self.assertEqual((consumer[1], consumer[-1]), ("idle", -1))
+        self.assertEqual(self.ask("LLEN", "queue"), 100)
 
     def test_busy_consumers(self) -> None:
         """The copy delivers or has pending every entry that was not acknowledged."""

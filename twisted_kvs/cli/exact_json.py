@@ -6,11 +6,14 @@ Python would print 1e400 as Infinity, and 12345678901234567890.5 with fewer digi
 
 from __future__ import annotations
 
+import re
 from json import JSONEncoder
 
 from twisted_kvs.client import Value
 
 _encode = JSONEncoder(ensure_ascii=False).encode
+_INTEGER = re.compile("0|-?[1-9][0-9]{0,18}")
+"""Matches all integers of Redis, which have 64 bits; ``int`` would print -0 as 0."""
 
 
 class Number(float):
@@ -21,7 +24,7 @@ class Number(float):
 
 def parse_number(text: str) -> float:
     """Parse a JSON number so that ``to_json`` prints the same text again."""
-    if len(text) < 16 and text.isdigit():
+    if _INTEGER.fullmatch(text):
         return int(text)
     number = Number(text)
     if repr(number) == text:

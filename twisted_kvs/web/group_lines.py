@@ -29,6 +29,8 @@ for each byte of a name."""
 _Name: TypeAlias = str | Bytes
 _Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 _CountOrNone: TypeAlias = Annotated[int, msgspec.Meta(ge=-1, le=2**63 - 1)]
+_FloatNone: TypeAlias = Annotated[float, msgspec.Meta(ge=-1, le=-1)]
+"""The backups of 0.5.0 have -1.0 for -1."""
 
 
 class GroupPart(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -39,7 +41,7 @@ class GroupPart(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Like ``entries_read``, it counts only in the first part of a group."""
     entries_read: _Count | None = None
     consumers: Annotated[
-        list[tuple[_Name, _Count, _CountOrNone]], msgspec.Meta(max_length=PART_MAX)
+        list[tuple[_Name, _Count, _CountOrNone | _FloatNone]], msgspec.Meta(max_length=PART_MAX)
     ] = []
     """Of each: its name, and when it has last asked for entries and got some; or -1."""
     pending: Annotated[
@@ -66,7 +68,7 @@ class GroupPart(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             _id(self.last_delivered_id),
             self.entries_read,
             [
-                Consumer(_name(who), seen, active)
+                Consumer(_name(who), seen, int(active))
                 for who, seen, active in self.consumers
             ],
             {_id(at): Pending(_name(who), ms, n) for at, who, ms, n in self.pending},
