@@ -41,7 +41,8 @@ class GroupPart(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Like ``entries_read``, it counts only in the first part of a group."""
     entries_read: _Count | None = None
     consumers: Annotated[
-        list[tuple[_Name, _Count, _CountOrNone | _FloatNone]], msgspec.Meta(max_length=PART_MAX)
+        list[tuple[_Name, _Count, _CountOrNone | _FloatNone]],
+        msgspec.Meta(max_length=PART_MAX),
     ] = []
     """Of each: its name, and when it has last asked for entries and got some; or -1."""
     pending: Annotated[
