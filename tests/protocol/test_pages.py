@@ -281,20 +281,3 @@ class SummaryTests(PagesCase):
         asking = maybeDeferred(Answers(self.node(2)).get, "k", EMPTY_PAYLOAD)
         status = asking.addCallbacks(attrgetter("status"), attrgetter("value"))
         self.assertEqual(self.cluster.wait(status), 200)
-
-
-class UpdateTests(PagesCase):
-    """The nodes begin with the last release."""
-
-    older = True
-
-    def test_values_stay_whole_until_all_members_know_pages(self) -> None:
-        """The first change after that moves them."""
-        for node in range(3):
-            self.add(0, *MANY)
-            self.assertEqual(self.trees(), 0)
-            self.injector.update(node)
-            self.cluster.advance(3)
-        self.add(0, "a")
-        self.assertEqual(self.trees(), 1)
-        self.assert_members("a", *MANY)

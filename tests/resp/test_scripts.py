@@ -5,12 +5,9 @@ from __future__ import annotations
 import hashlib
 from functools import partial
 
-from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.commands import meter, script_limits
 from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, encode_token
-from twisted_kvs.core.protocol import PROTOCOL_MIN
 from twisted_kvs.lua import process
-from twisted_kvs.resp.commands import multi
 from twisted_kvs.simulation.world.redis_client import encode_command
 
 from .redis_case import OneNodeCase, RedisCase
@@ -192,13 +189,6 @@ class ClusterScriptTests(OrderCase):
         self.patch(script_limits, "_RUN_US", 30_000)  # For a busy machine.
         self.patch(process, "WAIT_S", 60)
         self.assertEqual(self.transaction(40), [b"%d" % n for n in range(1, 41)])
-
-    def test_a_source_for_an_older_replica(self) -> None:
-        """During an update, each call carries its script."""
-        self.patch(CommonProtocol, "version", PROTOCOL_MIN)
-        self.patch(multi, "shortened", None)
-        self.assertEqual(self.transaction(2), [b"1", b"2"])
-        self.assert_refused(self.transaction(40), "EXECABORT")
 
     def test_partition(self) -> None:
         """Both sides go on, and what their scripts have counted adds up."""

@@ -126,10 +126,4 @@ PAGES = (
         "return len(self) > 0",
         "SummaryTests.test_http_does_not_wait_to_learn_that_a_key_exists",
     ),
-    _broken(
-        "values move into pages while a member runs the last release",
-        "self._protocol.version >= PAGES_PROTOCOL",
-        "True",
-        "UpdateTests.test_values_stay_whole_until_all_members_know_pages",
-    ),
 )

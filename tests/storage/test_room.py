@@ -9,7 +9,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from msgspec import structs
+from msgspec import msgpack, structs
 from twisted.internet.task import Clock
 
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
@@ -295,22 +295,30 @@ class UpgradeTests(_Room):
 
     def test_format_follows_the_protocol(self) -> None:
         """The last release can open a store until its cluster uses a newer format."""
+        self.patch(schema, "FORMAT_BY_PROTOCOL", {PROTOCOL_VERSION: FORMAT_KEPT + 1})
         self.storage.open()
         for protocol, raised in (4, 0), (PROTOCOL_MIN, 0), (PROTOCOL_VERSION, 1):
             self.agree_on(protocol)
             found = self.query("PRAGMA user_version")
             self.assertEqual(found, [(FORMAT_KEPT + raised,)])
 
-    def test_large_store_is_indexed_at_its_next_start(self) -> None:
-        """Not in the commit that raises its format, for which writes would wait."""
-        self.patch(schema, "REINDEXED_BYTES_MAX", 0)
-        self.storage.open()
-        changed, versions = self.agree_on(PROTOCOL_VERSION), self.visible()
+    def test_upgrade_replaces_the_index(self) -> None:
+        """The index of keys has the tombstones apart, as in a new store."""
         query = "SELECT count(*) FROM pragma_index_info('version_key')"
         self.assertEqual(self.query(query), [(1,)])
-        self.restart()
+        self.storage.open()
         self.assertEqual(self.query(query), [(2,)])
-        self.assertEqual((self.stored, len(self.visible())), (changed, len(versions)))
+
+    def test_protocol_is_stored(self) -> None:
+        """The last release never finds a version that is too new for it."""
+        self.storage.open()
+        for protocol in 4, PROTOCOL_MIN, PROTOCOL_VERSION:
+            changed = self.agree_on(protocol)
+            [(row,)] = self.query("SELECT value FROM meta WHERE name = 'membership'")
+            found = msgpack.decode(row)["protocol"]
+            self.assertEqual(found, min(protocol, PROTOCOL_MIN))
+            self.restart()
+            self.assertEqual(self.stored, changed)
 
     def agree_on(self, protocol: int) -> ReplicaState:
         """Commit a state with this protocol version, and return it."""

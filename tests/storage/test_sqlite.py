@@ -9,7 +9,7 @@ import shutil
 import sqlite3
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from dataclasses import replace
 from itertools import count
 from pathlib import Path
@@ -22,13 +22,12 @@ from zope.interface import implementer
 
 from twisted_kvs.core.causality import Name, make_actor
 from twisted_kvs.core.errors import DiskFull
-from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.replica.state import Commit, CommitResult
+from twisted_kvs.storage import schema
 from twisted_kvs.storage.api import START, SnapshotLost, Storage
 from twisted_kvs.storage.file_space import WAL_BYTES_MAX
 from twisted_kvs.storage.queries import SMALL_VALUE_BYTES
-from twisted_kvs.storage.schema import connect, follow_protocol
 from twisted_kvs.storage.sqlite import SqliteStorage
 from twisted_kvs.storage.thread import CallersThread, CallRunner, StoreThread
 
@@ -160,11 +159,14 @@ class DiskTests(SqliteCase):
 
 
 class OldIndexTests(SqliteCase):
-    """A store that still has the index of format 6."""
+    """A store that still has the index of format 6: the disk had no room."""
+
+    def setUp(self) -> None:
+        self.patch(schema, "_index_by_liveness", lambda _: None)
+        super().setUp()
 
     def test_a_listing_reads_no_further_than_asked(self) -> None:
         """It does not search all keys for the next tombstone."""
-        self.commits.protocol = PROTOCOL_MIN
         self.put(*run_of(A, range(1, 2000), keys=2000))
         steps = count()
         self.storage._reader.set_progress_handler(lambda: next(steps) < 0, 1)
@@ -174,14 +176,6 @@ class OldIndexTests(SqliteCase):
 
 class JumpTests(SqliteCase):
     """A listing that leaves out the deleted keys."""
-
-    def setUp(self) -> None:
-        super().setUp()
-        self.close()
-        with closing(connect(self.path / "kvs.sqlite")) as connection:
-            follow_protocol(connection, PROTOCOL_VERSION)
-        self.storage = self.in_directory(CallersThread())
-        self.storage.open()
 
     def searched(self) -> int:
         """List the live keys; return how many steps SQLite takes for it."""

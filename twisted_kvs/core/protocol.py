@@ -10,11 +10,11 @@ from typing import Annotated, TypeAlias
 
 import msgspec
 
-PROTOCOL_MIN = 6
+PROTOCOL_MIN = 7
 """The oldest protocol version that this program speaks: that of the last release."""
-LAST_RELEASE = "0.4.0"
+LAST_RELEASE = "0.5.0"
 """The oldest release that speaks ``PROTOCOL_MIN``."""
-PROTOCOL_VERSION = 7
+PROTOCOL_VERSION = 8
 """The newest protocol version that this program speaks.  Raise it, once for each
 release, when the last release would refuse a message or lose a part of it."""
 PAGES_PROTOCOL = 7

@@ -23,7 +23,6 @@ from twisted_kvs.core.causality import EMPTY, Name, VersionVector, join
 from twisted_kvs.core.errors import KVSError, NotServing, PeerError
 from twisted_kvs.core.gc.key_filter import may_have
 from twisted_kvs.core.messages.peer import ASKED_KEYS_MAX, AskEvicted, Bypass, Evicted
-from twisted_kvs.core.protocol import PROTOCOL_MIN
 from twisted_kvs.core.versions import Version, has_crdt
 from twisted_kvs.replication.absences import AbsenceCompaction
 from twisted_kvs.replication.messenger import Messenger
@@ -113,8 +112,6 @@ class OutdatedWrites:
         return self.answer(AskEvicted(keys)).keys
 
     async def _ask(self, peer: Name, keys: list[str]) -> list[str]:
-        if self.messenger.version == PROTOCOL_MIN:
-            return keys
         settings = self.runtime.settings
         answer = await self.messenger.ask(
             peer,

@@ -36,7 +36,7 @@ from twisted_kvs.core.cluster.view import (
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.gc.fence import Fence
 from twisted_kvs.core.gc.usage import NO_USAGE, Usage
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
+from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.replica.state import ReplicaState
 from twisted_kvs.core.versions import key_hash
 from twisted_kvs.core.wire import WireVector
@@ -98,16 +98,12 @@ _ADDED_IN_FORMAT_3 = (
 )
 FORMAT_MIN = 2
 """The oldest on-disk format that this release can open and upgrade."""
-FORMAT_KEPT = 6
+FORMAT_KEPT = 7
 """The format of the last release.  Stores are created in it, and older ones are
 converted to it when they are opened."""
 FORMAT_BY_PROTOCOL = {PROTOCOL_VERSION: STORE_FORMAT}
 """The format that a store gets when its cluster agrees on a protocol version (R29).
 Until then the node can be rolled back."""
-
-REINDEXED_BYTES_MAX = 64 * 2**20
-"""A store of up to this size gets the index of format 7 in the commit that raises its
-format.  Writes would wait too long in a larger one, so it does at its next start."""
 
 _BY_LIVENESS = f"CREATE INDEX version_key ON version ({IS_DEAD}, key)"
 _ALONE = "mode=rw&vfs=unix-excl"
@@ -211,13 +207,15 @@ def bring_up_to_date(connection: sqlite3.Connection) -> None:
     :raises sqlite3.Error: if the database cannot be written.
     """
     (format_,) = connection.execute("PRAGMA user_version").fetchone()
-    if format_ > FORMAT_KEPT:
-        # The old index still works, so a full disk need not stop the start.
-        with suppress(sqlite3.OperationalError), connection:
-            connection.execute("BEGIN")
-            _index_by_liveness(connection)
-    if format_ >= FORMAT_KEPT:
-        return
+    if format_ < FORMAT_KEPT:
+        _convert(connection, format_)
+    # The old index still works, so a full disk need not stop the start.
+    with suppress(sqlite3.OperationalError), connection:
+        connection.execute("BEGIN")
+        _index_by_liveness(connection)
+
+
+def _convert(connection: sqlite3.Connection, format_: int) -> None:
     connection.execute("BEGIN IMMEDIATE")
     if format_ == 2:
         _convert_to_format_3(connection)
@@ -225,7 +223,7 @@ def bring_up_to_date(connection: sqlite3.Connection) -> None:
         # One by one: executescript would commit what was done so far.
         for statement in TABLES:
             connection.execute(statement)
-    # Formats 4 to 6 differ only in what their rows may hold.
+    # Formats 4 to 7 have the same tables; they differ in what their rows may hold.
     connection.execute(f"PRAGMA user_version = {FORMAT_KEPT}")
     connection.execute("COMMIT")
 
@@ -257,9 +255,6 @@ def follow_protocol(connection: sqlite3.Connection, version: int) -> None:
     wanted = FORMAT_BY_PROTOCOL.get(version, format_)
     if wanted > format_:
         connection.execute(f"PRAGMA user_version = {wanted}")
-        query = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size"
-        if connection.execute(query).fetchone()[0] <= REINDEXED_BYTES_MAX:
-            _index_by_liveness(connection)
 
 
 def _index_by_liveness(connection: sqlite3.Connection) -> None:
@@ -288,6 +283,22 @@ class _RecordOfFormat2(msgspec.Struct):
 class _Agreed(msgspec.Struct):
     protocol: int = 1
     """The cluster's protocol version; stores of formats 2 and 3 do not record one."""
+    agreed: int = 0
+    """The same, if it is newer than that of the last release."""
+
+
+def encode_membership(record: ViewRecord) -> bytes:
+    """
+    Encode a membership record for the table ``meta``.
+
+    The last release opens every store of its format, and would send messages in a
+    stored protocol version that it does not speak.  So a newer version goes into a
+    field which that release ignores, and the cluster refuses its messages (R29).
+    """
+    fields = msgspec.structs.asdict(record)
+    if record.protocol > PROTOCOL_MIN:
+        fields |= {"protocol": PROTOCOL_MIN, "agreed": record.protocol}
+    return msgspec.msgpack.encode(fields)
 
 
 def _read_membership(connection: sqlite3.Connection) -> ViewRecord:
@@ -295,7 +306,7 @@ def _read_membership(connection: sqlite3.Connection) -> ViewRecord:
     if stored:
         record = msgspec.msgpack.decode(stored, type=ViewRecord)
         named = msgspec.msgpack.decode(stored, type=_Agreed)
-        return msgspec.structs.replace(record, protocol=named.protocol)
+        return msgspec.structs.replace(record, protocol=named.agreed or named.protocol)
     stored = read_meta(connection, "record")
     old = msgspec.msgpack.decode(stored, type=_RecordOfFormat2).state
     return ViewRecord(

@@ -56,7 +56,7 @@ from .marks import KeyMarks
 from .pieces import PieceWriter, row_label
 from .readable import ReadableRows, changed_alone
 from .scans import stored_stages
-from .schema import PAGE_BYTES, Record, follow_protocol, make_record
+from .schema import PAGE_BYTES, Record, encode_membership, follow_protocol, make_record
 from .tally import Tally
 from .unsettled import UnsettledRows
 
@@ -341,7 +341,7 @@ class CommitWriter:
             self._store_meta("retired", state.retired)
             if self._state is None or state.forgotten != self._state.forgotten:
                 self._store_meta("forgotten", state.forgotten)
-            self._store_meta("membership", msgspec.msgpack.encode(state.membership))
+            self._store_meta("membership", encode_membership(state.membership))
             follow_protocol(self._connection, state.membership.protocol)
 
     def _can_wait(self, commit: Commit) -> bool:

@@ -36,7 +36,7 @@ from twisted_kvs.cli.transfer.backup_files import (
     read_backup,
 )
 from twisted_kvs.cli.transfer.backup_output import replace_file
-from twisted_kvs.cli.transfer.earlier_releases import Downgrade
+from twisted_kvs.cli.transfer.earlier_releases import RELEASES, Downgrade
 from twisted_kvs.cli.transfer.foreign_exports import read_export
 from twisted_kvs.cli.transfer.foreign_files import (
     HEAD_BYTES,
@@ -55,7 +55,6 @@ from twisted_kvs.cli.transfer.target_status import TargetStatus
 from twisted_kvs.client import Client, KVSError, backup
 from twisted_kvs.client.results import Loaded
 from twisted_kvs.core.errors import BadRequest, Unanswered
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 
 from .moving import Moving, parse_tls, tls_options
 
@@ -307,7 +306,7 @@ class _Import:
         send = partial(backup.load, self._client, only_new=self._keeps, warn=warn)
         with closing(self._progress):
             pieces = self._progress.counted(pieces, total)
-            if (protocol := self._status.protocol) < PROTOCOL_VERSION:
+            if (protocol := self._status.protocol) <= max(RELEASES):
                 pieces = Downgrade(protocol, self._move.leave_out).pieces(pieces)
             return load_patiently(send, pieces, keeps=self._keeps, warn=warn)
 

@@ -15,6 +15,7 @@ from twisted_kvs.cli.client_options import Incomplete
 from twisted_kvs.cli.terminal import echo, is_terminal
 from twisted_kvs.cli.transfer.cluster_store import ClusterStore
 from twisted_kvs.cli.transfer.comparison import Comparison
+from twisted_kvs.cli.transfer.earlier_releases import RELEASES
 from twisted_kvs.cli.transfer.following import Follower
 from twisted_kvs.cli.transfer.migration import NAMED_MAX, LeftOut, Move
 from twisted_kvs.cli.transfer.progress import Progress
@@ -24,7 +25,6 @@ from twisted_kvs.cli.transfer.target_status import TargetStatus
 from twisted_kvs.cli.transfer.verification import Verification
 from twisted_kvs.client import Client, KVSError
 from twisted_kvs.core.errors import BadRequest
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 
 _Command = TypeVar("_Command", bound=Callable[..., None])
 _FILE = click.Path(exists=True, dir_okay=False)
@@ -150,8 +150,10 @@ class Moving(NamedTuple):
                 yield Comparison(cluster, redis, is_rough=not writes), progress
                 return
             status = TargetStatus(self.client, progress.warn) if writes else None
-            if status and status.protocol < PROTOCOL_VERSION:
-                raise BadRequest("--follow needs this release at all members; upgrade")
+            if status and status.protocol <= max(RELEASES):
+                raise BadRequest(
+                    "--follow needs 0.5.0 or later at all members; upgrade"
+                )
             cluster = ClusterStore(self.client, status)
             yield Comparison(redis, cluster, is_rough=not writes), progress
 

@@ -22,7 +22,7 @@ from twisted_kvs.web.bulk_lines import LINE_BYTES_MAX, LineSplitter
 from .migration import LeftOut
 
 RELEASES = {3: "0.1.0", 4: "0.2.0", 5: "0.3.0", 6: "0.4.0"}
-"""The releases before this one, by their protocol version."""
+"""The releases that hold less than this one, by their protocol version."""
 _CRDTS, _SEQUENCES = 5, 6
 """The first protocol versions with CRDTs, databases and hidden versions; with lists."""
 _LINE_BYTES = {4: 2**24 + 128 * 1024}

@@ -63,15 +63,15 @@ class QueueFaults:
     def work_stream_apart(self, node: int, draw: int) -> None:
         """Both sides of a partition use a stream, which may have an earlier backlog."""
         rng, streams = Random(draw), self._streams
-        if key := streams.new_stream(rng):
-            if rng.random() < 0.7:
-                streams.connect(node, streams.produce(Random(draw), key, creates=True))
-                self._cluster.advance(0.05 + 3 * self._cluster.network.round_trip_s)
-            self._injector.partition(1 << node % len(self._testbed.names))
-            self._cluster.advance(SETTLED_S)
-            streams.begin(key, node, rng)
-            self._cluster.advance(rng.choice((0.1, 0.7)))
-            self._injector.heal()
+        key = streams.new_stream(rng)
+        if rng.random() < 0.7:
+            streams.connect(node, streams.produce(Random(draw), key, creates=True))
+            self._cluster.advance(0.05 + 3 * self._cluster.network.round_trip_s)
+        self._injector.partition(1 << node % len(self._testbed.names))
+        self._cluster.advance(SETTLED_S)
+        streams.begin(key, node, rng)
+        self._cluster.advance(rng.choice((0.1, 0.7)))
+        self._injector.heal()
 
     @operation
     def hold_primary(self, milliseconds: int) -> None:

@@ -226,10 +226,8 @@ class RedisRaces:
         return any(fnmatchcase(key, one.removeprefix("0/")) for one in patterns)
 
     def _has_order(self) -> bool:
-        """Return whether settings and releases give the race an order."""
-        if self._is_ordered(self._keys[0]):
-            return not self._cluster.speaks  # The last release lacks the setting.
-        return not self._cluster.settings.redis_local
+        """Return whether the settings give the race an order."""
+        return self._is_ordered(self._keys[0]) or not self._cluster.settings.redis_local
 
     def _checker(self) -> str:
         return "order: ordered keys" if self._is_ordered(self._keys[0]) else "order"

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from random import Random
 
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.simulation.model.jobs import STREAM, Act, QueueCall, ids_in
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import Violation
@@ -47,17 +46,14 @@ class StreamClients(ScriptedClients):
     def work_stream(self, node: int, draw: int) -> None:
         """Producers and consumers begin at several nodes; some streams are removed."""
         rng = Random(draw)
-        if key := self.new_stream(rng):
-            self.begin(key, node, rng)
-            if rng.random() < 0.15:
-                self.connect(rng.randrange(60), self._disturb(Random(draw), key))
-            self._cluster.advance(0.05 + self._cluster.network.round_trip_s)
+        key = self.new_stream(rng)
+        self.begin(key, node, rng)
+        if rng.random() < 0.15:
+            self.connect(rng.randrange(60), self._disturb(Random(draw), key))
+        self._cluster.advance(0.05 + self._cluster.network.round_trip_s)
 
-    def new_stream(self, rng: Random) -> str | None:
-        """Return a new key; None while the cluster is too old for consumer groups."""
-        nodes = self._cluster.nodes.values()
-        if any(node.protocol.agreed < PROTOCOL_VERSION for node in nodes):
-            return None
+    def new_stream(self, rng: Random) -> str:
+        """Return a new key."""
         key = f"{STREAM}{len(self.deletes)}"
         self.deletes[key] = rng.random() < 0.5
         return key

@@ -222,13 +222,9 @@ class SimulatedCluster:
         )
 
     def _settings_of(self, name: Name) -> Settings:
-        settings = self.settings
-        if self.speaks.get(name, PROTOCOL_VERSION) < PROTOCOL_VERSION:
-            # The last release has no key patterns.
-            settings = replace(settings, id_keys=(), ordered_keys=())
         if name not in self.sites:
-            return settings
-        return replace(settings, site=self.sites[name])
+            return self.settings
+        return replace(self.settings, site=self.sites[name])
 
     def _run(
         self,
