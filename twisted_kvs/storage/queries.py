@@ -8,6 +8,8 @@ from functools import lru_cache
 from itertools import chain
 from typing import TypeAlias
 
+import msgspec
+
 from twisted_kvs.core.values import UNREAD
 
 from .fresh import select_stored
@@ -102,6 +104,11 @@ KEYS_OF = "SELECT key FROM version WHERE dot IN (SELECT value FROM json_each(?))
 DELETE_DOTS = "DELETE FROM version WHERE dot IN (SELECT value FROM json_each(?))"
 INSERT = "INSERT INTO version VALUES "
 BURY = "INSERT OR REPLACE INTO gone VALUES "
+
+
+def json_list(items: Sequence[int | str]) -> str:
+    """Return a parameter for ``json_each``; SQLite may take bytes for binary JSON."""
+    return msgspec.json.encode(items).decode()
 
 
 def insert_rows(

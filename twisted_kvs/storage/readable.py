@@ -28,7 +28,7 @@ from .columns import ActorNumbers, AllColumns, Columns
 from .fresh import select_stored
 from .liveness import ANY_LIVENESS
 from .pieces import IS_CRDT, LENGTH
-from .queries import EXPIRING, KEYS_AT_ONCE, OF_KEY
+from .queries import EXPIRING, KEYS_AT_ONCE, OF_KEY, json_list
 
 PASSED_ROWS, PASSED_BYTES = 2000, 64 * 2**20
 """Limits for the values whose expiry one commit takes into account."""
@@ -129,7 +129,7 @@ class ReadableRows:
         return self._recounted(before, rows, rows, until)
 
     def _rows(self, keys: Iterable[str]) -> list[_Row]:
-        (rows,) = self._execute(_OF_KEYS, (msgspec.json.encode([*keys]),)).fetchone()
+        (rows,) = self._execute(_OF_KEYS, (json_list([*keys]),)).fetchone()
         return _decode_rows(rows)
 
     def _recounted(

@@ -127,7 +127,7 @@ class UnsettledRows:
             for table in ("version AS own INDEXED BY version_unsettled", "fresh AS own")
         )
 
-    def forget(self, dots: bytes) -> int:
+    def forget(self, dots: str) -> int:
         """
         Drop the pasts of rows, and return how many had one.
 

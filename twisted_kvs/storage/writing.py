@@ -444,7 +444,7 @@ class CommitWriter:
     def _forget_pasts(self, commit: Commit) -> None:
         smaller = sum(map(self._unsettled.forget_range, commit.forget_ranges))
         if rows := self._stored_dots(commit.forget_pasts):
-            encoded = msgspec.json.encode(rows)
+            encoded = sql.json_list(rows)
             if self._tally.valid:
                 # A valid stage may still hold versions that these rows overwrite.
                 # Without the rows' pasts nothing would show that.
@@ -609,7 +609,7 @@ class CommitWriter:
         if not dots:
             return []
         (rows,) = self._connection.execute(
-            sql.PRESENT, (msgspec.json.encode(dots),)
+            sql.PRESENT, (sql.json_list(dots),)
         ).fetchone()
         return msgspec.json.decode(rows, type=list[_Sized])
 
@@ -646,7 +646,7 @@ class CommitWriter:
     def _delete_counted(self, dots: list[int]) -> None:
         if dots:
             self.space.count(2 * self._scattered(len(dots)), removed=len(dots))
-            self._connection.execute(sql.DELETE_DOTS, (msgspec.json.encode(dots),))
+            self._connection.execute(sql.DELETE_DOTS, (sql.json_list(dots),))
 
     def _insert(self, rows: list[AllColumns], stage: int) -> None:
         if not rows:
