@@ -205,3 +205,52 @@ class LaggingTests(SitesCase):
         line.ask("RPUSH", "jobs", "x", "y")
         line.ask("LTRIM", "jobs", 1, -1)
         self.assertEqual(line.ask("LRANGE", "jobs", 0, -1), [b"y"])
+
+
+class OneWriterTests(SitesCase):
+    """Without concurrent writes no element is late, wherever the list was read."""
+
+    def setUp(self) -> None:
+        self.spread("abb", 0, named=False)
+        self.line = self.lines[2]
+
+    def run_each(self, *commands: str) -> None:
+        for command in commands:
+            self.line.ask(*command.split(), limit_s=9)
+
+    def assert_list(self, key: str, expected: str) -> None:
+        found = self.line.ask("LRANGE", key, 0, -1, limit_s=9)
+        self.assertEqual(found, expected.encode().split())
+
+    def stop_primary(self) -> None:
+        self.stop_soon(0)
+        self.cluster.advance(5)
+
+    def read_two(self) -> None:
+        self.run_each("RPUSH p a b c", "RPUSH q a b c", "LRANGE p 0 -1", "LRANGE q 0 2")
+
+    def assert_edits(self) -> None:
+        self.run_each("LINSERT p BEFORE b x", "LSET p 2 B")
+        self.assert_list("p", "a x B c")
+        self.run_each("LINSERT q BEFORE b x", "LTRIM q 2 -1")
+        self.assert_list("q", "b c")
+
+    def test_a_read_at_a_replica(self) -> None:
+        """An element that the primary inserts afterwards counts."""
+        self.run_each("READONLY")
+        self.read_two()
+        self.assert_edits()
+
+    def test_a_new_primary(self) -> None:
+        """So does one that the next primary inserts."""
+        self.read_two()
+        self.stop_primary()
+        self.assert_edits()
+
+    def test_a_compacted_list(self) -> None:
+        """The read of an earlier list at a stopped primary holds up no trim."""
+        self.run_each("RPUSH q a b", "LRANGE q 0 1", "DEL q")
+        self.cluster.advance(30)
+        self.stop_primary()
+        self.run_each("RPUSH q x y", "LTRIM q 1 0")
+        self.assert_list("q", "")

@@ -82,14 +82,14 @@ SITE_KEYS = (
     _trims("the replica keeps no record", "self._kept.keep(self._running)", "pass"),
     _trims(
         "a replica trims although it lacks what was read",
-        "is_behind = _is_behind(reads, sequence, record)",
+        "is_behind = _is_behind(reads, history, record)",
         "is_behind = False",
     ),
     _tested(
         "R49",
         "the read of another client replaces the record",
-        "_joined(reads, known, record) if is_late else record",
-        "record",
+        "_carrying(record, _united(late))",
+        "_carrying(record, {})",
         f"{_LATE}.TrimTests.test_another_reader",
     ),
     _tested(

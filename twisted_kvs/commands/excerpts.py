@@ -31,6 +31,7 @@ from twisted_kvs.core.values import VALUE_BYTES_MAX
 from .args import Args, cursor_of, integer
 from .items import PART_LEAVES, listed
 from .keyspace import Keyspace
+from .late_elements import note_read
 from .lists import span
 from .meter import COMMAND_US_MAX, Meter
 from .pages import PagedItems
@@ -38,7 +39,6 @@ from .portions import PORTION_BYTES, PORTION_ITEMS, Portion, is_portion
 from .replies import RedisError, Reply
 from .sequences.copies import GROUP_COPY, GroupCopy, copies_in, copy_in
 from .sequences.group_pages import group_page
-from .sequences.late import note_read
 from .sequences.stream_ids import ID_BYTES, id_at, id_text, last_id
 from .sequences.tracks import Element
 from .store_view import Edit, StoreView
@@ -261,5 +261,5 @@ def elements(keyspace: Keyspace, args: Args) -> Reply:
     if kind is STREAM:
         return [cursor, [[name, [*fields]] for name, fields in excerpt.entries()]]
     keyspace.pops.peeked.add(key)
-    note_read(keyspace.list_reads, sequence, len(excerpt.contents))
+    note_read(keyspace, sequence, len(excerpt.contents))
     return [cursor, [*excerpt.contents]]

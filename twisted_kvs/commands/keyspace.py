@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from typing import TypeAlias, cast
 
 from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.causality import Dot
 from twisted_kvs.core.crdt.contents import (
     ONLY,
     Content,
@@ -24,7 +25,7 @@ from twisted_kvs.core.crdt.contents import (
 from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX, Draft
 from twisted_kvs.core.crdt.heads import to_head
 from twisted_kvs.core.crdt.ranking import Ranking
-from twisted_kvs.core.crdt.state import State
+from twisted_kvs.core.crdt.state import History, State
 from twisted_kvs.core.databases import is_marked
 from twisted_kvs.core.errors import (
     BadRequest,
@@ -308,6 +309,17 @@ class Keyspace:
         is_scripted = self.scripts.since_s is not None
         self.meter.charge_overhead(_SCRIPTED_LIST_US if is_scripted else _LIST_US)
         return SequenceDraft(key, self.draft(key, kind), self.rows)
+
+    def history(self, key: str) -> tuple[History, list[Dot] | None]:
+        """
+        Return the history of an existing CRDT, and the dots of its versions.  A value
+        that this request has changed has no dots yet.
+        """
+        draft = self._drafts.get(key)
+        state = draft.state if draft else State.of(cast(Held, self._stored(key)).value)
+        if self._edit(key) or (draft and draft.changed):
+            return state.history, None
+        return state.history, [version.dot for version in self._siblings(key)]
 
     # One kind of value; these methods raise WRONGTYPE if the key has another.
 

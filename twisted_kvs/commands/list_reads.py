@@ -1,6 +1,6 @@
 """
 Keeps the records of reads of lists, by which a trim spares what they have not seen
-(R49).  ``sequences/late.py`` makes and uses them.
+(R49).  ``late_elements.py`` makes and uses them.
 
 The replica that runs a read keeps its record.  So does the client's node, which sends
 it along with later commands.  So a record outlasts either a change of the primary, or
@@ -9,11 +9,11 @@ the client's change to another node.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from msgspec import Struct
 
-from twisted_kvs.core.causality import Name
+from twisted_kvs.core.causality import Dot, Name
 from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.messages.requests import ListRead
 
@@ -22,7 +22,8 @@ BYTES_MAX = 16 * 2**20
 
 
 def _size(key: str, read: ListRead) -> int:
-    return 400 + len(key) + 100 * (len(read.earliest) + len(read.latest))
+    entries = len(read.earliest) + len(read.latest) + len(read.late_until or ())
+    return 400 + len(key) + 100 * (entries + len(read.dots or ()))
 
 
 class ListReads:
@@ -52,8 +53,9 @@ class RequestReads(Struct, gc=False):
     """The records as the steps of one request see them."""
 
     _kept: ListReads
-    alive: Callable[[], Container[Name]]
-    """Returns the members that this node believes alive."""
+    has_received: Callable[[list[Dot] | None], bool]
+    """Whether this node has received some writes; for None, those of the request's
+    causal payload."""
     made: dict[str, ListRead] = {}
     """Those of the steps that have ended, for the client's node."""
     _sent: Mapping[str, ListRead] = {}

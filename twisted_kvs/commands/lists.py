@@ -9,8 +9,8 @@ from twisted_kvs.core.errors import TooLarge
 
 from .args import SYNTAX, Args, integer
 from .keyspace import Keyspace
+from .late_elements import element_as_read, late_for_trim, note_read
 from .replies import OK, RedisError, Reply
-from .sequences.late import element_as_read, late_for_trim, note_read
 from .sequences.sequence import ELEMENT_BYTES_MAX, LENGTH_MAX, SequenceView
 
 LIST = ValueKind.LIST
@@ -63,7 +63,7 @@ def lrange(keyspace: Keyspace, args: Args) -> Reply:
     elements = sequence.collect(islice(sequence.walk(wanted.start), len(wanted)))
     if elements:
         keyspace.pops.peeked.add(key)
-    note_read(keyspace.list_reads, sequence, len(elements))
+    note_read(keyspace, sequence, len(elements))
     return [one.content for one in elements]
 
 
@@ -75,7 +75,7 @@ def lindex(keyspace: Keyspace, args: Args) -> Reply:
         return None
     args.meter.charge_bytes(len(element.content))
     keyspace.pops.peeked.add(sequence.key)
-    note_read(keyspace.list_reads, sequence, 1)
+    note_read(keyspace, sequence, 1)
     return element.content
 
 
@@ -160,7 +160,7 @@ def lpos(keyspace: Keyspace, args: Args) -> Reply:
     )
     found = islice(equal, abs(rank) - 1, None)
     indexes: list[Reply] = [*islice(found, 1 if count is None else count or None)]
-    note_read(keyspace.list_reads, sequence, len(indexes))
+    note_read(keyspace, sequence, len(indexes))
     return next(iter(indexes), None) if count is None else indexes
 
 

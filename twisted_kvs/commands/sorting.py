@@ -17,10 +17,10 @@ from .args import SYNTAX, Args
 from .command import SORT_OPTIONS, sort_target
 from .floats import scores
 from .keyspace import Keyspace
+from .late_elements import note_read
 from .lists import LIST, checked
 from .meter import ITEM_US
 from .replies import RedisError, Reply
-from .sequences.late import note_read
 
 _SORT_US, _LOOKUP_US = 3, 1
 """The cost of sorting an element of a list, and of reading a key for BY or GET."""
@@ -85,7 +85,7 @@ def sort(keyspace: Keyspace, args: Args, *, may_store: bool = True) -> Reply:
     if options.target is None:
         if found and keyspace.kind(key) is LIST:
             keyspace.pops.peeked.add(key)
-            note_read(keyspace.list_reads, keyspace.sequence(key, LIST), len(chosen))
+            note_read(keyspace, keyspace.sequence(key, LIST), len(chosen))
         return [*found]
     keyspace.delete(options.target)
     if contents := [checked(args, one or b"") for one in found]:

@@ -158,7 +158,7 @@ class Lookups:
             holds=self._holds,
             reads=replica.recent_reads,
             is_stable=replica.is_stable,
-            list_reads=self._site_rules.begin_reads(),
+            list_reads=self._site_rules.begin_reads(vector),
         )
         try:
             replies, _ = run_steps(

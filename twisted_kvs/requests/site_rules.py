@@ -5,11 +5,13 @@ counters return ids (R48), and the records of reads of lists (R49).
 
 from __future__ import annotations
 
+from functools import partial
+
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.commands.key_patterns import KeyPatterns, compiled
 from twisted_kvs.commands.list_reads import ListReads, RequestReads
 from twisted_kvs.commands.steps import StepPlan
-from twisted_kvs.core.causality import leq
+from twisted_kvs.core.causality import Dot, VersionVector, covers, leq
 from twisted_kvs.core.messages.requests import RequestOptions
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import Settings
@@ -57,7 +59,19 @@ class SiteRules:
         view, me = self._members.view, self._members.me
         return None if self._members.alone else view.id_offset(me)
 
-    def begin_reads(self) -> RequestReads | None:
-        """Return the records of reads for one request; a lone node needs none."""
-        members = self._members
-        return None if members.alone else RequestReads(self.list_reads, members.alive)
+    def begin_reads(self, past: VersionVector) -> RequestReads | None:
+        """
+        Return the records of reads for one request; a lone node needs none.
+
+        :param past: the vector of the request's causal payload.
+        """
+        if self._members.alone:
+            return None
+        return RequestReads(self.list_reads, partial(self._has_received, past))
+
+    def _has_received(self, past: VersionVector, dots: list[Dot] | None) -> bool:
+        vv, cuts = self._replica.applied.vv, self._replica.cuts
+        if dots is None:
+            return leq(past, vv)
+        # VV also covers the writes that were given up (R28).
+        return all(covers(vv, dot) and not cuts.above(dot) for dot in dots)

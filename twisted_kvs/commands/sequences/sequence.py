@@ -28,13 +28,14 @@ from twisted_kvs.core.crdt.lanes import (
     row_name,
     row_numbers,
     without,
-    writer_of_lane,
 )
 from twisted_kvs.core.crdt.positions import (
     INLINE,
     at_distance,
     between,
     outermost,
+    pack_context,
+    tag_of,
 )
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.messages.requests import Horizons
@@ -71,8 +72,9 @@ finds lanes whose rows are gone, as when an old disk has brought back a deleted 
 _PUSH_US, _CUT_US = 6, 15
 
 _T = TypeVar("_T")
-Late: TypeAlias = dict[bytes, tuple[int, int]]
-"""Some elements: the names of those in the head, and a range for each lane."""
+Ranges: TypeAlias = dict[bytes, tuple[int, int]]
+"""Some elements: a range of numbers for each lane, and of stamps for each writer of
+elements in the head."""
 
 
 class SequenceView:
@@ -82,15 +84,12 @@ class SequenceView:
     Elements whose rows this node lacks are left out from the moment that it notices.
     """
 
-    writer = b""
-    """The writer of the changes; empty if the command only reads."""
-
     def __init__(self, key: str, items: Items, rows: RowBuffer) -> None:
         """:param items: the content of the key's own value."""
         self.key, self.items, self.rows = key, items, rows
         self._prefix, self.charge = rows_of(key), rows.charge
         self._lanes = lanes_of(items)
-        self._missing: list[tuple[bytes, int, int]] = []
+        self.missing: list[tuple[bytes, int, int]] = []
         """The lane, start and stop of each range of numbers whose rows this node
         lacks."""
         self.lacks_rows = False
@@ -100,7 +99,7 @@ class SequenceView:
 
     def _lane_tracks(self) -> list[LaneTrack]:
         runs = {name: lane.runs for name, lane in self._lanes.items()}
-        for name, start, stop in self._missing:
+        for name, start, stop in self.missing:
             runs[name] = without(runs.get(name, []), start, stop)
         return [LaneTrack(self.rows, self._prefix, n, r) for n, r in runs.items() if r]
 
@@ -180,11 +179,11 @@ class SequenceView:
     def horizons(self) -> Horizons:
         """Return which pushes the reads so far could see."""
         found = {name: lane.runs[-1] for name, lane in self._lanes.items()}
-        for name, start, _ in self._missing:
+        for name, start, _ in self.missing:
             found[name] = min(found.get(name, 0), start)
         for name in self.items:
             if name[:1] == INLINE:
-                stamp, writer = _tag_of(name)
+                stamp, writer = tag_of(name)
                 found[writer] = max(found.get(writer, 0), stamp + 1)
         return found
 
@@ -202,45 +201,37 @@ class SequenceView:
 
     def horizons_after(self, horizons: Horizons, seen: list[Element]) -> Horizons:
         """Advance horizons past some elements; drop those that no element needs."""
-        writers = {_tag_of(name)[1] for name in self.items if name[:1] == INLINE}
+        writers = {tag_of(name)[1] for name in self.items if name[:1] == INLINE}
         found = {
             n: at for n, at in horizons.items() if n in self._lanes or n in writers
         }
         for one in seen:
-            last, name = (one.number, one.lane) if one.lane else _tag_of(one.position)
+            last, name = (one.number, one.lane) if one.lane else tag_of(one.position)
             found[name] = max(found.get(name, 0), last + 1)
         return found
 
     def beyond(self, horizons: Horizons) -> SequenceView:
         """Return the part of a list or stream that some horizons have not seen."""
-        seen: Late = {name: (0, horizons.get(name, 0)) for name in self._lanes}
-        for name in self.items:
-            if name[:1] == INLINE:
-                stamp, writer = _tag_of(name)
-                if stamp < horizons.get(writer, 0):
-                    seen[name] = 0, 0
-        return self.without(seen)
+        return self.without({name: (0, first) for name, first in horizons.items()})
 
-    def unseen(self, horizons: Horizons, reach: int, *, but_of: bytes) -> Late:
+    def unseen(self, horizons: Horizons, reach: int) -> tuple[Ranges, list[bytes]]:
         """
         Return the elements beyond some horizons that lie at most ``reach`` from the
-        middle, except those of one writer.
+        middle: those in lanes, and the positions of those in the head.
         """
-        late = self._present(partial(self._unseen_in_lanes, horizons, reach, but_of))
+        inline = []
         for name in self.items:
             if name[:1] == INLINE:
-                stamp, writer = _tag_of(name)
-                is_new = writer != but_of and stamp >= horizons.get(writer, 0)
-                if is_new and outermost([name[1:]]) <= reach:
-                    late[name] = 0, 0
-        return late
+                stamp, writer = tag_of(name)
+                if stamp >= horizons.get(writer, 0) and outermost([name[1:]]) <= reach:
+                    inline.append(name[1:])
+        return self._present(partial(self._unseen_in_lanes, horizons, reach)), inline
 
-    def _unseen_in_lanes(self, horizons: Horizons, reach: int, but_of: bytes) -> Late:
+    def _unseen_in_lanes(self, horizons: Horizons, reach: int) -> Ranges:
         late = {}
         for whole in self._lane_tracks():
             name, start = whole.name, horizons.get(whole.name, 0)
-            runs = without(whole.runs, 0, start)
-            if runs and writer_of_lane(name) != but_of:
+            if runs := without(whole.runs, 0, start):
                 track = LaneTrack(self.rows, self._prefix, name, runs)
                 outwards = range(len(track))[:: -1 if grows_left(name) else 1]
                 distance = partial(_distance, track)
@@ -249,14 +240,16 @@ class SequenceView:
                     late[name] = start, track.number(last) + 1
         return late
 
-    def without(self, late: Late) -> SequenceView:
+    def without(self, ranges: Ranges) -> SequenceView:
         """Return the list as it would be without some elements."""
         items = {
-            n: c for n, c in self.items.items() if n in self._lanes or n not in late
+            name: content
+            for name, content in self.items.items()
+            if name[:1] != INLINE or not _is_among(name, ranges)
         }
         view = SequenceView(self.key, items, self.rows)
-        hidden = [(name, *late[name]) for name in late if name in self._lanes]
-        view._missing = self._missing + hidden
+        hidden = [(name, *ranges[name]) for name in ranges if name in self._lanes]
+        view.missing = self.missing + hidden
         return view
 
     def _split(self, start: int | bytes) -> list[int]:
@@ -288,7 +281,7 @@ class SequenceView:
         self._hide(name, start, stop)
 
     def _hide(self, name: bytes, start: int, stop: int) -> None:
-        self._missing.append((name, start, stop))
+        self.missing.append((name, start, stop))
         self._known_tracks, self.lacks_rows = None, True
         store_view = self.rows.store_view
         store_view.lacks_rows |= not store_view.is_stable(self.key)
@@ -297,9 +290,10 @@ class SequenceView:
         return self._prefix + row_name(name, number)
 
 
-def _tag_of(position: bytes) -> tuple[int, bytes]:
-    tag = position[-TAG_BYTES:]
-    return int.from_bytes(tag[:STAMP_BYTES]), tag[STAMP_BYTES:]
+def _is_among(position: bytes, ranges: Ranges) -> bool:
+    stamp, writer = tag_of(position)
+    start, stop = ranges.get(writer, (0, 0))
+    return start <= stamp < stop
 
 
 def _distance(track: LaneTrack, index: int) -> int:
@@ -311,7 +305,7 @@ class SequenceDraft(SequenceView):
 
     def __init__(self, key: str, draft: Draft, rows: RowBuffer) -> None:
         super().__init__(key, draft.state.items, rows)
-        self.draft, self.writer = draft, draft.writer
+        self.draft = draft
 
     def push(self, contents: list[bytes], *, left: bool) -> bytes:
         """Add elements to one end of a list, one by one; return the last position."""
@@ -402,7 +396,9 @@ class SequenceDraft(SequenceView):
         if low is None or high is None:
             self.push([content], left=low is None)
         else:
-            position = between(low.position, high.position, self.draft.new_tag())
+            context = pack_context(self.draft.state.history, self.draft.writer)
+            ending = context + self.draft.new_tag()
+            position = between(low.position, high.position, ending)
             self.draft.put({INLINE + position: content})
             self._store()
 
@@ -430,7 +426,7 @@ class SequenceDraft(SequenceView):
         self.draft.remove([INLINE + one.position for one in elements if not one.lane])
         self._store()
 
-    def trim(self, start: int, stop: int, spared: Late | None = None) -> None:
+    def trim(self, start: int, stop: int, spared: Ranges | None = None) -> None:
         """
         Keep only the indexes from ``start`` to before ``stop``, and the ``spared``
         elements; this reads few rows.
@@ -449,7 +445,7 @@ class SequenceDraft(SequenceView):
                     runs = without(runs, *spared[track.name])
                 for cut in zip(runs[::2], runs[1::2], strict=True):
                     self._cut(track.name, *cut)
-        self.remove([one for one in inline if INLINE + one.position not in spared])
+        self.remove([one for one in inline if not _is_among(one.position, spared)])
 
     def _cut(self, name: bytes, start: int, stop: int) -> None:
         """Remove a range of numbers from a lane, and the rows that are empty then."""

@@ -265,15 +265,20 @@ class ListRead(msgspec.Struct, frozen=True, array_like=True, gc=False):
     replica: Name
     """The replica that has made this record."""
     earliest: Horizons
-    """Those of the first read into whose part of the list a merge has put elements."""
+    """As ``latest``, but lowered to the first elements that are known to be late."""
     latest: Horizons
+    """What the last read has seen."""
     reach: Natural
     """The distance from the middle of the outermost position that a read has met."""
     count: Natural
     """How many elements were read and not trimmed yet; 0 ends the record."""
     is_trimmed: bool = False
     has_moved: bool = False
-    """Whether another replica has run one of the reads."""
+    """Only release 0.5.0 reads this.  It drops the following fields."""
+    late_until: Horizons | None = None
+    """Where the elements end that are known to be late; None: at ``latest``."""
+    dots: list[Dot] | None = None
+    """Those of the versions that the last read has seen, if they are known."""
 
 
 class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -463,7 +463,7 @@ class WriteExecutor:
             id_keys=rules.id_keys,
             id_offset=rules.id_offset,
             entry_offset=rules.entry_offset,
-            list_reads=rules.begin_reads(),
+            list_reads=rules.begin_reads(request.payload.vector),
             refusal=self._evictor.refusal(),
             reads=replica.recent_reads,
             converted=request.converted,

@@ -1,0 +1,167 @@
+"""
+Finds the elements that a merge has put into the part of a list which was read before,
+so that commands with an index from that read do not destroy them (R49).
+
+An element is *late* for a read that has not seen it, if its writer lacked a change of
+the list which that read has seen.  So without concurrent writes there are none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES, is_process, make_tag
+from twisted_kvs.core.crdt.lanes import ENDLESS
+from twisted_kvs.core.crdt.positions import context_of, outermost, tag_of
+from twisted_kvs.core.crdt.state import History
+from twisted_kvs.core.messages.requests import Horizons, ListRead
+
+from .keyspace import Keyspace
+from .list_reads import RequestReads
+from .sequences.sequence import Ranges, SequenceDraft, SequenceView
+from .sequences.tracks import Element
+
+_WRITER_BYTES = TAG_BYTES - STAMP_BYTES
+
+
+def note_read(keyspace: Keyspace, sequence: SequenceView, count: int) -> None:
+    """Record that a client has read ``count`` elements, or learned an index."""
+    reads, key = keyspace.list_reads, sequence.key
+    if reads is None or not count:
+        return
+    history, dots = keyspace.history(key)
+    horizons = _horizons(sequence, history)
+    reach, total = outermost(sequence.edges()), count
+    # The read has left out the elements whose rows are missing.
+    late = [{name: (start, stop)} for name, start, stop in sequence.missing]
+    for known in reads.find(key):
+        # The first read after a trim begins the consumer's next round.
+        if not known.is_trimmed:
+            late.append(_carried(known))
+            if known.latest != horizons:
+                late.append(_late(reads, sequence, history, known))
+            total = min(known.count + total, len(sequence))
+            reach = max(known.reach, reach)
+    record = ListRead(reads.me, horizons, horizons, reach, total, dots=dots)
+    reads.put(key, _carrying(record, _united(late)), read=count)
+
+
+def late_for_trim(
+    reads: RequestReads | None, sequence: SequenceDraft, count: int
+) -> Ranges:
+    """Return what a trim of ``count`` elements must spare, and record the trim."""
+    if reads is None or not (found := reads.find(sequence.key)):
+        return {}
+    record, history = found[-1], sequence.draft.state.history
+    # A script or transaction may have just read all that it trims.
+    if reads.read_in_step(sequence.key) >= count:
+        reads.put(sequence.key, replace(record, count=0, is_trimmed=True))
+        return {}
+    late = _united(
+        ranges
+        for known in found
+        if known is record or not known.is_trimmed
+        for ranges in (_carried(known), _late(reads, sequence, history, known))
+    )
+    is_behind = _is_behind(reads, history, record)
+    record = replace(
+        _carrying(record, late),
+        replica=record.replica if is_behind else reads.me,
+        count=max(record.count - count, 0),
+        is_trimmed=True,
+    )
+    reads.put(sequence.key, record)
+    # The indexes of the read mean other elements here, so the trim spares them all.
+    return dict.fromkeys(sequence.horizons(), (0, ENDLESS)) if is_behind else late
+
+
+def element_as_read(
+    reads: RequestReads | None, sequence: SequenceDraft, index: int
+) -> Element | None:
+    """Return the element at an index; those late for the last read do not count."""
+    if reads is not None and (found := reads.find(sequence.key)):
+        last, history = found[-1], sequence.draft.state.history
+        if not last.is_trimmed and (late := _late(reads, sequence, history, last)):
+            return sequence.without(late).at(index) or sequence.at(index)
+    return sequence.at(index)
+
+
+def _horizons(sequence: SequenceView, history: History) -> Horizons:
+    """Return which changes a list has seen, also those that have left no element."""
+    seen = {w: stamp + 1 for w, stamp in history.seen.items() if is_process(w)}
+    # Only their elements name the writers that the history has folded (R34).
+    return (sequence.horizons() if history.horizon else {}) | history.lanes | seen
+
+
+def _late(
+    reads: RequestReads, sequence: SequenceView, history: History, record: ListRead
+) -> Ranges:
+    """Return the elements that are late for the last read of a record."""
+    horizons, reach = record.latest, record.reach
+    late, inline = sequence.unseen(horizons, reach)
+    # A replica that is behind has made or got all these without what was read.
+    if (late or inline) and not _is_behind(reads, history, record):
+        seen = sequence.without(
+            {name: (horizons.get(name, 0), ENDLESS) for name in sequence.horizons()}
+        )
+        ends = [one.position for one in (seen.at(0), seen.at(-1)) if one]
+        if not ends:
+            return {}
+        # A push goes beyond all elements that its writer has.  So it was concurrent
+        # with each one that lies as far out, was read, and is still there.
+        reach = outermost(ends)
+        late, _ = sequence.unseen(horizons, reach)
+        inline = [one for one in inline if _was_concurrent(one, horizons, reach)]
+    return _united([late, *[{w: (at, at + 1)} for at, w in map(tag_of, inline)]])
+
+
+def _was_concurrent(position: bytes, horizons: Horizons, reach: int) -> bool:
+    """Return whether the writer of an element lacked a change that a read has seen."""
+    if (context := context_of(position)) is None:
+        return outermost([position]) <= reach
+    return not all(
+        context.has_seen(make_tag(first - 1, name))
+        for name, first in horizons.items()
+        if len(name) == _WRITER_BYTES
+    )
+
+
+def _is_behind(reads: RequestReads, history: History, record: ListRead) -> bool:
+    """Return whether this replica lacks changes that another one has read."""
+    # The history alone cannot tell: that of a deleted, compacted list is gone.
+    if record.replica == reads.me or reads.has_received(record.dots):
+        return False
+    return not all(
+        history.has_seen(make_tag(first - 1, name))
+        if len(name) == _WRITER_BYTES
+        else first <= history.unseen(name)
+        for name, first in record.latest.items()
+    )
+
+
+def _carried(record: ListRead) -> Ranges:
+    """Return the elements that earlier commands have found to be late."""
+    stops = record.latest if record.late_until is None else record.late_until
+    return {
+        name: (start, stop)
+        for name, stop in stops.items()
+        if (start := record.earliest.get(name, 0)) < stop
+    }
+
+
+def _carrying(record: ListRead, late: Ranges) -> ListRead:
+    starts = {name: start for name, (start, _) in late.items()}
+    stops = {name: stop for name, (_, stop) in late.items()}
+    return replace(record, earliest=record.latest | starts, late_until=stops)
+
+
+def _united(several: Iterable[Ranges]) -> Ranges:
+    """Return the least ranges that include all the given ones."""
+    united: Ranges = {}
+    for ranges in several:
+        for name, (start, stop) in ranges.items():
+            low, high = united.get(name, (start, stop))
+            united[name] = min(low, start), max(high, stop)
+    return united
