@@ -63,7 +63,6 @@ LIMITS: dict[str, float] = {
     "hidden versions of a key in a backup": requests.HIDDEN_MAX,
     "elements of a list or stream in JSON": excerpts.ELEMENTS_MAX,
     "name and content of an item": draft.BYTES_MAX,
-    "items of a value while a node of 0.4.0 is a member": draft.ITEMS_MAX,
     "reply of a command in parts": large_commands.REPLY_BYTES_MAX,
     "elements of a list or stream": sequence.LENGTH_MAX,
     "consumer groups of a stream": consumer_group.GROUPS_MAX,

@@ -7,14 +7,12 @@ from collections import Counter
 from typing import Any, TypeAlias
 
 from tests.resp.redis_case import RedisCase
-from twisted_kvs.commands import items, meter, ranges
+from twisted_kvs.commands import items, keyspace, meter, ranges
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.pages import summaries
 from twisted_kvs.core.pages.tree import PageTree
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import PageSize
-from twisted_kvs.requests.write import executor
 from twisted_kvs.resp import interpreter, large_commands
 from twisted_kvs.simulation.world.redis_client import RefusedCommand, encode_command
 
@@ -353,11 +351,9 @@ class OldValueTests(PagesCase):
     def test_next_change(self) -> None:
         """They are read as they are, and move into pages when an item changes."""
         self.begin()
-        older = self.patch(executor, "PAGES_PROTOCOL", PROTOCOL_VERSION + 1)
+        older = self.patch(keyspace, "is_full", lambda *_: False)
         self.ask("HINCRBY", "k", "n", 5)
         self.ask("HSET", "k", *range(100))
-        too_many = self.ask("SADD", "other", *range(ITEMS_MAX + 1))
-        self.assert_refused(too_many, "the limit is 10000")
         older.restore()
         self.assertEqual(self.ask("EXPIRE", "k", 1000), 1)
         self.assertEqual((self.ask("HLEN", "k"), self.rows()), (51, 0))

@@ -127,7 +127,7 @@ class FigureTests(RedisCase):
         self.assertIn("keys=201,", figures(line)["db0"])
 
     def test_replicas_without_counts(self) -> None:
-        """As with release 0.4.0: the keys are listed seldom, and INFO does not wait."""
+        """The keys are listed seldom, and INFO does not wait."""
         self.patch(reads, "COUNTS", None)
         self.patch(key_counts, "LISTED_MAX", 10)
         line, ask = self.connect(3), self.connect().ask

@@ -16,7 +16,6 @@ from twisted_kvs.commands.table import KEY_COMMANDS
 from twisted_kvs.core.crdt.contents import is_paged
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.requests.steps import Routing
-from twisted_kvs.requests.write import executor
 
 MEMBERS = sorted(f"m{n}" for n in range(400))
 PARTS = b"\n".join(
@@ -68,14 +67,6 @@ class PagedTests(KindCase):
         found = self.get("/v1/versions/k")
         self.assertEqual([one["length"] for one in found["versions"]], [401, 401])
         self.assertEqual(found["merged"]["value"], ["a", "b", *MEMBERS])
-
-    def test_parts_in_a_mixed_cluster(self) -> None:
-        """A line cannot add to a value until all members know pages."""
-        self.patch(executor, "PAGES_PROTOCOL", 2**16)
-        for at in (REPLICA, PROXY):
-            answer = self.load(at, PARTS)
-            self.assertEqual((answer["at"], answer["code"]), (2, "too_large"))
-            self.assertIn("until all members run 0.5.0", answer["msg"])
 
     def test_pages_after_their_head(self) -> None:
         """The feed shows a value again when a page of an earlier write arrives."""

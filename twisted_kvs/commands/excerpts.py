@@ -175,7 +175,7 @@ def write_excerpts(
             keyspace = Keyspace(store_view, {}, None)
             keyspace.access.check_first_run()
             _write(keyspace, key, value, expires)
-            edits |= keyspace.finish(VALUE_BYTES_MAX)
+            edits |= keyspace.finish()
     if store_view.room:
         store_view.room.written(edits)
     return edits

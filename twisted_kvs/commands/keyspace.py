@@ -121,7 +121,7 @@ class Keyspace:
         self._missed: dict[str, Edit] = {}
         """The deletes that have found no value; they do not count as writes."""
 
-    def finish(self, value_bytes_max: int) -> dict[str, Edit]:
+    def finish(self) -> dict[str, Edit]:
         """
         Encode the changed CRDTs, and return all buffered writes by key.
 
@@ -134,8 +134,8 @@ class Keyspace:
             if pages := self._pages(key):
                 assert isinstance(pages, PagedDraft)
                 self._edits.update(pages.finish())
-            elif not (draft.state.kind.is_collection and self._store_view.may_page):
-                draft.check(value_bytes_max)
+            elif draft.state.kind.is_sequence:
+                draft.check()
             held = Held(draft.close(), draft.state.expires)
             ts = self._kept_ts(key) if draft.only_renewed else None
             self._edits[key] = Edit(held, renewed_ts=ts, merged=True)
@@ -444,7 +444,7 @@ class Keyspace:
         if not (state := draft.state).history.paging:
             if draft.only_renewed or not (state.kind.is_collection and state.items):
                 return None
-            if not (view.may_page and is_full(state, view.page_size, 2)):
+            if not is_full(state, view.page_size, 2):
                 return None
             if len(state.items) <= 2 * ITEMS_MAX:
                 self.meter.keep_whole()

@@ -208,7 +208,7 @@ class _Request(Struct):
                 room.written(more)
         except WouldBlock as blocked:
             if blocked.group is not None:
-                edits.update(keyspace.finish(step.value_bytes_max))
+                edits.update(keyspace.finish())
             raise
         except (ValueDamaged, NotReady):
             raise
@@ -268,7 +268,7 @@ def _finish(
     """Return the outcome of a step and its writes, with the receipts of its pops."""
     if step.whole and replies and isinstance(replies[-1], KVSError):
         return replies, {}
-    edits = keyspace.finish(step.value_bytes_max)
+    edits = keyspace.finish()
     receipts = keyspace.pops.receipts and keyspace.pops.handed_out(replies)
     if not receipts:
         return replies, edits

@@ -107,8 +107,6 @@ class StoreView:
     identity: object = field(default_factory=object)
     """Tells this request from others, for a summary that outlives it."""
     page_size: PageSize = DEFAULT_PAGE_SIZE
-    may_page: bool = False
-    """False while values must stay whole, because a member does not know pages."""
     has_all: Callable[[], bool] = lambda: False
     """Whether this node has every write that it has heard of."""
     may_block: Callable[[], bool] = lambda: True

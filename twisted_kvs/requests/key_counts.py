@@ -2,8 +2,8 @@
 Gets the number of keys in each Redis database for ``INFO`` and the web UI, which must
 neither wait nor fail.
 
-A replica has the counts (R24).  If it does not tell them, as one of release 0.4.0, the
-keys are listed in the background, and seldom.
+A replica has the counts (R24).  If it does not tell them, as while it folds a stage,
+the keys are listed in the background, and seldom.
 """
 
 from __future__ import annotations

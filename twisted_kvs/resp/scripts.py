@@ -23,8 +23,6 @@ _ENTRY_BYTES = 300
 _BY_HASH = {"evalsha": b"EVAL", "evalsha_ro": b"EVAL_RO"}
 _BY_SOURCE = {"eval": b"EVALSHA", "eval_ro": b"EVALSHA_RO"}
 _NAMES = frozenset({"script", *_BY_SOURCE, *_BY_HASH})
-SHORTENED_PROTOCOL = 7
-"""Replicas of older protocol versions need the source with each call of a script."""
 
 
 class KnownScripts:

@@ -126,8 +126,6 @@ class ConsumerGroup:
     ) -> ConsumerGroup:
         """Add a group that gets the entries after the id ``last``."""
         _check_name(name)
-        if not stream.rows.store_view.may_page:
-            raise TooLarge("consumer groups need 0.5.0 or later at all members")
         hashes = {n[: 1 + HASH_BYTES] for n in stream.items if n[:1] == CURSOR}
         if len(hashes) >= GROUPS_MAX:
             raise TooLarge(

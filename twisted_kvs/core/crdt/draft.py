@@ -167,25 +167,21 @@ class Draft:
         else:
             self.replace(content_of(write[0]), write[1])
 
-    def check(self, bytes_max: int) -> None:
+    def check(self) -> None:
         """
-        Raise ``TooLarge`` if a value that cannot have pages has grown beyond a limit.
+        Raise ``TooLarge`` if the head of a list or stream has grown beyond a limit.
 
         A value that a merge has made larger than the limit can still be changed.
         """
         items, history = self.state.items, self.state.history
-        if self.state.kind.is_string:
-            return
-        is_sequence = self.state.kind.is_sequence
         if len(items) > max(ITEMS_MAX, self._before[0]):
-            what = "inserted elements" if is_sequence else "fields or members"
             raise TooLarge(
-                f"the value would have {len(items)} {what}; the limit is {ITEMS_MAX}"
+                f"the value would have {len(items)} inserted elements; the limit is "
+                f"{ITEMS_MAX}"
             )
-        limit = BYTES_MAX if is_sequence else min(bytes_max, BYTES_MAX)
-        if history.size > max(limit, self._before[1]):
+        if history.size > max(BYTES_MAX, self._before[1]):
             raise TooLarge(
-                f"the value would have {history.size} bytes; the limit is {limit}"
+                f"the value would have {history.size} bytes; the limit is {BYTES_MAX}"
             )
 
     def close(self, *, forgets: bool = True) -> bytes:

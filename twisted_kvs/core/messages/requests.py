@@ -150,8 +150,7 @@ class Selection(
 
 ALL_KEYS = Selection()
 COUNTS = Selection(prefix=BEFORE_MARKED, values=False)
-"""Asks for ``Listed.counts``.  No key has this prefix, so release 0.4.0 answers with an
-empty page."""
+"""Asks for ``Listed.counts``.  No key has this prefix."""
 NOW = "now"
 
 

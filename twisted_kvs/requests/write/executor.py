@@ -61,7 +61,6 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.core.messages.results import Changed, Rejected, Result
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.protocol import PAGES_PROTOCOL
 from twisted_kvs.core.replica.executed import FORWARDED_S, is_forwarding_id
 from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.eviction.evictor import Evictor
@@ -384,11 +383,6 @@ class WriteExecutor:
                 if not meets(etag, write.expects):
                     yield at, etag
 
-    @property
-    def may_page(self) -> bool:
-        """Whether all members know values in pages (R47)."""
-        return self._protocol.version >= PAGES_PROTOCOL
-
     def names_unknown(self, request: KeyRequest) -> bool:
         """
         Whether a client expects an ETag that this node does not find.
@@ -450,7 +444,6 @@ class WriteExecutor:
             rows=replica.antichains.applied_rows,
             summaries=replica.antichains.summaries,
             page_size=self._runtime.settings.page_size,
-            may_page=self.may_page,
             has_all=replica.has_all,
             may_block=partial(self._may_block, self._runtime.now()),
             is_repeat=request.unanswered_at is not None,

@@ -16,13 +16,11 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.commands.portions import is_portion
 from twisted_kvs.commands.steps import large_strings
 from twisted_kvs.core.errors import (
     NotPrimary,
     Overloaded,
     StorageFull,
-    TooLarge,
     Unanswered,
 )
 from twisted_kvs.core.messages.requests import (
@@ -125,12 +123,6 @@ class WriteRequests:
             client_left=client_left,
         ).with_time_for_size(settings)
         if request.has_lists:
-            if not self._executor.may_page and any(is_portion(w.value) for w in writes):
-                # A primary of 0.4.0 would store the portion in place of the value.
-                raise TooLarge(
-                    "a hash, set or sorted set must fit into one line until all "
-                    "members run 0.5.0 or later"
-                )
             # Like an RPUSH: if two replicas executed the batch, the lists would have
             # each element twice (R42).
             if not request.conditional:

@@ -16,7 +16,7 @@ from twisted_kvs.core.databases import NAME_BYTES_MAX
 from twisted_kvs.core.errors import KVSError, TooLarge
 from twisted_kvs.metrics import Kind
 from twisted_kvs.resp.client import Later, RedisClient
-from twisted_kvs.resp.scripts import SHORTENED_PROTOCOL, shortened, source_of
+from twisted_kvs.resp.scripts import shortened, source_of
 from twisted_kvs.resp.wire import encode, encode_error
 
 from .publish import check_message, publish
@@ -53,7 +53,7 @@ def enqueue(client: RedisClient, call: RedisCall) -> None:
         raise RedisError(f"ERR send CLIENT {call.words[0].decode()} before MULTI")
     if call.command.run is publish:
         check_message(client, call.words)
-    if (source := source_of(call)) and _shortens(client):
+    if source := source_of(call):
         if source in client.queued_scripts:
             length -= len(source)
         shared = client.queued_scripts.get(source, source)
@@ -74,11 +74,6 @@ def enqueue(client: RedisClient, call: RedisCall) -> None:
     if source:
         client.queued_scripts[source] = call.words[0]
     client.queued_bytes, client.queued_words = size, words
-
-
-def _shortens(client: RedisClient) -> bool:
-    """Return whether a step carries each script only once."""
-    return client.shared.node.protocol.version >= SHORTENED_PROTOCOL
 
 
 def refuse(client: RedisClient, name: bytes, error: KVSError) -> KVSError:
@@ -111,9 +106,7 @@ async def execute(client: RedisClient, args: Args) -> Reply:
     sent: dict[int, Deferred[Reply]] = {}
     size = 0
     for part in _parts(queue):
-        calls = [call for call in part if call.command.keys]
-        if _shortens(client):
-            calls = list(shortened(calls))
+        calls = list(shortened([call for call in part if call.command.keys]))
         failed: KVSError | None = None
         try:
             check_bytes(size)

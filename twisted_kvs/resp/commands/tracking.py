@@ -11,8 +11,6 @@ from twisted_kvs.core.errors import Forbidden, Unauthorized
 from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.tracking import Tracker
 
-TRACKING_PROTOCOL = 7
-"""Replicas of older protocol versions do not report all changes."""
 PREFIXES_MAX = 100
 """Limit for the prefixes of a client; each change is compared with each of them."""
 _FLAGS = b"BCAST", b"OPTIN", b"OPTOUT", b"NOLOOP"
@@ -34,8 +32,6 @@ async def tracking(client: RedisClient, state: bytes, words: list[bytes]) -> Rep
     tracker = client.tracker or Tracker(partial(_send, client), mode)
     _check_prefixes(prefixes, tracker.prefixes)
     _check_rights(client, prefixes, client.shared.clients.get(redirect, client))
-    if client.shared.node.protocol.version < TRACKING_PROTOCOL:
-        raise RedisError("ERR CLIENT TRACKING needs 0.5.0 or later at all members")
     await client.shared.tracking.add(tracker)
     client.tracker, tracker.mode, tracker.noloop = tracker, mode, b"NOLOOP" in flags
     tracker.redirect, tracker.is_broken = redirect, False

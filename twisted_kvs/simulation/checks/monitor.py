@@ -222,7 +222,7 @@ class Monitor:
                 self.verdicts.count("membership")
             self.seed_joins.minted(process.name)
             self.destruction.minted(process, version)
-            self.pages.minted(process, version)
+            self.pages.minted(version)
             if self.is_strict and not is_internal(version.key):
                 self.unseen.minted(process.node, version)
                 self.repeats.minted(process, version)

@@ -4,7 +4,6 @@ items.
 
 * A lookup of a name finds what a walk through all pages finds.
 * A summary has the size and the order of its pages, in the applied and durable state.
-* No page is written while a member runs the last release.
 * A healed cluster sweeps the pages that show nothing, and the heads without items.
 """
 
@@ -22,10 +21,8 @@ from twisted_kvs.core.crdt.ranking import Ranking
 from twisted_kvs.core.crdt.state import Paging, State
 from twisted_kvs.core.pages.paths import PAGE, parse_page_name, path_of
 from twisted_kvs.core.pages.tree import NotReady, PageTree, RowIndex
-from twisted_kvs.core.protocol import PAGES_PROTOCOL
 from twisted_kvs.core.rows import ROWS, head_of, rows_of
 from twisted_kvs.core.versions import Antichain, Version, visible
-from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.model.jobs import SCORED
 from twisted_kvs.simulation.model.oracle import Write
 from twisted_kvs.simulation.violation import checking
@@ -75,16 +72,15 @@ class PageChecks:
 
     def __init__(self, facts: Facts) -> None:
         self._cluster, self._oracle = facts.cluster, facts.oracle
-        self._timeline, self._verdicts = facts.timeline, facts.verdicts
-        self._events = facts.events
+        self._verdicts, self._events = facts.verdicts, facts.events
         self.rows: dict[str, dict[str, Place]] = {}
         """For each key that has had pages: their rows."""
         self._names: dict[str, set[bytes]] = {}
         """For each checked key, all names that its pages have had."""
         self._checked: dict[tuple[object, ...], object] = {}
 
-    def minted(self, process: Process, version: Version) -> None:
-        """Note a new version, and check that all members know pages if it is one."""
+    def minted(self, version: Version) -> None:
+        """Note a new version, if it is a page."""
         key = head_of(version.key)
         name = version.key[len(rows_of(key)) :] if version.key[0] == ROWS else ""
         if not (name.startswith(PAGE) and version.value):
@@ -93,18 +89,6 @@ class PageChecks:
         if key.startswith(_CHECKED):
             self._names.setdefault(key, set()).update(State.of(version.value[1:]).items)
         self._events["page written"] += 1
-        for member in process.node.members.view.members:
-            if self._cluster.speaks.get(member, PAGES_PROTOCOL) < PAGES_PROTOCOL:
-                # The others may have agreed on the new version without this node.
-                causes, had = (
-                    (Cause.ROLLBACK, Cause.REMOVED),
-                    self._timeline.has_happened,
-                )
-                excuse = next((one for one in causes if had(one, member)), None)
-                with checking("versions"):
-                    assert not self._verdicts.judges("versions", excuse), (
-                        f"{process.name} writes a page, which {member} cannot read"
-                    )
 
     def written_with(self, head: Write) -> list[Place]:
         """Return the pages that the batch of a head has written or sealed."""
