@@ -12,6 +12,8 @@ from __future__ import annotations
 
 import os
 
+from tests.process.harness import free_names
+
 from .test_applications import HERE, run_program, wait_equal
 from .test_queues import QueueCase
 
@@ -25,7 +27,7 @@ class CollectionTests(QueueCase):
 
     skip = None if SCALE else "needs other software; KVS_COLLECTION_SCALE turns it on"
 
-    def run_with(self, size: int, program: str) -> None:
+    def run_with(self, size: int, program: str, **settings: str) -> None:
         """Run a program against a new cluster."""
         *others, own = self.begin()
 
@@ -39,7 +41,8 @@ class CollectionTests(QueueCase):
         code, printed = run_program(
             HERE / "collections" / program,
             self.directory,
-            {"REDIS": "{}:{}".format(*self.ports[own]), "SIZE": f"{size * SCALE:.0f}"},
+            {"REDIS": "{}:{}".format(*self.ports[own]), "SIZE": f"{size * SCALE:.0f}"}
+            | settings,
             {"kill": kill, "restart": lambda: self.bring_back(others[0])},
             PROGRAM_S,
         )
@@ -58,6 +61,11 @@ class CollectionTests(QueueCase):
     def test_bullmq(self) -> None:
         """BullMQ runs 30,000 jobs, and lists them as completed."""
         self.run_with(30_000, "bullmq-completed.py")
+
+    def test_clearing(self) -> None:
+        """RQ and BullMQ clear more jobs than a step may write, at any scale."""
+        oracle = "{}:{}".format(*self.start_redis(free_names(1)[0]))
+        self.run_with(0, "clear-queues.py", ORACLE=oracle, SIZE="12000")
 
     def test_symfony(self) -> None:
         """Symfony invalidates a tag with 50,000 entries."""

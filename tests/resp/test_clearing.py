@@ -1,12 +1,13 @@
-"""Scripts clear queues that are too long for one step (R30)."""
+"""Known scripts clear queues that are too long for one step; no others do (R30)."""
 
 from __future__ import annotations
 
 from itertools import count
 
-from twisted_kvs.commands import keyspace
+from twisted_kvs.commands import keyspace, script_limits
 from twisted_kvs.commands.replies import Reply
 from twisted_kvs.commands.scripts import clearing
+from twisted_kvs.commands.scripts.source import script_hash
 from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.lua import process
 from twisted_kvs.resp import large_scripts
@@ -66,8 +67,14 @@ class ClearingTests(RedisCase):
             self.line.ask("HSET", f"job:{n}", "name", "make")
         self.line.ask("RPUSH", "q", *range(JOBS))
 
+    def know(self, script: str) -> None:
+        """Let a script count as that of a tested library."""
+        clearing.CLEARING_SCRIPTS.add(name := script_hash(script.encode()))
+        self.addCleanup(clearing.CLEARING_SCRIPTS.discard, name)
+
     def assert_script(self, script: str, reply: str, *args: str, left: int) -> None:
-        """Check a part of a script's reply, and how many keys another node shows."""
+        """Check a part of a known script's reply, and how many keys are left."""
+        self.know(script)
         found = self.line.ask("EVAL", script, 0, *args, limit_s=9)
         self.assertIn(reply, str(found), script)
         self.assertEqual(self.other.ask("DBSIZE"), left, script)
@@ -99,15 +106,13 @@ class ClearingTests(RedisCase):
         """All entries of a tag go, but only if the script removes them from its set."""
         self.line.ask("SADD", "tag", *range(200))
         self.patch(keyspace, "STEP_WRITES_MAX", 25)
-        for script in (
-            SCAN.replace("#found[2] > 0", "false"),
-            SCAN.replace("'rest', 'tag'", "'rest', 'tag', 'other'"),
-        ):
-            self.assert_script(script, "too many keys", left=JOBS + 2)
+        keeps = SCAN.replace("#found[2] > 0", "false")
+        self.assert_script(keeps, "too many keys", left=JOBS + 2)
         self.assert_script(SCAN, "[b'0', []]", left=1)
 
     def test_workers_and_producers(self) -> None:
         """Between two parts, the jobs in the queue are those that have their keys."""
+        self.know(TRIM)
         self.line.send("EVAL", TRIM, 0)
         take = """
             local id = redis.call('rpop', 'q')
@@ -125,31 +130,51 @@ class ClearingTests(RedisCase):
         self.assertIsNone(self.line.answer())
         self.assertEqual(self.other.ask("DBSIZE"), 0)
 
-    def test_others_stay_atomic(self) -> None:
-        """A script whose runs would not add up to one writes nothing."""
-        self.line.ask("RPUSH", "tokens", 1, 2)
+    def test_unknown_scripts(self) -> None:
+        """A large one writes nothing, however much it looks like clearing a queue."""
         for script in (
-            READ,
-            READ + "redis.call('ltrim', 'q', 0, -#ids - 1)",
-            READ + "redis.call('ltrim', 'q', 1, 0)",
-            TRIM + "return ids",
-            TRIM + "return 1",
-            TRIM + "error('late')",
-            TRIM + "redis.call('incr', 'n')",
-            TRIM + "redis.call('publish', 'news', 1)",
-            TRIM + "redis.call('lpop', 'tokens')",
-            TRIM + "redis.call('lpop', 'tokens', 1)",
-            TRIM + "redis.call('ltrim', 'tokens', 1, -1)",
-            "redis.call('llen', 'tokens')" + TRIM + "redis.call('del', 'tokens')",
+            TRIM,
+            POP.replace("true", "n < 20") + "return n",
+            TRIM.replace("for _, id", "ids = {unpack(ids, 1, #ids * 0.75)} for _, id"),
         ):
-            self.assert_script(script, "too many keys", left=JOBS + 2)
+            self.assert_refused(self.line.ask("EVAL", script, 0), "too many keys")
+            self.assertEqual(self.other.ask("LLEN", "q"), JOBS)
+            self.assertEqual(self.other.ask("DBSIZE"), JOBS + 1)
+
+    def test_a_node_of_the_last_release(self) -> None:
+        """The primary does not divide an unknown script even if it is asked to."""
+        self.patch(large_scripts, "CLEARING_SCRIPTS", {b"any"})
+        self.patch(large_scripts, "script_hash", lambda _: b"any")
+        self.patch(script_limits, "ATOMIC_MATCHES_MAX", 0)
+        script = "redis.call('keys', 'q')" + POP.replace("true", "n < 5") + "return n"
+        self.assertEqual(self.line.ask("EVAL", script, 0), 5)
+        self.assertEqual(self.other.ask("LLEN", "q"), JOBS - 5)
+
+    def test_an_unknown_script_on_a_busy_machine(self) -> None:
+        """A small script that had no time writes nothing."""
+        checks = count()
+
+        def stall(*_: object) -> None:
+            if next(checks) == 3:
+                raise Overloaded("the machine is too busy")
+
+        self.patch(process.LuaProcess, "_check_time", stall)
+        reply = self.line.ask("EVAL", POP.replace("true", "n < 5") + "return n", 0)
+        self.assert_refused(reply, "TRYAGAIN")
+        self.assertEqual(self.other.ask("LLEN", "q"), JOBS)
+
+    def test_known_scripts_that_stay_atomic(self) -> None:
+        """A script writes nothing if it gets no further, or is in a transaction."""
+        for script in READ, TRIM + "error('late')":
+            self.assert_script(script, "too many keys", left=JOBS + 1)
+        self.know(TRIM)
         self.line.ask("MULTI")
         self.line.ask("EVAL", TRIM, 0)
         self.assert_refused(self.line.ask("EXEC"), "too many keys")
 
     def test_an_end_halfway(self) -> None:
         """The error says that jobs are gone."""
-        script = TRIM + "if ids[1] == '8' then redis.call('incr', 'n') end"
+        script = TRIM + "if ids[1] == '8' then error('late') end"
         self.assert_script(script, "cleared in part", left=JOBS - 8 + 1)
         self.patch(large_scripts, "PARTS_MAX", 2)
         self.assert_script(TRIM, "parts of a script is 2", left=JOBS - 16 + 1)
@@ -158,10 +183,10 @@ class ClearingTests(RedisCase):
         """A part that had no time is repeated."""
         finish, parts = clearing.Window.finish, count()
 
-        def busy(window: clearing.Window, result: Reply, *, only_removes: bool) -> bool:
+        def busy(window: clearing.Window, result: Reply) -> bool:
             if next(parts) % 2:
                 raise Overloaded("the machine is too busy")
-            return finish(window, result, only_removes=only_removes)
+            return finish(window, result)
 
         self.patch(clearing.Window, "finish", busy)
         self.assert_script(POP + "return n", "30", left=0)

@@ -32,7 +32,7 @@ class Scripts(Struct, gc=False):
 
     Two kinds of scripts outside a transaction run in parts instead of failing if they
     are too large; see ``resp/large_scripts.py``.  A *flush* only lists and deletes
-    keys.  A script that *clears* a queue reads, and writes nothing but removals.
+    keys.  A script that *clears* a queue is one of ``CLEARING_SCRIPTS``.
     """
 
     lua: Lua
@@ -46,9 +46,6 @@ class Scripts(Struct, gc=False):
     examined: int = 0
     matched: int = 0
     is_flush: bool = False
-    only_removes: bool = True
-    has_queue: bool = False
-    """Whether a command may have gone through a queue."""
     sources: dict[bytes, bytes] = {}
     """The scripts that the step has named, by their hashes."""
 
@@ -58,6 +55,7 @@ class Scripts(Struct, gc=False):
         call: Callable[[list[bytes], int], object],
         *,
         may_write: bool,
+        clears: bool,
     ) -> object:
         """Run a script as ``Lua.run`` does; raise ``RunInParts`` for a large one."""
         # Large values or lists are no reason to divide a script.
@@ -70,15 +68,9 @@ class Scripts(Struct, gc=False):
         try:
             return self.lua.run(script, call, since_s=self.since_s)
         except (TooLarge, Overloaded, BadRequest):
-            clears = divisible and self.only_removes and self.has_queue
-            if clears or (self.is_flush and self.examined > WRITES_MAX):
+            if (clears and divisible) or (self.is_flush and self.examined > WRITES_MAX):
                 raise RunInParts from None
             raise
-
-    def begin_call(self, *, flushes: bool, removes: bool) -> None:
-        """Note whether a command fits a flush, and a script that clears a queue."""
-        self.is_flush &= flushes
-        self.only_removes &= removes
 
     def end_call(self) -> None:
         """Keep the work of a command from using up the script's CPU time."""

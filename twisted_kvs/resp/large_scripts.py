@@ -6,7 +6,7 @@ own, and other clients have their turn between its commands.  Nothing is deleted
 it has ended.  So a flush that exceeds a limit writes nothing, and a script that calls
 other commands can still run in another way.
 
-A script that *clears* a queue runs at the primary, again and again; see
+A library's script that *clears* a queue runs at the primary, again and again; see
 ``commands/scripts/clearing.py``.
 """
 
@@ -21,8 +21,10 @@ from twisted.internet.task import deferLater
 from twisted_kvs.commands.command import RedisCall
 from twisted_kvs.commands.meter import KEY_US, Meter
 from twisted_kvs.commands.replies import RedisError, Reply
+from twisted_kvs.commands.scripts.clearing import CLEARING_SCRIPTS
 from twisted_kvs.commands.scripts.conversions import from_lua, to_lua
 from twisted_kvs.commands.scripts.evaluation import read_request
+from twisted_kvs.commands.scripts.source import script_hash
 from twisted_kvs.commands.steps import plan
 from twisted_kvs.commands.table import CLEAR
 from twisted_kvs.core.errors import BadRequest, Overloaded, TooLarge
@@ -61,7 +63,13 @@ async def run_large_script(client: RedisClient, call: RedisCall) -> Reply:
             await deferLater(client.shared.node.runtime.clock, 0)
             return await script.run()
     except _NotDivisible:
-        return await _clear(client, call)
+        clears = script_hash(call.words[0]) in CLEARING_SCRIPTS
+        return await (_clear if clears else _run_whole)(client, call)
+
+
+async def _run_whole(client: RedisClient, call: RedisCall) -> Reply:
+    [reply] = await client.run_step([call]) or [None]
+    return reply
 
 
 async def _clear(client: RedisClient, call: RedisCall) -> Reply:
@@ -74,8 +82,7 @@ async def _clear(client: RedisClient, call: RedisCall) -> Reply:
             if done:
                 kind = Overloaded if isinstance(error, Overloaded) else BadRequest
                 raise kind(_partly(str(error))) from None
-            [reply] = await client.run_step([call]) or [None]
-            return reply
+            return await _run_whole(client, call)
         if isinstance(result, int):
             result = total = total + result
         if not goes_on:

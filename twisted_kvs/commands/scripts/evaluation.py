@@ -17,7 +17,7 @@ from twisted_kvs.commands.refusals import REASONS, unknown
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.errors import BadRequest
 
-from .clearing import REMOVALS, WALKS, Window
+from .clearing import CLEARING_SCRIPTS, Window
 from .conversions import from_lua, to_lua
 from .extras import EXTRAS
 from .source import parse_script, script_hash
@@ -45,10 +45,12 @@ def evaluate_part(keyspace: Keyspace, args: Args, *, commands: _Commands) -> Rep
     EVAL.  Return the script's result, and whether another part must follow.
     """
     script = _Script(keyspace, args, commands, may_write=True)
+    if not script.clears:
+        # A node of 0.5.0 asks this for any script, and then sends it whole.
+        raise BadRequest("this script cannot run in parts")
     window = Window(script.call)
     result = script.run(window.call)
-    only_removes = keyspace.scripts.only_removes
-    return [result, int(window.finish(result, only_removes=only_removes))]
+    return [result, int(window.finish(result))]
 
 
 class _Script:
@@ -61,6 +63,7 @@ class _Script:
         self._request, writes = read_request(args, keyspace.scripts.sources)
         self._may_write = may_write and writes
         self._refusals: set[str] = set()
+        self.clears = self._request[1] in CLEARING_SCRIPTS
 
     def run(self, call: Callable[[list[bytes]], Reply]) -> Reply:
         """Return the script's result; ``call`` serves its commands."""
@@ -73,7 +76,9 @@ class _Script:
 
         access.has_written = False
         try:
-            value = scripts.run(self._request, serve, may_write=self._may_write)
+            value = scripts.run(
+                self._request, serve, may_write=self._may_write, clears=self.clears
+            )
         finally:
             access.has_written = None
         result, refusals = from_lua(value, scripts.meter), tuple(self._refusals)
@@ -87,11 +92,7 @@ class _Script:
         name, args = words[0].upper(), self._args
         entry = self._commands.get(name) or EXTRAS.get(name)
         scripts = self._keyspace.scripts
-        scripts.begin_call(
-            flushes=entry is not None and Trait.FLUSHES in entry.traits,
-            removes=entry is not None and (name in REMOVALS or not entry.writes),
-        )
-        scripts.has_queue |= name in WALKS
+        scripts.is_flush &= entry is not None and Trait.FLUSHES in entry.traits
         try:
             command = _checked(entry, words, may_write=self._may_write)
         except RedisError as error:
