@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import itertools
 import os
-import resource
 import shutil
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -15,6 +16,7 @@ from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests import releases
+from tests.pages import PROJECT
 from tests.releases.make_store import NAMES
 from tests.storage.commits import NAME, B, Commits, fields, version
 from tests.storage.test_narrowing import run_sql
@@ -33,6 +35,18 @@ from .directories import SECRETS, Held, StoppedMachine
 
 KEYS = 60
 ALWAYS = {"kvs.identity", "kvs.lock"}
+SPLIT_WITHOUT_ROOM = """
+import pathlib, resource, sys
+from tests.groups.directories import StoppedMachine
+from twisted_kvs.core.errors import DiskFull
+
+resource.setrlimit(resource.RLIMIT_FSIZE, (2**19, 2**19))
+try:
+    StoppedMachine(pathlib.Path(sys.argv[1])).prepare(2)
+except DiskFull as error:
+    print(error)
+"""
+"""A program of its own, because the limit would also hold for trial's log."""
 
 
 class SplitCase(SynchronousTestCase):
@@ -257,10 +271,11 @@ class RefusedSplitTests(SplitCase):
         with self.machine.opened() as store:
             large = version(B, 1, value=b"1" * 2**20)
             store.commit(Commits().of(insert=[large]))
-        limits = resource.getrlimit(resource.RLIMIT_FSIZE)
-        self.addCleanup(resource.setrlimit, resource.RLIMIT_FSIZE, limits)
-        resource.setrlimit(resource.RLIMIT_FSIZE, (2**19, limits[1]))
-        self.assertIn("the disk became full", self.refusal(DiskFull, 2))
+        before = self.machine.files()
+        command = [sys.executable, "-Bc", SPLIT_WITHOUT_ROOM, str(self.root)]
+        said = subprocess.check_output(command, cwd=PROJECT, text=True)
+        self.assertRegex(said, "^.*the disk became full.*$")
+        self.assertEqual(self.machine.files(), before)
 
 
 class InterruptedSplitTests(SplitCase):

@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.interfaces import IReactorFromThreads
+from twisted.logger import LogEvent, globalLogPublisher
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -90,12 +91,18 @@ class SqliteCase(contract.StorageCase):
     @contextmanager
     def file_size_limit(self, bytes_: int) -> Iterator[None]:
         """Let no file grow over a size, as a full disk or a quota would."""
+        # The limit also holds for trial's log, so events reach that afterwards.
+        events: list[LogEvent] = []
+        diverted = self.patch(globalLogPublisher, "_observers", [events.append])
         soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
         resource.setrlimit(resource.RLIMIT_FSIZE, (bytes_, hard))
         try:
             yield
         finally:
             resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
+            diverted.restore()
+            for event in events:
+                globalLogPublisher(event)
 
 
 class DaemonTests(SqliteCase):
