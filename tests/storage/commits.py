@@ -15,7 +15,7 @@ from twisted_kvs.core.cluster.view import (
     ViewRecord,
 )
 from twisted_kvs.core.gc.fence import Fence, LiveDots
-from twisted_kvs.core.protocol import PROTOCOL_VERSION, Protocol
+from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.replica.stage_changes import StagePart, ValidateStage
 from twisted_kvs.core.replica.state import Commit, Pasts, ReplicaState
 from twisted_kvs.core.versions import SEAL_TS, Version, version_hash
@@ -25,9 +25,7 @@ NAME = Name("10.0.0.1:8080")
 A, B, C = (make_actor(Name(f"10.0.0.{n}:8080"), n) for n in (1, 2, 3))
 
 
-def state(
-    vv: VersionVector, *, lamport: int = 0, protocol: Protocol = PROTOCOL_VERSION
-) -> ReplicaState:
+def state(vv: VersionVector, *, lamport: int = 0) -> ReplicaState:
     """Make a state record with this knowledge."""
     return ReplicaState(
         vv=dict(vv),
@@ -38,7 +36,7 @@ def state(
             entries={NAME: Member(1, True, (1, 0))},
             replica_count=ReplicaCount(1, 3),
             started_with_k=3,
-            protocol=protocol,
+            protocol=PROTOCOL_VERSION,
         ),
     )
 
@@ -181,8 +179,6 @@ class Commits:
 
     vv: VersionVector = field(default_factory=dict)
     number: int = 0
-    protocol: Protocol = PROTOCOL_VERSION
-    """A store keeps the last release's format until the cluster uses this version."""
 
     def of(
         self,
@@ -229,6 +225,6 @@ class Commits:
         self.number += 1
         return Commit(
             number=self.number,
-            state=state(self.vv, lamport=self.number, protocol=self.protocol),
+            state=state(self.vv, lamport=self.number),
             **what,  # type: ignore[arg-type]  # as the callers above give them
         )

@@ -31,10 +31,9 @@ from twisted_kvs.core.causality import (
 from twisted_kvs.core.gc.key_counts import recounted
 from twisted_kvs.core.gc.usage import readable_bytes, usage_of
 from twisted_kvs.core.names import parse_name
-from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION, Protocol
 from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.versions import Version, insert, maximal, visible
-from twisted_kvs.storage import fresh
+from twisted_kvs.storage import fresh, schema
 from twisted_kvs.storage.api import Snapshot, Storage
 from twisted_kvs.storage.memory import MemoryStorage
 from twisted_kvs.storage.sqlite import SqliteStorage
@@ -457,18 +456,21 @@ def drawn_steps(
     return st.lists(step, min_size=40, max_size=60)
 
 
+REINDEXING = st.sampled_from((schema._index_by_liveness, lambda _: None))
+"""A store keeps the index of format 6 if its disk has no room for the new one."""
+
+
 class AgreementTests(SynchronousTestCase):
     """Runs both stores through drawn histories."""
 
     @settings(max_examples=settings().max_examples // 3)
-    @given(
-        steps=drawn_steps(), protocol=st.sampled_from((PROTOCOL_MIN, PROTOCOL_VERSION))
-    )
+    @given(steps=drawn_steps(), reindex=REINDEXING)
     def test_stores_agree_whatever_happens(
-        self, steps: list[tuple[str, str, int, bool]], protocol: Protocol
+        self, steps: list[tuple[str, str, int, bool]], reindex: object
     ) -> None:
         """The durable store and the one in memory show the same, and the right."""
-        self.agree(steps, protocol)
+        self.patch(schema, "_index_by_liveness", reindex)
+        self.agree(steps)
 
     @settings(max_examples=settings().max_examples // 3)
     @given(steps=drawn_steps(SMALL_STEPS))
@@ -478,14 +480,11 @@ class AgreementTests(SynchronousTestCase):
         """It does not matter when rows of small commits are moved."""
         self.patch(fresh, "FRESH_MAX", 4)
         self.patch(fresh, "BACKLOG_MAX", 2)
-        self.agree(steps, PROTOCOL_VERSION)
+        self.agree(steps)
 
-    def agree(
-        self, steps: list[tuple[str, str, int, bool]], protocol: Protocol
-    ) -> None:
+    def agree(self, steps: list[tuple[str, str, int, bool]]) -> None:
         """Run a history."""
         stores = TwoStores()
-        stores.commits.protocol = protocol
         try:
             for what, key, number, flag in steps:
                 stores.step(what, key, number=number, flag=flag)

@@ -12,10 +12,9 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.errors import StoreRefused
-from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION, Protocol
 from twisted_kvs.core.replica.state import GraveyardChanges
 from twisted_kvs.core.values import DAMAGED
-from twisted_kvs.storage import narrowing
+from twisted_kvs.storage import narrowing, schema
 from twisted_kvs.storage.api import Storage
 from twisted_kvs.storage.directory import DATABASE_FILE
 from twisted_kvs.storage.narrowing import narrow_database, narrow_memory
@@ -23,7 +22,7 @@ from twisted_kvs.storage.sqlite import SqliteStorage
 from twisted_kvs.storage.thread import CallersThread
 
 from .commits import NAME, A, Commits, fields, hash_of, listed, unsettled, version
-from .test_agreement import KEYS, SMALL_STEPS, TwoStores, drawn_steps
+from .test_agreement import KEYS, REINDEXING, SMALL_STEPS, TwoStores, drawn_steps
 
 
 def store_in(directory: Path) -> SqliteStorage:
@@ -82,18 +81,18 @@ class HalvesTests(SynchronousTestCase):
     @given(
         steps=drawn_steps() | drawn_steps(SMALL_STEPS),
         some=st.frozensets(st.sampled_from(KEYS)),
-        protocol=st.sampled_from((PROTOCOL_MIN, PROTOCOL_VERSION)),
+        reindex=REINDEXING,
     )
     def test_halves_have_exactly_what_the_whole_has(
         self,
         steps: list[tuple[str, str, int, bool]],
         some: frozenset[str],
-        protocol: Protocol,
+        reindex: object,
     ) -> None:
         """Each half shows its keys as before, also after folding, and no others."""
         self.patch(narrowing, "SLICE_ROWS", 3)
+        self.patch(schema, "_index_by_liveness", reindex)
         stores = TwoStores()
-        stores.commits.protocol = protocol
         try:
             for what, key, number, flag in steps:
                 stores.step(what, key, number=number, flag=flag)
