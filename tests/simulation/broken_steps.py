@@ -11,6 +11,7 @@ from tests.simulation.mutation import Mutation
 
 _STAYS = "stays = self.readonly and needs is Needs.READS"
 _HANDOVER = "tests.resp.test_failover.HandoverTests"
+_RESTS = "tests.resp.test_rests.RestTests"
 _PEER = "an at-most-once request would stay unknown.\n"
 
 STEPS = (
@@ -259,6 +260,24 @@ STEPS = (
         "an increment is repeated at the next primary",
         (("if self._store_view.is_repeat:", "if False:"),),
         test="tests.resp.test_failover.RepeatTests.test_what_can",
+    ),
+    Mutation(
+        "R33",
+        "the steps that a repeat has left over are sent as new ones",
+        (("if isinstance(result, Repeated):", "if False:"),),
+        test=f"{_RESTS}.test_whatever_the_reason",
+    ),
+    Mutation(
+        "R33",
+        "a replica does not find the rest of a request in its first try",
+        (("if other_id == first_id and start <= index:", "if False:"),),
+        test=f"{_RESTS}.test_the_first_try_arrives_meanwhile",
+    ),
+    Mutation(
+        "R33",
+        "the refusal of a repeat says that nothing was written",
+        (("_UNKNOWN if hides_refusals and", "_UNKNOWN if False and"),),
+        test=f"{_RESTS}.test_a_refusal_of_the_repeat",
     ),
     Mutation(
         "R38",

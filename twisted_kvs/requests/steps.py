@@ -48,8 +48,10 @@ from twisted_kvs.replication.primary import PrimaryOrder
 from .queues.confirmations import Confirmations, Settle
 from .reads import ReadRequests
 from .request import ClientLeft, KeyRequest
+from .rests import Rests
 from .routing.forwarding import Forwarder
 from .routing.policy import RETRY_S
+from .routing.repeats import Repeated
 from .site_advice import SiteAdvice
 from .site_rules import SiteRules
 from .write.writes import WriteRequests
@@ -181,6 +183,7 @@ class StepRequests:
         self._sites, self.rules, self._advice = sites, site_rules, advice
         self._reads = reads
         self._writes = writes
+        self._rests = Rests(runtime, writes.route, self.bring_to_site)
         self.confirmations = Confirmations(runtime, self._confirm)
 
     def travel(self, routing: Routing) -> bool:
@@ -210,6 +213,7 @@ class StepRequests:
 
         A step that meets an element to pop at another replica is sent again, to the
         cluster's primary (R43).  One that is not ready is sent again after a pause.
+        Neither can have run: ``Rests`` finishes the steps that may have.
 
         :param since: when the first try was not ready.
         """
@@ -497,4 +501,9 @@ class StepRequests:
             deadline=until,
             waits=waits,
             client_left=client_left,
-        )
+        ).addCallback(self._finish_repeat)
+
+    def _finish_repeat(self, result: Result) -> Result | Deferred[Result]:
+        if isinstance(result, Repeated):
+            return ensureDeferred(self._rests.finish(result))
+        return result

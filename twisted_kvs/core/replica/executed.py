@@ -91,6 +91,10 @@ class ExecutedRequests:
     def find(self, request_id: str) -> Executed | None:
         return self._by_id.get(request_id)
 
+    def forwarded(self, prefix: str) -> list[Executed]:
+        """Search all executions for those whose forwarding id has a prefix."""
+        return [one for _, one in self._ends[True] if one.id.startswith(prefix)]
+
     def add_forwarded(self, request: Executed, vector: VersionVector) -> None:
         """
         Remember a request that another node has executed for this one.

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
+from msgspec.structs import asdict
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.runtime import Runtime
@@ -22,6 +23,7 @@ from twisted_kvs.requests.request import KeyRequest
 
 from .forwarding import Forwarder
 from .policy import Route, RoutingPolicy, Stage
+from .repeats import Repeated
 
 LOOK_S = 0.002
 """How often a node that forwarded a write checks whether the write has been replicated
@@ -47,6 +49,7 @@ class Router:
 
         :param run_here: runs the request at this node.
         :param chosen: the replicas for a read that has begun in a batch of GETs.
+        :returns: ``Repeated`` for steps that an earlier try may have run, too.
         :raises Unanswered: if a replica may have executed it.
         :raises KVSError: if none has.
         """
@@ -59,8 +62,14 @@ class Router:
                 if route.stage is Stage.START:
                     await self.forwarder.ready()
                 if replicas := policy.choose(route):
-                    return await self._send(route, replicas)
-                return await run_here(route.request)
+                    result = await self._send(route, replicas)
+                else:
+                    result = await run_here(route.request)
+                options = route.request.options
+                if options.tried and options.steps and isinstance(result, Changed):
+                    sent = route.request.with_options(ordered=route.ordered, skipped=())
+                    return Repeated(request=sent, **asdict(result))
+                return result
             except KVSError as error:
                 pause_s = policy.failed(route, error)
             if pause_s:

@@ -70,6 +70,7 @@ from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.requests.queues.dispatch import Dispatcher
 from twisted_kvs.requests.reads import ReadRequests
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.requests.routing.repeats import find_execution
 from twisted_kvs.requests.site_rules import SiteRules
 
 from .acks import SLOW_DISK, PendingAcks
@@ -148,8 +149,8 @@ class WriteExecutor:
 
     def find(self, request: KeyRequest) -> Executed | None:
         """Return an earlier execution of the same request, if this node knows of it."""
-        name = request.options.id
-        return self._replica_set.replica.executed.find(name) if name else None
+        name, executed = request.options.id, self._replica_set.replica.executed
+        return find_execution(executed, name) if name else None
 
     def execute(self, arrived: Sequence[Arrived]) -> Sequence[Arrived]:
         """

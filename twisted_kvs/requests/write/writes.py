@@ -128,7 +128,7 @@ class WriteRequests:
             if not request.conditional:
                 site = self._forwarder.sites.own
                 request = request.with_options(ordered=True, once=True, site=site)
-            return self._in_flight.run(self._answer_once(request))
+            return self.route(request)
         if (
             self._forwarder.answers_alone
             and not request.is_large
@@ -141,6 +141,10 @@ class WriteRequests:
         ):
             executing = self.coalescer.execute(request)
             return executing.addErrback(self._reroute, request, now)
+        return self.route(request)
+
+    def route(self, request: KeyRequest) -> Deferred[Result]:
+        """Let the routing policy find the node that executes a write request."""
         return self._in_flight.run(self._answer_once(request))
 
     def _has_just_begun(self, deadline: float) -> bool:
@@ -171,7 +175,7 @@ class WriteRequests:
             failure.trap(StorageFull, NotPrimary)
         if failure.check(NotPrimary):
             request = request.after_busy_primary(self._runtime.now() - began)
-        return self._in_flight.run(self._answer_once(request))
+        return self.route(request)
 
     async def _answer_once(self, request: KeyRequest) -> Result:
         """

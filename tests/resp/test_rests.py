@@ -1,0 +1,128 @@
+"""A step that a silent primary may have run is never sent as a new one (R33)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import product
+
+from twisted.internet.defer import Deferred
+
+from tests.resp.test_failover import FailoverCase
+from twisted_kvs.commands import steps
+from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.meter import RunInParts
+from twisted_kvs.commands.receipts import MustLeaveSite
+from twisted_kvs.core.errors import Overloaded
+from twisted_kvs.core.messages.requests import Step
+from twisted_kvs.core.pages.tree import NotReady
+from twisted_kvs.core.settings import PageSize
+from twisted_kvs.simulation.world.redis_client import (
+    SimulatedRedisClient,
+    encode_command,
+)
+
+RUN = steps._run
+
+
+class RestTests(FailoverCase):
+    """The primary runs a request of the proxy's clients, and is cut off."""
+
+    def lose_answer(self, *pipelines: list[str]) -> list[SimulatedRedisClient]:
+        """Send each pipeline on a connection of its own, all in one request."""
+        lines, primary = [self.connect(3) for _ in pipelines], self.node(self.first)
+        for line in lines:
+            line.ask("GET", "k")
+        before = primary.replica.durable.vv
+        self.hold_pushes(self.first)
+        mute = self.patch(primary.pushes, "acknowledged", lambda _: Deferred())
+        for line, commands in zip(lines, pipelines, strict=True):
+            line.write(b"".join([encode_command(*one.split()) for one in commands]))
+        self.cluster.advance(0.1, until=lambda: primary.replica.durable.vv != before)
+        self.simulation.injector.partition(1 << self.first)
+        mute.restore()
+        return lines
+
+    def hinder(self, error: Exception, applies: Callable[[Step], bool]) -> None:
+        """Let replicas meet an obstacle in some steps."""
+
+        def run(step: Step, keyspace: Keyspace) -> object:
+            if applies(step):
+                raise error
+            return RUN(step, keyspace)
+
+        self.patch(steps, "_run", run)
+
+    def hinder_each_twice(self, error: Exception) -> None:
+        met = list[object]()
+
+        def applies(step: Step) -> bool:
+            met.append(step.commands)
+            return met.count(step.commands) <= 2
+
+        self.hinder(error, applies)
+
+    def after_heal(self, *commands: str) -> list[object]:
+        self.patch(steps, "_run", RUN)
+        self.simulation.injector.heal()
+        self.cluster.advance(5)
+        return self.pipeline(self.lines[3], *commands)
+
+    def test_whatever_the_reason(self) -> None:
+        """Increments get UNKNOWN and count once; the other steps run."""
+        commands = ["INCR a", "SADD s x", "INCR b", "HSET h f v"]
+        reasons = NotReady("indexing"), RunInParts(), MustLeaveSite(), None
+        for reason, is_shared in product(reasons, (False, True)):
+            self.begin()
+            pipelines = [[one] for one in commands] if is_shared else [commands]
+            lines = self.lose_answer(*pipelines)
+            one_each = self.patch(steps, "REQUEST_US", -1)
+            if reason is not None:
+                self.hinder_each_twice(reason)
+            self.cluster.advance(7)
+            one_each.restore()
+            a, added, b, fields = [one for line in lines for one in line.received()]
+            found = self.after_heal("MGET a b")
+            self.assertEqual(found, [[b"1", b"1"]], (reason, is_shared))
+            self.assertEqual((added, fields), (1, 1))
+            for reply in a, b:
+                self.assert_refused(reply, "UNKNOWN")
+
+    def test_a_missing_summary(self) -> None:
+        """The next primary must first count a large hash."""
+        self.begin(page_size=PageSize(items=2, summarized=2))
+        self.lines[3].ask("HSET", "h", *range(60))
+        self.assertEqual(self.lines[3].ask("HLEN", "h"), 30)
+        for at in {0, 1, 2} - {self.first}:
+            self.node(at).replica.antichains.summaries.clear()
+            self.patch(self.node(at)._summarizer, "_is_next", lambda: False)
+        [line] = self.lose_answer(["MULTI", "HLEN h", "INCRBY n 100", "EXEC"])
+        self.cluster.advance(7)
+        self.assert_refused(line.received()[-1], "UNKNOWN")
+        self.assertEqual(self.after_heal("GET n"), [b"100"])
+
+    def test_the_first_try_arrives_meanwhile(self) -> None:
+        """A step that has had to wait gets the reply of its first run."""
+        [line] = self.lose_answer(["SETNX lock me", "APPEND text a", "INCR n"])
+        self.hinder(NotReady("indexing"), lambda step: step.commands[0][0] == b"append")
+        replica = self.node(self.other).replica
+        self.cluster.advance(5, until=lambda: replica.has_value("lock"))
+        self.simulation.injector.heal()
+        self.cluster.advance(3)
+        self.assertEqual(line.received(), [1, 1, 1])
+        self.assertEqual(self.after_heal("MGET text n"), [[b"a", b"1"]])
+
+    def test_a_refusal_of_the_repeat(self) -> None:
+        """The client is not told to try again: the first try has written."""
+        [line] = self.lose_answer(["APPEND text a"])
+        self.hinder(Overloaded("nothing was written"), lambda _: True)
+        self.assert_refused(line.answer(limit_s=7), "UNKNOWN")
+
+    def test_a_step_that_is_never_ready(self) -> None:
+        """The wait has a limit, and the steps before it keep their replies."""
+        self.begin(redis_wait_s=6.0)
+        [line] = self.lose_answer(["SADD s x", "HSET h f v"])
+        self.hinder(NotReady("indexing"), lambda step: step.commands[0][0] == b"hset")
+        self.cluster.advance(7)
+        added, fields = line.received()
+        self.assertEqual(added, 1)
+        self.assert_refused(fields, "UNKNOWN")

@@ -1,0 +1,105 @@
+"""
+Runs the steps that a repeated request has left over, as its rests (R33).
+
+Invariant: after a try without an answer, each step of the request gets a final outcome
+here.  So no caller sends a step that may have run as a new one, and no client hears
+that nothing was written.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from itertools import count
+
+from msgspec.structs import replace
+from twisted.internet.task import deferLater
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.replies import pack_reply, unpack_reply
+from twisted_kvs.commands.steps import IN_PARTS, LEAVE_SITE, NOT_READY
+from twisted_kvs.core.errors import MAYBE_EXECUTED, KVSError, Unanswered
+from twisted_kvs.core.messages.results import Changed, Result
+from twisted_kvs.core.payload import Payload
+
+from .request import KeyRequest
+from .routing.policy import RETRY_S
+from .routing.repeats import SENT_BACK, Repeated, rest_id
+
+_UNKNOWN = pack_reply(Unanswered(MAYBE_EXECUTED))
+
+
+@dataclass(eq=False, repr=False)
+class Rests:
+    """Sends the rests of repeated requests."""
+
+    runtime: Runtime
+    route: Callable[[KeyRequest], Awaitable[Result]]
+    bring_to_site: Callable[[Payload], Awaitable[None]]
+
+    async def finish(self, repeated: Repeated) -> Changed:
+        """Return the result of a repeated request with an outcome for each step."""
+        request, steps = repeated.request, list(repeated.request.options.steps)
+        result = _joined(replace(repeated, replies=[]), repeated, request)
+        last: Changed | None = repeated
+        numbers, leaving = count(), None
+        while last is not None and (at := len(result.replies)) < len(steps):
+            why = SENT_BACK.get(last.replies[0])
+            if why == IN_PARTS:
+                # Its parts would be new steps.
+                steps[at] = replace(steps[at], divisible=False)
+            elif why == LEAVE_SITE and leaving != at:
+                leaving = at
+            elif why in {NOT_READY, LEAVE_SITE}:
+                await deferLater(self.runtime.clock, RETRY_S)
+            rest = replace(request, payload=result.payload).with_options(
+                id=rest_id(request.options.id, at, next(numbers)),
+                steps=tuple(steps[at:]),
+            )
+            last = await (self._leave_site if leaving == at else self._send)(rest)
+            if last is not None:
+                result = _joined(result, last, request)
+        unknown = [_UNKNOWN] * (len(steps) - len(result.replies))
+        return replace(result, replies=result.replies + unknown)
+
+    async def _leave_site(self, rest: KeyRequest) -> Changed | None:
+        """Send only the first step of a rest, to the cluster's primary (R43, R48)."""
+        first, me = rest.options.steps[:1], self.runtime.me
+        result = await self._send(
+            rest.with_options(steps=first, site="", decided=True, origin=me)
+        )
+        if result is not None and rest.options.site:
+            await self.bring_to_site(result.payload)
+        return result
+
+    async def _send(self, rest: KeyRequest) -> Changed | None:
+        """Return the result of a rest; None if it has failed, or its time is up."""
+        now = self.runtime.now()
+        if now >= rest.limit:
+            return None
+        deadline = min(now + self.runtime.settings.request_s, rest.limit)
+        try:
+            rest.check_client()
+            result = await self.route(replace(rest, deadline=deadline))
+        except KVSError:
+            return None
+        return result if isinstance(result, Changed) else None
+
+
+def _joined(before: Changed, last: Changed, request: KeyRequest) -> Changed:
+    """Return one result for the steps of two; a refusal holds only for the last try."""
+    hides_refusals = request.unanswered_at is not None
+    replies = [
+        _UNKNOWN if hides_refusals and isinstance(unpack_reply(one), KVSError) else one
+        for one in last.replies
+        if one not in SENT_BACK
+    ]
+    return Changed(
+        executed=last.executed or before.executed,
+        payload=last.payload,
+        fresh=before.fresh and last.fresh,
+        copies=last.copies,
+        repeated=last.repeated,
+        replies=before.replies + replies,
+        list_reads=(before.list_reads or {}) | (last.list_reads or {}) or None,
+    )

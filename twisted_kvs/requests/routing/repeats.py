@@ -1,0 +1,57 @@
+"""
+The ids of steps that a replica has got and not answered (R22, R33).
+
+The next replica may run only the first steps of such a request, or none for now.  The
+others then travel as a *rest*: a request whose id is that of the first try, followed by
+the index of its first step.  So a replica recognizes a step in any request.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from twisted_kvs.commands.replies import pack_reply
+from twisted_kvs.commands.steps import IN_PARTS, LEAVE_SITE, NOT_READY
+from twisted_kvs.core.messages.requests import Executed
+from twisted_kvs.core.messages.results import Changed
+from twisted_kvs.core.replica.executed import ExecutedRequests, is_forwarding_id
+from twisted_kvs.requests.request import KeyRequest
+
+SENT_BACK = {pack_reply(one): one for one in (IN_PARTS, LEAVE_SITE, NOT_READY)}
+"""The outcomes of a step that has not run, by their packed form."""
+
+
+class Repeated(Changed, frozen=True, kw_only=True):
+    """The result of steps after a try without an answer; it never leaves its node."""
+
+    request: KeyRequest
+    """What the last try has sent, with the id and the replicas that did not answer."""
+
+
+def rest_id(first_id: str, index: int, number: int) -> str:
+    """
+    Return the id of a rest.  That of a client stays, since its request has one step.
+
+    :param number: counts the rests; a replica gives one id only one answer.
+    """
+    return f"{first_id}+{index}+{number}" if is_forwarding_id(first_id) else first_id
+
+
+def find_execution(executed: ExecutedRequests, name: str) -> Executed | None:
+    """Return an execution of a request; for a rest, any that has run its first step."""
+    found = executed.find(name)
+    if found is not None or "+" not in name or not is_forwarding_id(name):
+        return found
+    first_id, index = _split(name)
+    for one in executed.forwarded(first_id):
+        other_id, start = _split(one.id)
+        if other_id == first_id and start <= index:
+            replies = one.replies[index - start :]
+            if replies and replies[0] not in SENT_BACK:
+                return replace(one, replies=replies)
+    return None
+
+
+def _split(name: str) -> tuple[str, int]:
+    first_id, index, *_ = f"{name}+0".split("+")
+    return first_id, int(index)
