@@ -287,6 +287,23 @@ class SummaryTests(PagesCase):
         self.patch(summaries, "use", lambda *_: summary.dirty.update(paths))
         self.assertEqual(self.line.ask("ZRANK", "k", 0), 299)
 
+    def test_writers_starve_no_command(self) -> None:
+        """Sizes and ranks are answered while each turn changes more than a slice."""
+        self.begin(PageSize(items=2, summarized=16))
+        self.fill()
+        rng, writers = random.Random(0), [self.connect() for _ in range(2)]
+        for command, reply in ("ZCARD", 300), ("ZPOPMIN", [b"299", b"-299"]):
+            self.node(0).replica.antichains.summaries.clear()
+            self.line.send(command, "k")
+            for score in range(300):
+                for one in writers:
+                    some = rng.sample(range(299), 10)
+                    one.send("ZADD", "k", *[w for n in some for w in (score, n)])
+                self.assertEqual([one.answer() for one in writers], [0, 0])
+                if replies := self.line.received():
+                    break
+            self.assertEqual(replies, [reply])
+
     def test_next_primary_is_prepared(self) -> None:
         """The replica that would take over keeps the order; the third one does not."""
         self.begin(nodes=3)

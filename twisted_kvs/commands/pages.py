@@ -37,8 +37,8 @@ GATHERED_MAX = 4096
 _PROBED_MAX, _MOVED_MAX = 32, 4
 """The pages that are searched for an item or for one to move, and those that each
 change moves from a younger tree into the oldest."""
-_DOUBLINGS_MAX = 2
-"""Pages may change again before a step is sent anew, as while the sweeper works.  So
+_DOUBLINGS_MAX = 4
+"""Pages may change again before a step is sent anew, by writers or the sweeper.  So
 each miss doubles what the next step may read for the summary, at most this often."""
 
 

@@ -8,6 +8,7 @@ the streams that it meets.
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
 
 from twisted.internet.interfaces import IDelayedCall
@@ -17,7 +18,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.crdt.contents import ValueKind, is_paged
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import ValueDamaged
-from twisted_kvs.core.pages.summaries import BYTES_MAX
+from twisted_kvs.core.pages.summaries import BYTES_MAX, Summary
 from twisted_kvs.core.pages.tree import PageTree
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
@@ -33,6 +34,9 @@ _WANTED_PAUSE_S, _AHEAD_PAUSE_S = 0.001, 0.003
 """The pauses between slices while commands wait, and while none does."""
 _SLICES = 4
 """A slice reads this part of a step's pages: another client may wait for three."""
+_CHANGED_STEPS_MAX = 8
+"""A slice rereads at most the pages of so many steps for writers: more than they can
+change in one turn without a long step (R30)."""
 _STREAM = ValueKind.STREAM.head
 _HEAD_LEAVES = 2
 """To find and read a head counts as so many leaves."""
@@ -155,5 +159,15 @@ class Summarizer:
                 ranked = not is_wanted and pages.head.kind is ValueKind.ZSET
                 summary = summaries.of(pages, ranked=ranked)
                 summary.follow(pages, commit())
+                if is_wanted:
+                    return self._outrun_writers(pages, summary, leaves)
                 return summaries.refresh(pages, summary, leaves)
         return True
+
+    def _outrun_writers(self, pages: PageTree, summary: Summary, leaves: int) -> bool:
+        """Read a slice, and as much again as writers have changed since the last."""
+        changed = max(len(summary.dirty) - summary.backlog, 0) * summary.leaf_cost
+        budget = leaves + min(changed, _CHANGED_STEPS_MAX * self._size.summarized)
+        is_done = self._summaries.refresh(pages, summary, budget)
+        summary.backlog = math.inf if is_done else len(summary.dirty)
+        return is_done

@@ -11,6 +11,7 @@ paths.  For any other, it is right outside those and the ``unsettled`` ones.
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Iterable, Iterator, Sequence
 
@@ -49,6 +50,10 @@ class Summary:
         self.used_us = 0
         self.misses = 0
         """How often in a row a step has had to leave it to the background."""
+        self.leaf_cost = 1
+        """The most that one leaf has taken from the budget of ``refresh``."""
+        self.backlog = math.inf
+        """How many paths the background has left dirty while commands wait."""
         self.ranking = Ranking(SortedList()) if ranked else None
         self.dirty = SortedSet([""])
         self._leaves: SortedDict[str, tuple[int, tuple[bytes, ...]]] = SortedDict()
@@ -92,7 +97,8 @@ class Summary:
             last = top
             for last, page in pages.leaves(top, top):
                 self._replace(last, page.items)
-                budget -= 1 + page.history.size // 16384 if page.history.seen else 0
+                cost = 1 + page.history.size // 16384 if page.history.seen else 0
+                budget, self.leaf_cost = budget - cost, max(self.leaf_cost, cost)
                 if budget <= 0:
                     break
             # Only now: an error may have ended the walk.
