@@ -361,3 +361,15 @@ class SitesTests(SitesCase):
             self.cluster.advance(0.3)
             self.assertEqual(producer.ask("RPUSH", "q", "x", limit_s=LOCAL_S), 1)
             self.assertEqual(worker.answer(limit_s=0.2), [b"q", b"x"])
+
+
+class GroupCommitTests(OneNodeCase):
+    """A commit waits for as many writes as were in progress."""
+
+    def test_no_write_stays_counted(self) -> None:
+        """Finished jobs do not make later commits wait."""
+        for job in range(5):
+            self.ask("LPUSH", "q", job)
+            self.assertEqual(self.ask("RPOP", "q"), b"%d" % job)
+        self.cluster.advance(1)
+        self.assertEqual(self.node(0).committer.waiting, 0)

@@ -16,6 +16,20 @@ def _undone(rule: str, says: str, old: str, new: str, *, test: str) -> Mutation:
 REPAIRS = (
     _undone(
         "R6",
+        "the seals of a client's command stay counted after their commit",
+        "self.waiting += len(sizes) - len(versions)",
+        "pass",
+        test="resp.test_queues.GroupCommitTests",
+    ),
+    _undone(
+        "R47",
+        "writers change pages faster than a summary is built",
+        "budget = leaves + min(changed,",
+        "budget = leaves + min(0,",
+        test="resp.test_pages.SummaryTests.test_writers_starve_no_command",
+    ),
+    _undone(
+        "R6",
         "a write after the stop cancels the timer of a commit again",
         "must not cancel this timer again.\n        self._starting = None",
         "must not cancel this timer again.",

@@ -216,7 +216,7 @@ class Evictor:
         ]
         stable = self.compactor.stable if replica.holds_all else EMPTY
         made = evict(replica, shown, stable)
-        committer.expect([version for version in made if not version.is_seal])
+        committer.expect(made)
         self.evicted += len(made)
         return made
 

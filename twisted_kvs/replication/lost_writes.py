@@ -152,7 +152,7 @@ class LostWrites:
             for _, key in changes:
                 if committer.waiting_bytes > BYTES_MAX:
                     await committer.durable(replica.last_commit)
-                committer.expect([v for v in returned.write(key) if not v.is_seal])
+                committer.expect(returned.write(key))
             await committer.durable(replica.last_commit)
             if last is None:
                 break

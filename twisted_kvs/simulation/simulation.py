@@ -456,6 +456,9 @@ class Simulation:
             assert not node.replica_set.hash_mismatches, (
                 "equal VV, different data (R17)"
             )
+            if node.replica.idle:
+                waiting = node.committer.waiting, node.committer.waiting_bytes
+                assert waiting == (0, 0), f"{name} still counts writes: {waiting}"
             if self.workers.calls or self.streams.calls:
                 continue  # Blocked clients go on asking, and pops are still undone.
             assert node.in_flight.count == 0

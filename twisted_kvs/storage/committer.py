@@ -191,17 +191,20 @@ class Committer:
 
     def correct(self, reserved: int, versions: Sequence[Version]) -> None:
         """
-        Replace bytes reserved with ``reserve`` by the real size of the new versions.
+        Replace a reservation of some bytes by the versions that were made for it.
 
         The history that a CRDT stores can make a version larger than the value sent.
         """
-        self.waiting_bytes += sum([len(v.value or b"") for v in versions]) - reserved
+        sizes = _counted(versions)
+        self.waiting += len(sizes) - len(versions)
+        self.waiting_bytes += sum(sizes) - reserved
 
     def expect(self, versions: Sequence[Version]) -> None:
         """
         Count the node's own writes, as for an eviction; unlike ``reserve``, no limit.
         """
-        self._expect(sum(len(v.value or b"") for v in versions), len(versions))
+        sizes = _counted(versions)
+        self._expect(sum(sizes), len(sizes))
 
     def _expect(self, value_bytes: int, writes: int) -> None:
         self.waiting_bytes += value_bytes
@@ -264,7 +267,7 @@ class Committer:
         took_s = self.clock.seconds() - self._began
         self._count(commit, took_s)
         self.replica.committed(commit)
-        sizes = [len(v.value or b"") for v in commit.minted if not v.is_seal]
+        sizes = _counted(commit.minted)
         crowd, written = self.waiting, len(sizes)
         self.waiting -= written
         self.waiting_bytes -= sum(sizes)
@@ -326,3 +329,8 @@ class Committer:
         self.replica.staging.drop_leftovers()
         self.kick()
         self._log.info("commits succeed again, this node accepts writes")
+
+
+def _counted(versions: Sequence[Version]) -> list[int]:
+    """Return the sizes of all versions but seals, which compaction makes uncounted."""
+    return [len(one.value or b"") for one in versions if not one.is_seal]
