@@ -129,7 +129,7 @@ def find_pythons() -> dict[str, str]:
     for path in (path for place in places for path in place.glob("python3.*")):
         if re.fullmatch(r"python3\.(1[1-9]|[2-9]\d)", path.name):
             # A shim of pyenv may lead nowhere.
-            command = [str(path), "-c", "import sqlite3, ssl, venv"]
+            command = [str(path), "-c", "import ssl, venv"]
             if not subprocess.run(command, capture_output=True, check=False).returncode:
                 found.setdefault(path.name, str(path))
     return dict(sorted(found.items()))

@@ -11,7 +11,6 @@ from __future__ import annotations
 import os
 import random
 import shutil
-import sqlite3
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -20,6 +19,8 @@ from functools import partial
 from pathlib import Path
 from statistics import median
 from tempfile import gettempdir
+
+import apsw
 
 from tests.hosts.fault_injector import FaultInjector, draw_plan
 from tests.process.harness import POLL_S
@@ -197,7 +198,8 @@ def retired_on_disk(data: Path) -> bytes:
     A token may name them by a marker only after all members have stored what it means.
     """
     database = f"{(data / 'kvs.sqlite').as_uri()}?mode=ro"
-    with closing(sqlite3.connect(database, uri=True)) as opened:
+    flags = apsw.SQLITE_OPEN_URI | apsw.SQLITE_OPEN_READWRITE
+    with closing(apsw.Connection(database, flags)) as opened:
         return read_meta(opened, "retired")
 
 

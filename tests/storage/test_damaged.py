@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import sqlite3
 from contextlib import closing
 
+import apsw
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import ValueDamaged
@@ -60,9 +60,8 @@ class DamagedValueTests(SqliteCase):
     def query(self, statement: str) -> None:
         """Change the database while the store is closed."""
         self.close()
-        with closing(sqlite3.connect(self.path / "kvs.sqlite")) as connection:
+        with closing(apsw.Connection(str(self.path / "kvs.sqlite"))) as connection:
             connection.execute(statement)
-            connection.commit()
         self.storage.open()
 
     def test_key(self) -> None:
@@ -76,7 +75,7 @@ class DamagedValueTests(SqliteCase):
         self.query("UPDATE version SET past = x'92ff01' WHERE key = 'damaged'")
         told: list[Failure] = []
         self.storage.when_broken(told.append)
-        self.assertRaises(sqlite3.DatabaseError, self.storage.versions, "damaged")
+        self.assertRaises(apsw.Error, self.storage.versions, "damaged")
         self.assertIn("damaged", str(told[0].value))
 
     def test_other_keys(self) -> None:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 import shutil
-import sqlite3
 import threading
 from pathlib import Path
 from unittest import SkipTest
 
+import apsw
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.auth.secrets import Secrets, parse_secret_file
@@ -290,9 +290,8 @@ class DamageTests(DirectoryCase):
         whole = self.database.read_bytes()
         for name in ("membership", "record"):
             self.database.write_bytes(whole)
-            connection = sqlite3.connect(self.database)
+            connection = apsw.Connection(str(self.database))
             connection.execute("UPDATE meta SET value = x'81' WHERE name = ?", (name,))
-            connection.commit()
             connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
             connection.close()
             message = self.refused_untouched()
@@ -302,7 +301,7 @@ class DamageTests(DirectoryCase):
     def test_unknown_format(self) -> None:
         """A format that is too new or too old is refused, with those that are not."""
         for format_ in (FORMAT_MIN - 1, STORE_FORMAT + 1):
-            connection = sqlite3.connect(self.database)
+            connection = apsw.Connection(str(self.database))
             connection.execute(f"PRAGMA user_version = {format_}")
             connection.close()
             message = self.refused_untouched()

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import sqlite3
 import subprocess
 import sys
 import threading
 from contextlib import closing
 from pathlib import Path
 
+import apsw
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import DiskFull, StoreLocked, StoreRefused
@@ -109,23 +109,20 @@ class FaultsTests(SqliteCase):
 
     def test_a_disk_that_fails_is_not_full(self) -> None:
         """SQLite reports both with the same code."""
-        error = sqlite3.OperationalError("disk I/O error")
-        error.sqlite_errorcode = sqlite3.SQLITE_IOERR_WRITE
+        error = apsw.exception_for(apsw.SQLITE_IOERR_WRITE)
         database = self.path / "kvs.sqlite"
         failing = explain(error, database)
         self.assertIsInstance(failing, StoreRefused)
         self.assertIn("the disk fails", str(failing))
         with self.file_size_limit(database.stat().st_size):
             self.assertIsInstance(explain(error, database), DiskFull)
-            error.sqlite_errorcode = sqlite3.SQLITE_IOERR_FSYNC
+            error = apsw.exception_for(apsw.SQLITE_IOERR_FSYNC)
             self.assertIsInstance(explain(error, database), StoreRefused)
-        self.assertIsNone(explain(sqlite3.OperationalError("no such table"), database))
+        self.assertIsNone(explain(apsw.Error("no such table"), database))
 
-    def lock(self) -> sqlite3.Connection:
+    def lock(self) -> apsw.Connection:
         """Lock the database as a shell or a backup tool does."""
-        other = sqlite3.connect(
-            self.path / "kvs.sqlite", isolation_level=None, check_same_thread=False
-        )
+        other = apsw.Connection(str(self.path / "kvs.sqlite"))
         self.addCleanup(other.close)
         other.execute("BEGIN EXCLUSIVE")
         return other
@@ -144,9 +141,7 @@ class FaultsTests(SqliteCase):
     def test_a_start_waits_for_a_lock(self) -> None:
         """Also if the other program has locked it for readers."""
         self.close()
-        other = sqlite3.connect(
-            self.path / "kvs.sqlite", isolation_level=None, check_same_thread=False
-        )
+        other = apsw.Connection(str(self.path / "kvs.sqlite"))
         other.execute("PRAGMA locking_mode = EXCLUSIVE")
         other.execute("BEGIN EXCLUSIVE")
         other.execute("CREATE TABLE other (name)")

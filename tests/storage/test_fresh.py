@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import sqlite3
 from contextlib import closing
 from dataclasses import replace
 
+import apsw
 from msgspec import structs
 
 from twisted_kvs.core.values import DAMAGED
@@ -25,7 +25,7 @@ class FreshTests(test_sqlite.SqliteCase):
 
     def waiting(self, table: str = "fresh") -> int:
         """Return how many versions, or removals, wait to be moved."""
-        with closing(sqlite3.connect(self.path / "kvs.sqlite")) as connection:
+        with closing(apsw.Connection(str(self.path / "kvs.sqlite"))) as connection:
             return len(connection.execute(f"SELECT dot FROM {table}").fetchall())
 
     def test_removed_versions_leave_the_checksum(self) -> None:

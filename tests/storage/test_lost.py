@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 import shutil
-import sqlite3
 from collections.abc import Callable
 from errno import EACCES
 from pathlib import Path
 
+import apsw
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import StoreRefused
@@ -108,7 +108,7 @@ class LostStoreTests(SqliteCase):
         """Damage is reported once to each listener, also to a later one."""
         self.damage()
         for key in ("k7", "k8"):
-            self.assertRaises(sqlite3.DatabaseError, self.storage.versions, key)
+            self.assertRaises(apsw.Error, self.storage.versions, key)
         self.assert_told()
         later: list[Failure] = []
         self.storage.when_broken(later.append)
@@ -118,8 +118,8 @@ class LostStoreTests(SqliteCase):
         """They are the caller's; the store is used on."""
         self.put(version(A, 1))
         reader = self.storage._reader
-        self.storage._reader = sqlite3.connect(":memory:")
-        self.assertRaises(sqlite3.OperationalError, self.storage.versions, "k")
+        self.storage._reader = apsw.Connection(":memory:")
+        self.assertRaises(apsw.Error, self.storage.versions, "k")
         self.storage._reader.close()
         self.storage._reader = reader
         self.assertEqual((self.told, self.held()), ([], [(A, 1)]))
@@ -141,7 +141,7 @@ class LostStoreTests(SqliteCase):
         for number, read in enumerate(reads):
             self.told.clear()
             self.storage._broken = None
-            self.assertRaises(sqlite3.DatabaseError, read)
+            self.assertRaises(apsw.Error, read)
             self.assertEqual(len(self.told), 1, number)
         self.assertEqual(whole.read_bytes(), damaged)
 
@@ -156,7 +156,7 @@ class LostStoreTests(SqliteCase):
         self.storage._idle.clear()
         with database.open("r+b") as file:
             file.write(b"x" * size)
-        self.assertRaises(sqlite3.DatabaseError, self.storage.snapshot)
+        self.assertRaises(apsw.Error, self.storage.snapshot)
         self.assertEqual(len(self.told), 1)
 
     def test_a_commit_that_meets_damage_says_so(self) -> None:
@@ -200,7 +200,6 @@ class LostStoreTests(SqliteCase):
             ("BUSY", False),
             ("NOMEM", False),
         ):
-            error = sqlite3.DatabaseError(name)
-            error.sqlite_errorcode = getattr(sqlite3, f"SQLITE_{name}")
+            error = apsw.exception_for(getattr(apsw, f"SQLITE_{name}"))
             self.assertEqual(is_damage(error), wanted, name)
-        self.assertFalse(is_damage(sqlite3.DatabaseError("of Python's own")))
+        self.assertFalse(is_damage(apsw.Error("of apsw's own")))

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import sqlite3
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
+import apsw
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
@@ -51,8 +51,8 @@ def narrowed(
 
 def run_sql(directory: Path, statement: str) -> list[tuple[object, ...]]:
     """Run one statement on the closed store in a directory."""
-    with closing(sqlite3.connect(directory / DATABASE_FILE)) as database, database:
-        return database.execute(statement).fetchall()
+    with closing(apsw.Connection(str(directory / DATABASE_FILE))) as database:
+        return list(database.execute(statement))
 
 
 def shown(store: Storage, keys: frozenset[str]) -> list[object]:

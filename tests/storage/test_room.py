@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import shutil
-import sqlite3
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import apsw
 from msgspec import msgpack, structs
 from twisted.internet.task import Clock
 
@@ -159,7 +159,7 @@ class GiveBackTests(_Room):
         self.fill(range(1, 2001))
         self.forget_pasts(range(1, 2001))
         self.assertEqual(unsettled(self.storage, {A: 2000}), [[]])
-        connection = sqlite3.connect(self.path / "kvs.sqlite")
+        connection = apsw.Connection(str(self.path / "kvs.sqlite"))
         (plan,) = connection.execute(
             "EXPLAIN QUERY PLAN SELECT dot FROM version INDEXED BY version_unsettled"
             " WHERE stage = 0 AND (past IS NOT NULL OR length(value) = 0)"
@@ -170,9 +170,9 @@ class GiveBackTests(_Room):
 
     def test_values_that_expire_together(self) -> None:
         """Those that were read before are not passed over again."""
-        connection = sqlite3.connect(self.path / "kvs.sqlite")
+        connection = apsw.Connection(str(self.path / "kvs.sqlite"))
         plan = connection.execute(f"EXPLAIN QUERY PLAN {EXPIRING}", (1, 1, 1))
-        steps = [detail for *_, detail in plan.fetchall()]
+        steps = [detail for *_, detail in plan]
         connection.close()
         place = "USING INDEX version_expires (expires=? AND rowid<?)"
         self.assertTrue(any(place in step for step in steps), steps)
@@ -181,8 +181,8 @@ class GiveBackTests(_Room):
         """A list takes no room when nothing is left that it dooms, or after a crash."""
 
         def parts() -> int:
-            connection = sqlite3.connect(self.path / "kvs.sqlite")
-            (count,) = connection.execute("SELECT count(*) FROM listed").fetchone()
+            connection = apsw.Connection(str(self.path / "kvs.sqlite"))
+            [(count,)] = connection.execute("SELECT count(*) FROM listed")
             connection.close()
             return int(count)
 
@@ -274,7 +274,7 @@ class UpgradeTests(_Room):
 
     def query(self, query: str) -> list[tuple[Any, ...]]:
         """Look into the database."""
-        with closing(sqlite3.connect(self.path / "kvs.sqlite")) as connection:
+        with closing(apsw.Connection(str(self.path / "kvs.sqlite"))) as connection:
             return connection.execute(query).fetchall()
 
     def test_upgrade_completes_the_versions(self) -> None:
@@ -289,7 +289,7 @@ class UpgradeTests(_Room):
         self.storage.open()
         self.assertEqual(self.query("PRAGMA page_size"), [(8192,)])
         size = self.storage.wal_bytes
-        with closing(sqlite3.connect(self.path / "kvs.sqlite")) as connection:
+        with closing(apsw.Connection(str(self.path / "kvs.sqlite"))) as connection:
             measured = file_space.checkpoint_log(connection)
         self.assertApproximates(measured / size, 1, 0.01)
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import sqlite3
 from contextlib import closing
 from typing import cast
 
+import apsw
 import msgspec
 
 from twisted_kvs.core.causality import Actor, Dot
@@ -105,7 +105,10 @@ class SqliteScanTests(test_sqlite.SqliteCase):
     def forget_usage(self) -> None:
         """Open the store again, with a record as release 0.3.0 writes it."""
         self.close()
-        with closing(sqlite3.connect(self.path / DATABASE_FILE)) as database, database:
+        with (
+            closing(apsw.Connection(str(self.path / DATABASE_FILE))) as database,
+            database,
+        ):
             record = msgspec.msgpack.decode(read_meta(database, "record"))
             del record["usage"], record["readable"]
             update = "UPDATE meta SET value = ? WHERE name = 'record'"

@@ -6,7 +6,6 @@ import os
 import queue
 import resource
 import shutil
-import sqlite3
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -15,6 +14,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any, TypeVar
 
+import apsw
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.interfaces import IReactorFromThreads
 from twisted.logger import LogEvent, globalLogPublisher
@@ -135,9 +135,9 @@ class DiskTests(SqliteCase):
 
     def rows(self) -> int:
         """Count the rows of versions, by another connection."""
-        connection = sqlite3.connect(self.path / "kvs.sqlite")
+        connection = apsw.Connection(str(self.path / "kvs.sqlite"))
         try:
-            (count,) = connection.execute("SELECT count(*) FROM version").fetchone()
+            [(count,)] = connection.execute("SELECT count(*) FROM version")
         finally:
             connection.close()
         return int(count)

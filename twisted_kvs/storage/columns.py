@@ -11,10 +11,10 @@ never reused, not even after the last version of its actor is gone.
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Callable, Iterable
 from typing import TypeAlias
 
+import apsw
 import msgspec
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
@@ -53,7 +53,7 @@ class ActorNumbers:
 
     def __init__(
         self,
-        connection: sqlite3.Connection,
+        connection: apsw.Connection,
         *,
         on_damage: Callable[[Dot], None] = lambda dot: None,
     ) -> None:
@@ -85,7 +85,7 @@ class ActorNumbers:
         rows = self._connection.execute(
             "SELECT id, name FROM actor WHERE id > ? ORDER BY id", (self._stored,)
         )
-        for number, name in rows.fetchall():
+        for number, name in rows:
             self._numbers[name] = number
             self._names[number] = name
             # Not self._last: numbers above this one still have to be stored.
@@ -140,7 +140,7 @@ class ActorNumbers:
         if self._settled == self._last:
             return
         query = "SELECT ifnull(max(id), 0) FROM actor"
-        (self._stored,) = self._connection.execute(query).fetchone()
+        [(self._stored,)] = self._connection.execute(query)
         self._settled = self._stored
 
     def dot(self, dot: Dot) -> int | None:
@@ -198,7 +198,7 @@ class ActorNumbers:
         return _encode_past(flat) if flat else None
 
     def unpack(
-        self, key: str, columns: Columns, snapshot: sqlite3.Connection | None = None
+        self, key: str, columns: Columns, snapshot: apsw.Connection | None = None
     ) -> Version:
         """
         Convert a row of the database to a version, and verify its checksum.
@@ -256,9 +256,7 @@ class ActorNumbers:
         except (msgspec.MsgspecError, LookupError) as error:
             # A damaged past is fatal, unlike a damaged value: it decides which other
             # versions are overwritten.
-            damage = sqlite3.DatabaseError("the past of a version cannot be read")
-            damage.sqlite_errorcode = sqlite3.SQLITE_CORRUPT
-            raise damage from error
+            raise apsw.CorruptError("the past of a version cannot be read") from error
 
     def _named_past(self, flat: list[int]) -> tuple[dict[Actor, int], Evicted]:
         names, end = self._names, len(flat)

@@ -23,9 +23,9 @@ from __future__ import annotations
 import fcntl
 import os
 import secrets
-import sqlite3
 from pathlib import Path
 
+import apsw
 import msgspec
 
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
@@ -154,7 +154,7 @@ class StoreDirectory:
         except OSError as error:
             self.release()
             raise self._refused(error) from error
-        except sqlite3.Error as error:
+        except apsw.Error as error:
             self.release()
             raise StoreRefused(f"{self.database}: cannot create it: {error}") from error
         except BaseException:

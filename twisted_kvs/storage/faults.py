@@ -9,25 +9,26 @@ writes a test file and looks at its errno.
 from __future__ import annotations
 
 import errno
-import sqlite3
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import apsw
+
 from twisted_kvs.core.errors import DiskFull, KVSError, StoreLocked, StoreRefused
 
 _PRIMARY = 0xFF
-_DAMAGED = frozenset({sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB})
-_UNREADABLE = frozenset({sqlite3.SQLITE_IOERR_READ, sqlite3.SQLITE_IOERR_SHORT_READ})
-_LOCKED = frozenset({sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED})
+_DAMAGED = apsw.CorruptError, apsw.NotADBError
+_UNREADABLE = frozenset({apsw.SQLITE_IOERR_READ, apsw.SQLITE_IOERR_SHORT_READ})
+_LOCKED = frozenset({apsw.SQLITE_BUSY, apsw.SQLITE_LOCKED})
 _MAYBE_FULL = frozenset(
     {
         # When SQLite writes a page, or enlarges the index of its log (-shm).  Not when
         # it syncs a file: after that fails, the content of the disk is unknown.
-        sqlite3.SQLITE_IOERR_WRITE,
-        sqlite3.SQLITE_IOERR_SHMSIZE,
-        sqlite3.SQLITE_CANTOPEN,
+        apsw.SQLITE_IOERR_WRITE,
+        apsw.SQLITE_IOERR_SHMSIZE,
+        apsw.SQLITE_CANTOPEN,
     }
 )
 FULL = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
@@ -37,51 +38,53 @@ _PROBE_BYTES = 64 * 1024
 which may still fit."""
 
 
-def explain(error: sqlite3.Error, path: Path) -> KVSError | None:
+def explain(error: Exception, path: Path) -> KVSError | None:
     """
     Translate an SQLite error into ``DiskFull``, ``StoreLocked`` or ``StoreRefused``.
 
     :param path: the database file.
     :returns: an error whose one line says what is wrong; None if the cause is a bug.
     """
-    code = getattr(error, "sqlite_errorcode", 0)
+    code = code_of(error)
     primary = code & _PRIMARY
     if is_damage(error):
         return StoreRefused(f"{path}: damaged: {error}")
     if primary in _LOCKED:
         return StoreLocked(f"{path}: locked by another program")
-    if primary == sqlite3.SQLITE_FULL:
+    if primary == apsw.SQLITE_FULL:
         return DiskFull(f"{path}: {error}")
-    if primary not in {sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN}:
+    if primary not in {apsw.SQLITE_IOERR, apsw.SQLITE_CANTOPEN}:
         return None
     if not path.exists():
         return StoreRefused(f"{path}: was removed while in use")
     found = _write_beside(path) if code in _MAYBE_FULL else None
     if found is not None and found.errno in FULL:
         return DiskFull(f"{path}: {found.strerror}")
-    if primary == sqlite3.SQLITE_CANTOPEN:
+    if primary == apsw.SQLITE_CANTOPEN:
         return None
     return StoreRefused(f"{path}: the disk fails: {found.strerror if found else error}")
 
 
 @contextmanager
-def report_full_disk(connection: sqlite3.Connection) -> Iterator[None]:
+def report_full_disk(connection: apsw.Connection) -> Iterator[None]:
     """Turn SQLite's errors for a full disk or a locked database into ``DiskFull``."""
     try:
         yield
-    except sqlite3.OperationalError as error:
-        # Only a connection with a file gets here.
-        (_, _, path), *_ = connection.execute("PRAGMA database_list").fetchall()
-        found = explain(error, Path(path))
+    except apsw.Error as error:
+        found = explain(error, Path(connection.filename))
         if isinstance(found, DiskFull):
             raise found from error
         raise
 
 
-def is_damage(error: sqlite3.Error) -> bool:
+def code_of(error: Exception) -> int:
+    """Return SQLite's extended result code; 0 if the error has none."""
+    return getattr(error, "extendedresult", 0)
+
+
+def is_damage(error: Exception) -> bool:
     """Whether an error means damaged data, not a lack of space, locks or memory."""
-    code = getattr(error, "sqlite_errorcode", 0)
-    return code & _PRIMARY in _DAMAGED or code in _UNREADABLE
+    return isinstance(error, _DAMAGED) or code_of(error) in _UNREADABLE
 
 
 def database_files(path: Path) -> list[Path]:

@@ -7,8 +7,9 @@ Invariant: each step is a short slice, because commits wait for it.
 from __future__ import annotations
 
 import enum
-import sqlite3
 import time
+
+import apsw
 
 from .faults import report_full_disk
 from .heap import trim_heap
@@ -70,7 +71,7 @@ class Due(enum.IntEnum):
 class FileSpace:
     """Decides when one SQLite database needs a checkpoint or a vacuum, and does it."""
 
-    def __init__(self, connection: sqlite3.Connection, *, removed: int) -> None:
+    def __init__(self, connection: apsw.Connection, *, removed: int) -> None:
         """
         Start counting with an empty write-ahead log, as after a checkpoint.
 
@@ -155,8 +156,7 @@ class FileSpace:
         pages = min(free - wanted, self._given_back_pages)
         began = time.monotonic()
         with report_full_disk(self._connection):
-            # execute() would release the GIL for each page, a script does so once.
-            self._connection.executescript(f"PRAGMA incremental_vacuum({pages})")
+            self._connection.pragma("incremental_vacuum", pages)
         took = time.monotonic() - began
         if took > GIVEN_BACK_S:
             self._given_back_pages = max(1, self._given_back_pages // 2)
@@ -189,20 +189,20 @@ class FileSpace:
         """
         self._cut = False
         with report_full_disk(self._connection):
-            self._connection.execute("PRAGMA busy_timeout = 0")
+            self._connection.set_busy_timeout(0)
             try:
                 self._connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
             finally:
-                self._connection.execute(f"PRAGMA busy_timeout = {BUSY_MS}")
+                self._connection.set_busy_timeout(BUSY_MS)
         trim_heap()
 
     def _free_pages(self) -> tuple[int, int]:
-        (free,) = self._connection.execute("PRAGMA freelist_count").fetchone()
-        (pages,) = self._connection.execute("PRAGMA page_count").fetchone()
+        [(free,)] = self._connection.execute("PRAGMA freelist_count")
+        [(pages,)] = self._connection.execute("PRAGMA page_count")
         return free, pages
 
 
-def checkpoint_log(connection: sqlite3.Connection) -> int:
+def checkpoint_log(connection: apsw.Connection) -> int:
     """
     Copy the write-ahead log into the database file, except what snapshots still need.
 
@@ -212,13 +212,12 @@ def checkpoint_log(connection: sqlite3.Connection) -> int:
     :raises DiskFull: if the disk is full.
     """
     with report_full_disk(connection):
-        checkpoint = connection.execute("PRAGMA wal_checkpoint(PASSIVE)")
-        _, pages, _ = checkpoint.fetchone()
+        [(_, pages, _)] = connection.execute("PRAGMA wal_checkpoint(PASSIVE)")
     return int(pages) * _page_bytes(connection)
 
 
-def _page_bytes(connection: sqlite3.Connection) -> int:
-    (size,) = connection.execute("PRAGMA page_size").fetchone()
+def _page_bytes(connection: apsw.Connection) -> int:
+    [(size,)] = connection.execute("PRAGMA page_size")
     return int(size)
 
 

@@ -17,10 +17,12 @@ not in ``replaced``.  No dot is in both.
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Sequence
 from itertools import zip_longest
 
+import apsw
+
+from .api import END
 from .columns import AllColumns
 
 FRESH_MAX = 1000
@@ -77,14 +79,13 @@ CREATE TEMP TRIGGER accept INSTEAD OF INSERT ON arrival BEGIN
         SELECT 'record', NEW.record WHERE NEW.record != 0;
 END;
 """
-# An empty row has zeros, since no dot is 0.  For each None, Python would look for an
-# adapter first.
+# An empty row has zeros, since no dot is 0.
 _NO_ROW = (0,) * 9
 ARRIVAL_COLUMNS = len(_NO_ROW) + 2
 _ARRIVAL = f"({', '.join('?' * ARRIVAL_COLUMNS)})"
 _STEP = 8
 """The INSERT of a larger commit is padded with empty rows to a multiple of this, so
-that there are few lengths, and Python keeps a prepared statement for each."""
+that there are few lengths, and apsw keeps a prepared statement for each."""
 
 
 def select_stored(columns: str, where: str) -> str:
@@ -101,25 +102,25 @@ def select_stored(columns: str, where: str) -> str:
     )
 
 
-def count_waiting(connection: sqlite3.Connection) -> int:
+def count_waiting(connection: apsw.Connection) -> int:
     """
     Return the number of rows in the write buffer; a large value counts as several.
     """
-    (rows,) = connection.execute(
+    [(rows,)] = connection.execute(
         "SELECT count(*) + total(length(value) / ?) + (SELECT count(*) FROM replaced)"
         " FROM fresh",
         (BYTES_OF_ROW,),
-    ).fetchone()
+    )
     return int(rows)
 
 
-def prepare_arrivals(connection: sqlite3.Connection) -> None:
+def prepare_arrivals(connection: apsw.Connection) -> None:
     """Create the temporary view and trigger through which ``store_small`` writes."""
-    connection.executescript(_ACCEPT)
+    connection.execute(_ACCEPT)
 
 
 def store_small(
-    connection: sqlite3.Connection,
+    connection: apsw.Connection,
     rows: Sequence[AllColumns],
     removed: Sequence[int],
     record: bytes,
@@ -150,13 +151,12 @@ def is_move_due(added: int) -> bool:
     return added >= FRESH_MAX
 
 
-def move_fresh(connection: sqlite3.Connection) -> None:
+def move_fresh(connection: apsw.Connection) -> None:
     """Flush the write buffer: apply its rows and removals to the table ``version``."""
-    for statement in _MOVE.format(span="1").split(";"):
-        connection.execute(statement)
+    connection.execute(_MOVE.format(span="1"))
 
 
-def move_some(connection: sqlite3.Connection, after: int, *, stored: int) -> int:
+def move_some(connection: apsw.Connection, after: int, *, stored: int) -> int:
     """
     Begin a transaction, and flush the write buffer except for its backlog.
 
@@ -166,7 +166,7 @@ def move_some(connection: sqlite3.Connection, after: int, *, stored: int) -> int
     found = None
     if stored < LARGE_STORE_ROWS:
         found = connection.execute(_LAST_TAKEN, (after, BACKLOG_MAX)).fetchone()
-    span = f"dot > {after:d}" + (f" AND dot <= {found[0]:d}" if found else "")
-    # A script, so that the GIL is released only once.
-    connection.executescript("BEGIN IMMEDIATE;" + _MOVE.format(span=span))
+    move = _MOVE.format(span="dot > :after AND dot <= :last")
+    span = {"after": after, "last": found[0] if found else END}
+    connection.execute(f"BEGIN IMMEDIATE; {move}", span)
     return found[0] if found else 0

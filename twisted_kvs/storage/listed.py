@@ -9,11 +9,11 @@ restarted process rebuilds the same fence.
 
 from __future__ import annotations
 
-import sqlite3
 from array import array
 from collections import defaultdict
 from itertools import accumulate, pairwise
 
+import apsw
 import msgspec
 
 from twisted_kvs.core.causality import VersionVector
@@ -29,7 +29,7 @@ _decode = msgspec.msgpack.Decoder(list[list[int]]).decode
 
 
 def store_listed(
-    connection: sqlite3.Connection, actors: ActorNumbers, *, stage: int, live: LiveDots
+    connection: apsw.Connection, actors: ActorNumbers, *, stage: int, live: LiveDots
 ) -> int:
     """
     Store one part of a stage's list, and return its size in bytes.
@@ -50,7 +50,7 @@ def store_listed(
 
 
 def read_fence(
-    connection: sqlite3.Connection,
+    connection: apsw.Connection,
     actors: ActorNumbers,
     *,
     stage: int,
@@ -72,21 +72,21 @@ def read_fence(
     return fence
 
 
-def listed_stages(connection: sqlite3.Connection) -> list[int]:
+def listed_stages(connection: apsw.Connection) -> list[int]:
     """
     Return the stages whose list is still on disk.
 
     A starting store deletes the lists of dropped stages, and reuses no number.
     """
-    rows = connection.execute("SELECT DISTINCT stage FROM listed").fetchall()
+    rows = list(connection.execute("SELECT DISTINCT stage FROM listed"))
     return [stage for (stage,) in rows]
 
 
-def drop_listed(connection: sqlite3.Connection, stage: int) -> bool:
+def drop_listed(connection: apsw.Connection, stage: int) -> bool:
     """Delete up to ``DROPPED_AT_ONCE`` parts of a list; return whether all is gone."""
-    gone = connection.execute(
+    connection.execute(
         "DELETE FROM listed WHERE part IN"
         " (SELECT part FROM listed WHERE stage = ? LIMIT ?)",
         (stage, DROPPED_AT_ONCE),
-    ).rowcount
-    return gone < DROPPED_AT_ONCE
+    )
+    return connection.changes() < DROPPED_AT_ONCE

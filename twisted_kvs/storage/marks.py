@@ -11,9 +11,9 @@ the second of them.  A wrong mark costs only the search.
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Sequence
 
+import apsw
 import msgspec
 
 from .columns import AllColumns
@@ -40,7 +40,7 @@ _MIXED = (
 class KeyMarks:
     """The marks of one store; the writing thread changes them, any may read them."""
 
-    def __init__(self, connection: sqlite3.Connection) -> None:
+    def __init__(self, connection: apsw.Connection) -> None:
         """Until the first ``renew``, all keys are marked."""
         self._connection = connection
         self.table = bytearray(b"\1" * PLACES)

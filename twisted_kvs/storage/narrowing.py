@@ -14,12 +14,12 @@ copied.  The copy of a database has the format of the original (R29).
 from __future__ import annotations
 
 import json
-import sqlite3
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
+import apsw
 import msgspec
 
 from twisted_kvs.core.errors import StoreRefused
@@ -142,7 +142,7 @@ def narrow_database(
             bring_up_to_date(source)
             parts = []
             for path in copies:
-                connection = sqlite3.connect(path, isolation_level=None)
+                connection = apsw.Connection(str(path))
                 opened.callback(connection.close)
                 parts.append(_Copy(connection, whole, CACHE_KIB // len(copies)))
             if stored := read_meta(source, "record"):
@@ -151,7 +151,9 @@ def narrow_database(
                     on_progress(copied)
             for part in parts:
                 part.commit()
-    except sqlite3.Error as error:
+    except UnicodeDecodeError as error:
+        raise StoreRefused(f"{whole}: damaged: {error}") from error
+    except apsw.Error as error:
         unknown = StoreRefused(f"{whole}: cannot be copied: {error}")
         raise explain(error, whole) or unknown from error
 
@@ -160,20 +162,20 @@ class _Copy:
     """One target database of a split, filled in a single transaction."""
 
     def __init__(
-        self, connection: sqlite3.Connection, whole: Path, cache_kib: int
+        self, connection: apsw.Connection, whole: Path, cache_kib: int
     ) -> None:
         self._execute = execute = connection.execute
         self._connection, self._count = connection, _Count()
         self._dots: list[int] = []
         # A journal would only take space: a failed copy is thrown away.
-        execute("PRAGMA journal_mode = OFF")
+        connection.pragma("journal_mode", "OFF")
         execute("PRAGMA synchronous = FULL")
         execute("PRAGMA fullfsync = 1")
         execute("PRAGMA temp_store = MEMORY")
         execute(f"PRAGMA cache_size = -{cache_kib}")
         execute("ATTACH ? AS whole", (str(whole),))
         execute("BEGIN")
-        (format_,) = execute("PRAGMA whole.user_version").fetchone()
+        [(format_,)] = execute("PRAGMA whole.user_version")
         execute(f"PRAGMA main.user_version = {format_}")
         execute("INSERT INTO main.meta SELECT * FROM whole.meta WHERE name != 'store'")
         execute("INSERT INTO main.actor SELECT * FROM whole.actor")
@@ -203,11 +205,11 @@ class _Copy:
         self._execute("COMMIT")
         # Otherwise the store would switch to WAL when it opens the copy, with a
         # rollback journal that a power cut can leave behind.
-        self._execute("PRAGMA main.journal_mode = WAL")
+        self._connection.pragma("journal_mode", "WAL", schema="main")
 
 
 def _fill(
-    source: sqlite3.Connection,
+    source: apsw.Connection,
     record: Record,
     copies: Sequence[_Copy],
     place_of: Callable[[str], int],
@@ -221,13 +223,13 @@ def _fill(
     for dot, key in source.execute("SELECT dot, key FROM gone"):
         copies[place_of(key)].add_grave(dot, key)
     count, last = _Count(), 0
-    while rows := source.execute(_SLICE, (last, SLICE_ROWS)).fetchall():
+    while rows := list(source.execute(_SLICE, (last, SLICE_ROWS))):
         last = rows[-1][0]
         visible = [row for row in rows if tally.shows(row[3])]
         for dot, encoded, checksum, stage, hash_ in visible:
             key = encoded.decode(errors="replace")
             if key_hash(key) != checksum:
-                raise _damage("a key does not match its checksum")
+                raise apsw.CorruptError("a key does not match its checksum")
             count.add(stage, hash_)
             copies[place_of(key)].add_row(dot, stage, hash_)
         for copy in copies:
@@ -235,12 +237,6 @@ def _fill(
         yield len(visible)
     found = count.tally(tally)
     if (found.result, found.visible) != (tally.result, tally.visible):
-        raise _damage("the versions do not match the checksum of the store")
+        raise apsw.CorruptError("the versions do not match the checksum of the store")
     for copy in copies:
         copy.store_record(record.state, tally)
-
-
-def _damage(what: str) -> sqlite3.DatabaseError:
-    damage = sqlite3.DatabaseError(what)
-    damage.sqlite_errorcode = sqlite3.SQLITE_CORRUPT
-    return damage

@@ -16,11 +16,12 @@ stored stays in its row.
 from __future__ import annotations
 
 import io
-import sqlite3
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from typing import TypeAlias
+
+import apsw
 
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import CRDT, merges
@@ -89,7 +90,7 @@ def row_label(dot: int, expires: int, hash_: int | None) -> bytes:
 
 
 def read_pieces(
-    connection: sqlite3.Connection, reference: int, label: bytes
+    connection: apsw.Connection, reference: int, label: bytes
 ) -> bytes | None:
     """Return a value that is stored in pieces; None if it or its row is damaged."""
     length = reference & _LENGTH_MASK
@@ -105,16 +106,16 @@ def read_pieces(
     return value.getvalue() if value.tell() == length else None
 
 
-def read_values_of(connection: sqlite3.Connection, key: str) -> Prefetched:
+def read_values_of(connection: apsw.Connection, key: str) -> Prefetched:
     """Return the values of a key that are stored in pieces."""
     found = {}
-    for reference, *columns in connection.execute(_OF_KEY, (key,)).fetchall():
+    for reference, *columns in list(connection.execute(_OF_KEY, (key,))):
         label = row_label(*columns)
         found[reference, label] = read_pieces(connection, reference, label)
     return found
 
 
-def copy_pieces(connection: sqlite3.Connection) -> None:
+def copy_pieces(connection: apsw.Connection) -> None:
     """Copy the pieces of this database's rows from the attached database ``whole``."""
     if _has_tables(connection, "whole"):
         for statement in _SCHEMA:
@@ -125,7 +126,7 @@ def copy_pieces(connection: sqlite3.Connection) -> None:
         )
 
 
-def _has_tables(connection: sqlite3.Connection, database: str = "main") -> bool:
+def _has_tables(connection: apsw.Connection, database: str = "main") -> bool:
     return bool(connection.execute(f"PRAGMA {database}.table_info(loose)").fetchall())
 
 
@@ -137,7 +138,7 @@ class PieceWriter:
     """Writes and deletes the pieces of large values, in its caller's transactions."""
 
     def __init__(
-        self, connection: sqlite3.Connection, count: Callable[[int], None]
+        self, connection: apsw.Connection, count: Callable[[int], None]
     ) -> None:
         """:param count: gets the bytes of each piece that is written or deleted."""
         self._connection, self._execute = connection, connection.execute
@@ -262,7 +263,8 @@ class PieceWriter:
             self._execute(
                 "DELETE FROM piece WHERE (reference, position) = (?, ?)", label
             )
-            deleted = self._execute(_DELETE_ONE, (reference,)).rowcount
+            self._execute(_DELETE_ONE, (reference,))
+            deleted = self._connection.changes()
             self._execute(_FORGET_EMPTY, (reference,))
             if deleted:
                 return

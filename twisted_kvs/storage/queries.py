@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Sequence
 from functools import lru_cache
 from itertools import chain
 from typing import TypeAlias
 
+import apsw
 import msgspec
 
 from twisted_kvs.core.values import UNREAD
@@ -39,7 +39,7 @@ OF_KEYS = (
     + " ORDER BY key"
 ).replace(" value,", f" CASE WHEN {LENGTH} <= {SMALL_VALUE_BYTES} THEN value END,")
 KEYS_AT_ONCE = 500
-"""Keys per query of a multi-key read: old versions of SQLite allow 999 parameters."""
+"""Keys per query of a multi-key read, each a parameter."""
 LIVE_FROM_KEY = f"{IS_LIVE} AND key >= ?1"
 KEYS = (
     f"SELECT key FROM version WHERE {LIVE_FROM_KEY}"  # noqa: S608  # constant
@@ -112,7 +112,7 @@ def json_list(items: Sequence[int | str]) -> str:
 
 
 def insert_rows(
-    connection: sqlite3.Connection,
+    connection: apsw.Connection,
     statement: str,
     rows: Sequence[tuple[object, ...]],
     at_once: int,

@@ -8,12 +8,13 @@ count, and no value that has expired by ``Readable.until``.
 
 from __future__ import annotations
 
-import sqlite3
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import islice
 from operator import itemgetter
 from typing import TypeAlias
 
+import apsw
 import msgspec
 
 from twisted_kvs.core.gc.key_counts import Shown, recounted, shown_after
@@ -65,7 +66,7 @@ _ORDINARY = select_stored(f"dot, CAST(key AS BLOB), {LENGTH}, expires", "+stage 
 class ReadableRows:
     """Computes the next ``Readable`` of a store; call it before the rows change."""
 
-    def __init__(self, connection: sqlite3.Connection, actors: ActorNumbers) -> None:
+    def __init__(self, connection: apsw.Connection, actors: ActorNumbers) -> None:
         self._execute, self._actors = connection.execute, actors
         self._decided = LruCache[tuple[frozenset[int], frozenset[int]], list[Shown]](
             DECIDED_MAX, size=lambda siblings, shown: 1
@@ -74,11 +75,11 @@ class ReadableRows:
     def measure(self) -> Readable:
         """Count a store that has no count yet; this reads all rows."""
         counted, found = Readable(), self._execute(_ORDINARY)
-        while some := found.fetchmany(KEYS_AT_ONCE):
+        while some := list(islice(found, KEYS_AT_ONCE)):
             lone = [(r[0], r[1].decode(errors="replace"), r[2], r[3]) for r in some]
             counted = changed_alone(counted, [], lone)
         found = self._execute(_SEVERAL)
-        while keys := found.fetchmany(KEYS_AT_ONCE):
+        while keys := list(islice(found, KEYS_AT_ONCE)):
             rows = self._rows([key.decode(errors="replace") for (key,) in keys])
             counted = changed_alone(counted, [r[:4] for r in rows if not r[6]], [])
             counted = self._recounted(counted, [], rows, counted.until)
@@ -129,7 +130,7 @@ class ReadableRows:
         return self._recounted(before, rows, rows, until)
 
     def _rows(self, keys: Iterable[str]) -> list[_Row]:
-        (rows,) = self._execute(_OF_KEYS, (json_list([*keys]),)).fetchone()
+        [(rows,)] = self._execute(_OF_KEYS, (json_list([*keys]),))
         return _decode_rows(rows)
 
     def _recounted(

@@ -8,10 +8,11 @@ node must stop.
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Callable
 from functools import update_wrapper
 from typing import Concatenate, ParamSpec, Protocol, TypeVar
+
+import apsw
 
 from .faults import is_damage
 
@@ -22,7 +23,7 @@ T = TypeVar("T")
 class DatabaseReader(Protocol):
     """What the decorator ``reads`` needs of a store or snapshot."""
 
-    def cannot_read(self, error: sqlite3.DatabaseError) -> None:
+    def cannot_read(self, error: apsw.Error) -> None:
         """React to a read that has found the database damaged: the node must stop."""
 
 
@@ -37,7 +38,7 @@ def reads(method: Callable[Concatenate[R, P], T]) -> Callable[Concatenate[R, P],
     def read(self: R, /, *args: P.args, **kwargs: P.kwargs) -> T:
         try:
             return method(self, *args, **kwargs)
-        except sqlite3.DatabaseError as error:
+        except apsw.Error as error:
             if is_damage(error):
                 self.cannot_read(error)
             raise

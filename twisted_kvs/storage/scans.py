@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import sqlite3
 from contextlib import closing
 
+import apsw
 from msgspec.structs import replace
 
 from twisted_kvs.core.gc.usage import measure
@@ -31,14 +31,14 @@ _SIZES = select_stored(f"CAST(key AS BLOB), {LENGTH}, expires, stage", "1")
 
 
 def scan(
-    connection: sqlite3.Connection, query: str, bounds: tuple[int, int]
+    connection: apsw.Connection, query: str, bounds: tuple[int, int]
 ) -> list[Outline]:
     """Return the first outlines of ``BY_DOT`` or ``BY_EXPIRY``."""
     with closing(connection.execute(query, bounds)) as rows:
         return first_outlines(Outline(*row) for row in rows)
 
 
-def with_usage(connection: sqlite3.Connection, record: Record) -> Record:
+def with_usage(connection: apsw.Connection, record: Record) -> Record:
     """Return a record with the size of its versions; read all rows if it lacks that."""
     visible = {0, *dict(record.valid)}
     usage = record.usage or measure(
@@ -52,18 +52,18 @@ def with_usage(connection: sqlite3.Connection, record: Record) -> Record:
     return replace(record, usage=usage, readable=readable)
 
 
-def stored_stages(connection: sqlite3.Connection) -> list[int]:
+def stored_stages(connection: apsw.Connection) -> list[int]:
     """Return the stages that have rows."""
     # Each query jumps to the next stage in the index.  SELECT DISTINCT would read
     # all rows, and a stage may have a million.
     found: list[int] = []
     stage = 0
     while True:
-        (stage,) = connection.execute(
+        [(stage,)] = connection.execute(
             "SELECT min(stage) FROM version INDEXED BY version_stage"
             " WHERE stage != 0 AND stage > ?",
             (stage,),
-        ).fetchone()
+        )
         if stage is None:
             return found
         found.append(stage)

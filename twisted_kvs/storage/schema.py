@@ -19,11 +19,10 @@ bytes, on two cores with SQLite 3.40:
 from __future__ import annotations
 
 import os
-import sqlite3
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 
+import apsw
 import msgspec
 
 from twisted_kvs.core.causality import Name
@@ -42,7 +41,7 @@ from twisted_kvs.core.versions import key_hash
 from twisted_kvs.core.wire import WireVector
 
 from .api import STORE_FORMAT, Readable
-from .faults import database_files, explain
+from .faults import code_of, database_files, explain, is_damage
 from .fresh import TABLES
 from .liveness import IS_DEAD
 from .tally import ActiveFence, Tally
@@ -106,6 +105,8 @@ FORMAT_BY_PROTOCOL = {PROTOCOL_VERSION: STORE_FORMAT}
 Until then the node can be rolled back."""
 
 _BY_LIVENESS = f"CREATE INDEX version_key ON version ({IS_DEAD}, key)"
+_STATEMENTS_MAX = 128
+"""Prepared statements that a connection keeps; a commit has one for each size."""
 _ALONE = "mode=rw&vfs=unix-excl"
 
 
@@ -175,52 +176,55 @@ def create_database(path: Path, store_id: str) -> None:
     Create an empty database, completely or not at all; the caller syncs the directory.
 
     :raises OSError: if the file cannot be created.
-    :raises sqlite3.Error: if SQLite cannot write it.
+    :raises apsw.Error: if SQLite cannot write it.
     """
     unfinished = path.with_name(path.name + ".new")
     for left_over in {*database_files(path)} - {path}:
         left_over.unlink()
     # SQLite itself would create the file with mode 0644.
     os.close(os.open(unfinished, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
-    connection = sqlite3.connect(unfinished, isolation_level=None)
+    connection = apsw.Connection(str(unfinished))
     try:
         connection.execute(f"PRAGMA page_size = {PAGE_BYTES}")
         connection.execute(f"PRAGMA auto_vacuum = {INCREMENTAL}")
         connection.execute("PRAGMA synchronous = FULL")
-        connection.executescript(f"BEGIN; {_TABLES}")
+        connection.execute(f"BEGIN; {_TABLES}")
         for statement in (*_ADDED_IN_FORMAT_3, *TABLES):
             connection.execute(statement)
         connection.execute("INSERT INTO meta VALUES ('store', ?)", (store_id.encode(),))
         connection.execute(f"PRAGMA user_version = {FORMAT_KEPT}")
         connection.execute("COMMIT")
         # Later a power cut could leave a journal, which no read-only check can undo.
-        connection.execute("PRAGMA journal_mode = WAL")
+        connection.pragma("journal_mode", "WAL")
     finally:
         connection.close()
     unfinished.rename(path)
 
 
-def bring_up_to_date(connection: sqlite3.Connection) -> None:
+def bring_up_to_date(connection: apsw.Connection) -> None:
     """
     Upgrade a database of an older release, completely or not at all.
 
-    :raises sqlite3.Error: if the database cannot be written.
+    :raises apsw.Error: if the database cannot be written.
     """
-    (format_,) = connection.execute("PRAGMA user_version").fetchone()
+    [(format_,)] = connection.execute("PRAGMA user_version")
     if format_ < FORMAT_KEPT:
         _convert(connection, format_)
-    # The old index still works, so a full disk need not stop the start.
-    with suppress(sqlite3.OperationalError), connection:
-        connection.execute("BEGIN")
+    try:
         _index_by_liveness(connection)
+    except apsw.Error as error:
+        if is_damage(error):
+            raise
+        # The old index still works, so a full disk need not stop the start.
+        if connection.in_transaction:
+            connection.execute("ROLLBACK")
 
 
-def _convert(connection: sqlite3.Connection, format_: int) -> None:
+def _convert(connection: apsw.Connection, format_: int) -> None:
     connection.execute("BEGIN IMMEDIATE")
     if format_ == 2:
         _convert_to_format_3(connection)
     if format_ <= 3:
-        # One by one: executescript would commit what was done so far.
         for statement in TABLES:
             connection.execute(statement)
     # Formats 4 to 7 have the same tables; they differ in what their rows may hold.
@@ -228,8 +232,8 @@ def _convert(connection: sqlite3.Connection, format_: int) -> None:
     connection.execute("COMMIT")
 
 
-def _convert_to_format_3(connection: sqlite3.Connection) -> None:
-    connection.create_function("key_hash", 1, key_hash, deterministic=True)
+def _convert_to_format_3(connection: apsw.Connection) -> None:
+    connection.create_scalar_function("key_hash", lambda *row: key_hash(str(row[0])), 1)
     for column in ("expires", "key_hash"):
         connection.execute(
             f"ALTER TABLE version ADD COLUMN {column} INTEGER NOT NULL DEFAULT 0"
@@ -245,26 +249,25 @@ def _convert_to_format_3(connection: sqlite3.Connection) -> None:
         connection.execute(statement)
 
 
-def follow_protocol(connection: sqlite3.Connection, version: int) -> None:
+def follow_protocol(connection: apsw.Connection, version: int) -> None:
     """
     Raise the on-disk format to that of a protocol version, in the current transaction.
 
     :param version: the protocol version that the cluster uses.
     """
-    (format_,) = connection.execute("PRAGMA user_version").fetchone()
+    [(format_,)] = connection.execute("PRAGMA user_version")
     wanted = FORMAT_BY_PROTOCOL.get(version, format_)
     if wanted > format_:
         connection.execute(f"PRAGMA user_version = {wanted}")
 
 
-def _index_by_liveness(connection: sqlite3.Connection) -> None:
+def _index_by_liveness(connection: apsw.Connection) -> None:
     """Replace the index of keys by that of format 7, unless that is done."""
     if not is_indexed_by_liveness(connection):
-        connection.execute("DROP INDEX version_key")
-        connection.execute(_BY_LIVENESS)
+        connection.execute(f"BEGIN; DROP INDEX version_key; {_BY_LIVENESS}; COMMIT")
 
 
-def is_indexed_by_liveness(connection: sqlite3.Connection) -> bool:
+def is_indexed_by_liveness(connection: apsw.Connection) -> bool:
     """Whether the index of keys is that of format 7."""
     query = "SELECT 1 FROM sqlite_master WHERE sql = ?"
     return bool(connection.execute(query, (_BY_LIVENESS,)).fetchall())
@@ -301,7 +304,7 @@ def encode_membership(record: ViewRecord) -> bytes:
     return msgspec.msgpack.encode(fields)
 
 
-def _read_membership(connection: sqlite3.Connection) -> ViewRecord:
+def _read_membership(connection: apsw.Connection) -> ViewRecord:
     stored = read_meta(connection, "membership")
     if stored:
         record = msgspec.msgpack.decode(stored, type=ViewRecord)
@@ -319,7 +322,7 @@ def _read_membership(connection: sqlite3.Connection) -> ViewRecord:
 
 def connect(
     path: Path, *, cache_kib: int = CACHE_KIB, busy_ms: int = BUSY_MS
-) -> sqlite3.Connection:
+) -> apsw.Connection:
     """
     Connect to an existing database.
 
@@ -329,9 +332,9 @@ def connect(
     wal = "PRAGMA journal_mode = WAL"
     connection = _open(path, "mode=rw", wal, busy_ms=busy_ms)
     try:
-        (mode,) = connection.execute(wal).fetchone()
+        [(mode,)] = connection.execute(wal)
         if mode != "wal":
-            raise sqlite3.OperationalError(
+            raise apsw.Error(
                 "its file system does not support SQLite's write-ahead log"
             )
         connection.execute("PRAGMA synchronous = FULL")
@@ -349,7 +352,7 @@ def connect(
     return connection
 
 
-def _open(path: Path, how: str, first: str, *, busy_ms: int) -> sqlite3.Connection:
+def _open(path: Path, how: str, first: str, *, busy_ms: int) -> apsw.Connection:
     """
     Open a database, also on a full disk.
 
@@ -359,18 +362,19 @@ def _open(path: Path, how: str, first: str, *, busy_ms: int) -> sqlite3.Connecti
 
     :param first: a statement that needs the index.
     """
-    connection = sqlite3.connect(
+    connection = apsw.Connection(
         f"{path.absolute().as_uri()}?{how}",
-        uri=True,
-        isolation_level=None,
-        check_same_thread=False,
-        timeout=busy_ms / 1000,
+        flags=apsw.SQLITE_OPEN_URI | apsw.SQLITE_OPEN_READWRITE,
+        statementcachesize=_STATEMENTS_MAX,
     )
     try:
+        connection.set_busy_timeout(busy_ms)
+        # Else SQLite plans a query with a LIMIT anew whenever it gets parameters.
+        connection.config(apsw.SQLITE_DBCONFIG_ENABLE_QPSG, 1)
         connection.execute(first).fetchall()
-    except sqlite3.OperationalError as error:
+    except apsw.IOError as error:
         connection.close()
-        if error.sqlite_errorcode != sqlite3.SQLITE_IOERR_SHMSIZE or how == _ALONE:
+        if code_of(error) != apsw.SQLITE_IOERR_SHMSIZE or how == _ALONE:
             raise
         return _open(path, _ALONE, first, busy_ms=busy_ms)
     except BaseException:
@@ -402,7 +406,9 @@ def look_over(path: Path, store_id: str) -> tuple[int, Record | None]:
             return _look_over(connection, path, store_id=store_id, whole=whole)
         finally:
             connection.close()
-    except sqlite3.Error as error:
+    except UnicodeDecodeError as error:
+        raise StoreRefused(f"{path}: damaged: {error}") from error
+    except apsw.Error as error:
         unknown = StoreRefused(f"{path}: damaged or not a database: {error}")
         raise explain(error, path) or unknown from error
     except OSError as error:
@@ -418,14 +424,14 @@ def decode_record(stored: bytes) -> Record:
     return msgspec.msgpack.decode(stored, type=Record)
 
 
-def read_meta(connection: sqlite3.Connection, name: str) -> bytes:
+def read_meta(connection: apsw.Connection, name: str) -> bytes:
     """Read a row of ``meta`` as the last commit left it; empty if there is none."""
     query = "SELECT value FROM meta WHERE name = ?"
     row = connection.execute(query, (name,)).fetchone()
     return b"" if row is None else bytes(row[0])
 
 
-def complete_state(connection: sqlite3.Connection, record: Record) -> ReplicaState:
+def complete_state(connection: apsw.Connection, record: Record) -> ReplicaState:
     """Return the replica's whole state: the record's, plus view and retired actors."""
     return msgspec.structs.replace(
         record.state,
@@ -450,19 +456,19 @@ def _read_through(path: Path) -> bool:
 
 
 def _look_over(
-    connection: sqlite3.Connection, path: Path, *, store_id: str, whole: bool
+    connection: apsw.Connection, path: Path, *, store_id: str, whole: bool
 ) -> tuple[int, Record | None]:
-    (format_,) = connection.execute("PRAGMA user_version").fetchone()
+    [(format_,)] = connection.execute("PRAGMA user_version")
     if not FORMAT_MIN <= format_ <= STORE_FORMAT:
         raise StoreRefused(
             f"{path}: has format {format_}, this version reads formats {FORMAT_MIN} to "
             f"{STORE_FORMAT}"
         )
     tables = "" if whole else "('meta')"
-    (found,) = connection.execute(f"PRAGMA quick_check{tables}").fetchone()
+    (found,) = next(connection.execute(f"PRAGMA quick_check{tables}"))
     if found != "ok":
         raise StoreRefused(f"{path}: damaged: {' '.join(found.split())}")
-    connection.execute("SELECT id, name FROM actor LIMIT 1").fetchall()
+    connection.execute("SELECT id, name FROM actor").fetchall()
     connection.execute("SELECT dot, key, value FROM version LIMIT 1").fetchall()
     row = connection.execute("SELECT value FROM meta WHERE name = 'store'").fetchone()
     if row is None or bytes(row[0]) != store_id.encode():

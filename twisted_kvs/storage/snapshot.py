@@ -7,10 +7,10 @@ commit (R7).
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Iterator
 from typing import Protocol
 
+import apsw
 import msgspec
 
 from twisted_kvs.core.causality import EMPTY, Dot, VersionVector
@@ -47,7 +47,7 @@ class Source(DatabaseReader, Protocol):
     """The methods of a store that its snapshots use."""
 
     def unpack(
-        self, key: str, columns: Columns, snapshot: sqlite3.Connection | None
+        self, key: str, columns: Columns, snapshot: apsw.Connection | None
     ) -> Version:
         """Convert a row to a version; see ``ActorNumbers.unpack``."""
 
@@ -59,9 +59,7 @@ class Source(DatabaseReader, Protocol):
     ) -> list[tuple[int, int]]:
         """Return the primary key ranges that ``wanted`` covers, but not ``known``."""
 
-    def give_back(
-        self, snapshot: SqliteSnapshot, connection: sqlite3.Connection
-    ) -> None:
+    def give_back(self, snapshot: SqliteSnapshot, connection: apsw.Connection) -> None:
         """Unregister a closed snapshot and take back its connection."""
 
 
@@ -71,7 +69,7 @@ class SqliteSnapshot(Snapshot):
     def __init__(
         self,
         storage: Source,
-        connection: sqlite3.Connection,
+        connection: apsw.Connection,
         *,
         record: Record,
         tally: Tally,
@@ -83,7 +81,7 @@ class SqliteSnapshot(Snapshot):
         :param tally: the store's checksum and counts after that commit.
         """
         self._storage = storage
-        self._connection: sqlite3.Connection | None = connection
+        self._connection: apsw.Connection | None = connection
         self._record = record
         self._tally = tally
         stages = ", ".join(str(stage) for stage, _ in record.valid)
@@ -148,9 +146,9 @@ class SqliteSnapshot(Snapshot):
         last, room = after, dots_max
         for above, upto in self._spans(listed, after):
             # All dots in one JSON row: one row for each takes three times as long.
-            (encoded,) = self._opened.execute(
+            [(encoded,)] = self._opened.execute(
                 self._select_dots, (above, upto, room + 1)
-            ).fetchone()
+            )
             dots = msgspec.json.decode(encoded, type=list[int])
             actor = self._storage.named(upto)[0]
             counters = [
@@ -167,7 +165,7 @@ class SqliteSnapshot(Snapshot):
             room -= len(dots)
         return found, None
 
-    def cannot_read(self, error: sqlite3.DatabaseError) -> None:
+    def cannot_read(self, error: apsw.Error) -> None:
         """Report to the store that the database is damaged."""
         self._storage.cannot_read(error)
 
@@ -175,7 +173,7 @@ class SqliteSnapshot(Snapshot):
         return self._tally.dooms(self._storage.named(dot))
 
     @property
-    def _opened(self) -> sqlite3.Connection:
+    def _opened(self) -> apsw.Connection:
         if self._connection is None:
             raise SnapshotLost("the snapshot was closed; pull again")
         return self._connection

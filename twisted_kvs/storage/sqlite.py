@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import sqlite3
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
@@ -27,6 +26,7 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Any
 
+import apsw
 from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred, fail, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
@@ -161,7 +161,7 @@ class SqliteStorage(Storage):
         self._broken: Failure | None = None
         self._tell_broken: Callable[[Failure], None] = lambda failure: None
         self._snapshots: dict[SqliteSnapshot, None] = {}
-        self._idle: list[sqlite3.Connection] = []
+        self._idle: list[apsw.Connection] = []
 
     # Opening and closing.
 
@@ -169,7 +169,7 @@ class SqliteStorage(Storage):
         assert self._writer is None, "open already"
         identity = self._directory.acquire()
         path = self._directory.database
-        opened: list[sqlite3.Connection] = []
+        opened: list[apsw.Connection] = []
         try:
             _, record = look_over(path, identity.store)
             opened.append(connect(path, busy_ms=START_BUSY_MS))
@@ -181,13 +181,13 @@ class SqliteStorage(Storage):
             self._actors = ActorNumbers(self._reader, on_damage=self._damaged.note)
             self._unsettled = UnsettledRows(self._reader, self._actors)
             self._directory.adopt(identity)
-            opened[0].execute(f"PRAGMA busy_timeout = {BUSY_MS}")
+            opened[0].set_busy_timeout(BUSY_MS)
         except BaseException as error:
             self._writer = None
             for connection in opened:
                 connection.close()
             self._directory.release()
-            if isinstance(error, sqlite3.Error):
+            if isinstance(error, apsw.Error):
                 unknown = StoreRefused(f"{path}: cannot be used: {error}")
                 raise explain(error, path) or unknown from error
             raise
@@ -281,7 +281,7 @@ class SqliteStorage(Storage):
 
     @reads
     def versions(self, key: str) -> Antichain:
-        rows = self._reader.execute(OF_KEY, (key,)).fetchall()
+        rows = list(self._reader.execute(OF_KEY, (key,)))
         return self._visible(key, rows) if rows else ()
 
     @reads
@@ -291,7 +291,7 @@ class SqliteStorage(Storage):
             some = keys[start : start + KEYS_AT_ONCE]
             places = ",".join([f"?{n}" for n in range(1, len(some) + 1)])
             query = OF_KEYS % (places, places)
-            rows = self._reader.execute(query, some).fetchall()
+            rows = list(self._reader.execute(query, some))
             for key, of_key in groupby(rows, itemgetter(7)):
                 small = list(of_key)
                 if None in [row[1] for row in small]:
@@ -334,7 +334,7 @@ class SqliteStorage(Storage):
         try:
             with closing(self._reader.execute(query, parameters)) as rows:
                 yield from rows
-        except sqlite3.DatabaseError as error:
+        except apsw.Error as error:
             if is_damage(error):
                 self.cannot_read(error)
             raise
@@ -349,7 +349,7 @@ class SqliteStorage(Storage):
         for span in sorted(
             self._actors.spans(upto, done), key=lambda span: named(span[1])
         ):
-            rows = self._reader.execute(CHANGED, (*span, left)).fetchall()
+            rows = list(self._reader.execute(CHANGED, (*span, left)))
             for packed, key, stage in rows:
                 dot = named(packed)
                 if tally.shows(stage) and not tally.dooms(dot):
@@ -361,12 +361,12 @@ class SqliteStorage(Storage):
 
     @reads
     def count_graves(self) -> int:
-        (graves,) = self._reader.execute("SELECT count(*) FROM gone").fetchone()
+        [(graves,)] = self._reader.execute("SELECT count(*) FROM gone")
         return int(graves)
 
     @reads
     def staged(self, stage: int, key: str) -> Antichain:
-        rows = self._reader.execute(OF_KEY, (key,)).fetchall()
+        rows = list(self._reader.execute(OF_KEY, (key,)))
         wanted = self._first_stage + stage
         return maximal(
             self._actors.unpack(key, row[:6]) for row in rows if row[6] == wanted
@@ -406,7 +406,7 @@ class SqliteStorage(Storage):
     def expiring(
         self, before: Expiry, *, versions_max: int, bytes_max: int = 0
     ) -> list[tuple[Expiry, str]]:
-        rows = self._reader.execute(EXPIRING, (*before, versions_max)).fetchall()
+        rows = list(self._reader.execute(EXPIRING, (*before, versions_max)))
         if bytes_max:
             sizes = list(accumulate(row[3] for row in rows))
             del rows[bisect_left(sizes, bytes_max) + 1 :]
@@ -488,7 +488,7 @@ class SqliteStorage(Storage):
                 self._maintain(due)
         except DiskFull:
             pass  # The commit writes the value itself, or reports the error.
-        except sqlite3.Error:
+        except apsw.Error:
             self._maintenance_failed(Failure())
 
     def end_preload(self, value: bytes) -> None:
@@ -571,11 +571,11 @@ class SqliteStorage(Storage):
     def _explained(self, failure: Failure) -> Failure:
         """Replace an error of SQLite by one that says what is wrong."""
         error, found = failure.value, None
-        if isinstance(error, sqlite3.Error):
+        if isinstance(error, apsw.Error):
             found = explain(error, self._directory.database)
         return failure if found is None else Failure(found)
 
-    def cannot_read(self, error: sqlite3.DatabaseError) -> None:
+    def cannot_read(self, error: apsw.Error) -> None:
         """Mark the store as unusable, because the database is damaged."""
         self._break(self._explained(Failure(error)))
 
@@ -593,7 +593,7 @@ class SqliteStorage(Storage):
     # For snapshots; documented in snapshot.Source.
 
     def unpack(
-        self, key: str, columns: Columns, snapshot: sqlite3.Connection | None
+        self, key: str, columns: Columns, snapshot: apsw.Connection | None
     ) -> Version:
         return self._actors.unpack(key, columns, snapshot)
 
@@ -605,9 +605,7 @@ class SqliteStorage(Storage):
     ) -> list[tuple[int, int]]:
         return self._actors.spans(wanted, known)
 
-    def give_back(
-        self, snapshot: SqliteSnapshot, connection: sqlite3.Connection
-    ) -> None:
+    def give_back(self, snapshot: SqliteSnapshot, connection: apsw.Connection) -> None:
         self._snapshots.pop(snapshot, None)
         connection.execute("ROLLBACK")
         if self._writer is not None and len(self._idle) < IDLE_SNAPSHOTS_MAX:
@@ -661,8 +659,8 @@ def _checkpoint_beside(path: Path) -> None:
     """Checkpoint the log on a connection of its own, while commits go on."""
     try:
         connection = connect(path)
-    except sqlite3.OperationalError:
-        if path.exists():
+    except apsw.Error as error:
+        if path.exists() and not is_damage(error):
             return  # The process may be out of files; the writing thread needs none.
         raise
     with closing(connection):
@@ -674,5 +672,5 @@ def _read_beside(path: Path, key: str) -> Prefetched:
     try:
         with closing(connect(path, cache_kib=SNAPSHOT_CACHE_KIB)) as connection:
             return read_values_of(connection, key)
-    except sqlite3.Error:
+    except apsw.Error:
         return {}  # The ordinary read of the key reports it.

@@ -5,9 +5,9 @@ SQL for compaction: find tombstones and rows with a past, and drop pasts (R9, R1
 from __future__ import annotations
 
 import heapq
-import sqlite3
 from collections.abc import Iterator, Sequence
 
+import apsw
 import msgspec
 
 from twisted_kvs.core.causality import VersionVector
@@ -71,7 +71,7 @@ _FORGET_DOTS = (
 class UnsettledRows:
     """Compaction's queries for rows that have a past or are tombstones."""
 
-    def __init__(self, connection: sqlite3.Connection, actors: ActorNumbers) -> None:
+    def __init__(self, connection: apsw.Connection, actors: ActorNumbers) -> None:
         self._execute, self._actors = connection.execute, actors
 
     def _spans(self, upto: VersionVector, after: Cursor) -> Iterator[tuple[int, int]]:
@@ -90,7 +90,7 @@ class UnsettledRows:
         for span in self._spans(upto, after):
             yield from heapq.merge(
                 *[
-                    self._execute(_UNSETTLED, (stage, *span, limit)).fetchall()
+                    list(self._execute(_UNSETTLED, (stage, *span, limit)))
                     for stage in stages
                 ]
             )
@@ -100,11 +100,10 @@ class UnsettledRows:
     ) -> tuple[Pasts | None, Cursor] | None:
         """Implement ``Storage.pasts``."""
         for above, last in self._spans(upto, after):
-            (end,) = self._execute(_END, (0, above, last, versions_max)).fetchone()
+            [(end,)] = self._execute(_END, (0, above, last, versions_max))
             if end is None:
                 continue
-            found = self._execute(_LAST, (0, above, end))
-            dot, key, past, count, encoded = found.fetchone()
+            [(dot, key, past, count, encoded)] = self._execute(_LAST, (0, above, end))
             if not count:
                 return None, end
             version = self._actors.unpack(key, (dot, b"", 0, past, 0, None))
@@ -123,7 +122,7 @@ class UnsettledRows:
         """Drop the pasts of a range of versions; return how many had one."""
         span = [self._actors.dot((pasts.actor, n)) for n in (pasts.above, pasts.last)]
         return sum(
-            self._execute(_FORGET_RANGE % table, (0, *span)).rowcount
+            self._execute(_FORGET_RANGE % table, (0, *span)).connection.changes()
             for table in ("version AS own INDEXED BY version_unsettled", "fresh AS own")
         )
 
@@ -134,6 +133,6 @@ class UnsettledRows:
         :param dots: their primary keys, as a JSON list.
         """
         return sum(
-            self._execute(_FORGET_DOTS % table, (dots,)).rowcount
+            self._execute(_FORGET_DOTS % table, (dots,)).connection.changes()
             for table in ("version", "fresh")
         )

@@ -15,7 +15,6 @@ a time.
 from __future__ import annotations
 
 import math
-import sqlite3
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -23,6 +22,7 @@ from contextlib import contextmanager
 from itertools import accumulate
 from typing import TypeAlias, TypeVar
 
+import apsw
 import msgspec
 
 from twisted_kvs.core.causality import Dot, VersionVector, covers
@@ -41,7 +41,6 @@ from .columns import COUNTER_BITS, HASH_MASK, ActorNumbers, AllColumns, join_has
 from .faults import report_full_disk
 from .file_space import Due, FileSpace
 from .fresh import (
-    ARRIVAL_COLUMNS,
     SMALL_BYTES,
     SMALL_ROWS,
     count_waiting,
@@ -80,7 +79,6 @@ of its rows, but about this many at most."""
 _ROW_BYTES = 100
 _HASHED_BYTES = 512
 _KEYS_OF_LEAF = 100
-_ROW_COLUMNS = 9
 ROWS_AT_ONCE = 500
 """Rows per INSERT statement, at most.  Each statement releases the GIL, and while the
 reactor is busy it may take 5 ms to get it back.  So rows share statements."""
@@ -89,7 +87,7 @@ reactor is busy it may take 5 ms to get it back.  So rows share statements."""
 class CommitWriter:
     """Writes commits to one SQLite database, and maintains it; one thread at a time."""
 
-    def __init__(self, connection: sqlite3.Connection, record: Record | None) -> None:
+    def __init__(self, connection: apsw.Connection, record: Record | None) -> None:
         """
         Continue after the last commit of a database.
 
@@ -126,10 +124,6 @@ class CommitWriter:
         removed = max(1, self._tally.versions) if record is not None else 0
         self.space = FileSpace(connection, removed=removed)
         self.pieces = PieceWriter(connection, self.space.count_piece)
-        parameters_max = connection.getlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER)
-        self._rows_at_once = min(ROWS_AT_ONCE, parameters_max // _ROW_COLUMNS)
-        # The record takes one more row, and empty rows may follow.
-        self._small_rows = min(SMALL_ROWS, parameters_max // ARRIVAL_COLUMNS - 10)
         prepare_arrivals(connection)
         self.marks = KeyMarks(connection)
 
@@ -348,7 +342,7 @@ class CommitWriter:
         """Whether a commit can use the write buffer: it is small and ordinary."""
         removed = len(commit.remove) + len(commit.dropped_seals)
         return (
-            max(len(commit.insert), removed) <= self._small_rows
+            max(len(commit.insert), removed) <= SMALL_ROWS
             and sum([len(v.value or b"") for v in commit.insert]) <= SMALL_BYTES
             and self._is_ordinary(commit)
             # Beside an eviction a past decides the winner, and so the count of keys.
@@ -467,19 +461,20 @@ class CommitWriter:
 
     def _bury(self, burials: GraveyardChanges) -> None:
         if burials.emptied:
-            gone = self._connection.execute("DELETE FROM gone").rowcount
+            self._connection.execute("DELETE FROM gone")
+            gone = self._connection.changes()
             self.space.count(1 + gone * _ROW_BYTES // PAGE_BYTES)
         graves = [(self._actors.dot(dot), key) for dot, key in burials.graves]
-        sql.insert_rows(self._connection, sql.BURY, graves, self._rows_at_once)
+        sql.insert_rows(self._connection, sql.BURY, graves, ROWS_AT_ONCE)
         self.space.count(1 + len(graves) * _ROW_BYTES // PAGE_BYTES)
 
     def _covered(self, stage: int, covered: VersionVector) -> list[_Present]:
-        found = []
+        found: list[_Present] = []
         for above, upto in self._actors.spans(covered, {}):
             found += self._connection.execute(
                 f"SELECT dot, stage, hash, key {sql.STAGED} AND dot > ? AND dot <= ?",
                 (stage, above, upto),
-            ).fetchall()
+            )
         return found
 
     def _fold(self, count: int) -> None:
@@ -496,14 +491,15 @@ class CommitWriter:
         )
         dots, keys = {row[0] for row in slice_}, [row[2] for row in slice_]
         self._tally.readable = self._readable.folded(self._tally.readable, keys, dots)
-        moved = self._connection.execute(sql.SETTLE, (stage, last)).rowcount
+        self._connection.execute(sql.SETTLE, (stage, last))
+        moved = self._connection.changes()
         self.space.count(size // PAGE_BYTES)
         if moved:
             self._tally.count_folded(stage, moved)
 
     def _first_staged(self, stage: int, count: int) -> list[tuple[int, int, str]]:
         """Return dot, length and key of a stage's first rows, up to ``SLICE_BYTES``."""
-        rows = self._connection.execute(sql.SIZES, (stage, count)).fetchall()
+        rows = list(self._connection.execute(sql.SIZES, (stage, count)))
         return rows[: _fitting([row[1] for row in rows])]
 
     def _remove_doomed(self, stage: int, count: int) -> None:
@@ -513,9 +509,9 @@ class CommitWriter:
         for above, upto in self._actors.spans(active.fence.claim, {}):
             if upto <= looked:
                 continue
-            (encoded,) = self._connection.execute(
+            [(encoded,)] = self._connection.execute(
                 sql.DOTS, (max(above, looked), upto, room)
-            ).fetchone()
+            )
             dots = msgspec.json.decode(encoded, type=list[int])
             actor = self._actors.name(upto >> COUNTER_BITS)
             for looked in dots:
@@ -608,9 +604,7 @@ class CommitWriter:
     def _present(self, dots: list[int]) -> list[_Sized]:
         if not dots:
             return []
-        (rows,) = self._connection.execute(
-            sql.PRESENT, (sql.json_list(dots),)
-        ).fetchone()
+        [(rows,)] = self._connection.execute(sql.PRESENT, (sql.json_list(dots),))
         return msgspec.json.decode(rows, type=list[_Sized])
 
     def _count_gone(self, dots: list[int]) -> list[_Sized]:
@@ -653,7 +647,7 @@ class CommitWriter:
             return
         self._count_added(rows, stage)
         stored = [r if len(r[2]) <= LARGE_BYTES else self._attach(r) for r in rows]
-        sql.insert_rows(self._connection, sql.INSERT, stored, self._rows_at_once)
+        sql.insert_rows(self._connection, sql.INSERT, stored, ROWS_AT_ONCE)
         self.space.count(_pages(rows) + self._scattered(len(rows)))
 
     def _attach(self, row: AllColumns) -> tuple[object, ...]:
