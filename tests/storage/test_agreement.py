@@ -413,6 +413,7 @@ class TwoStores:
             if not store.result.unfolded:
                 left = [dot for siblings in antichains.values() for dot in siblings]
                 assert dots(seen) == sorted(left), "dominated versions were left"
+                assert not store.count_fault, store.count_fault
                 size, (wall_us, _), counts = store.readable
                 shown = [visible(store.versions(key), wall_us=wall_us) for key in KEYS]
                 values = [(x.key, x.expires) for x in shown if x]

@@ -109,7 +109,9 @@ class Evictor:
     def data_bytes(self) -> int:
         """The size of the durable keys and values that clients can read."""
         orphaned = self.compactor.rows.orphaned_bytes
-        return max(0, self.replica_set.storage.readable.size - orphaned)
+        storage = self.replica_set.storage
+        size = storage.usage.data if storage.count_fault else storage.readable.size
+        return max(0, size - orphaned)
 
     @property
     def refuses(self) -> bool:
@@ -251,6 +253,9 @@ class Evictor:
             could not take them all.
         """
         storage, now = self.replica_set.storage, Expiry(self.runtime.wall_us(), END)
+        if storage.count_fault:
+            self._is_counting = False
+            return 0
         until = storage.readable.until
         due = [one for one in storage.by_expiry(until) if one.expires <= now.expires]
         self._is_counting = is_full(due) or until > now

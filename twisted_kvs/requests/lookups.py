@@ -272,6 +272,8 @@ class Lookups:
         replica, committer = self._replica_set.replica, self._replica_set.committer
         counts, began_us = None, self._wall_us()
         while replica.holds_all and not committer.result.unfolded:
+            if self._replica_set.storage.count_fault:
+                break
             counts = self._counts(began_us)
             left_s = request.starts_by - self._runtime.now()
             if counts is not None or left_s <= 0 or committer.full:

@@ -235,6 +235,10 @@ class Storage(VersionReader, Protocol):
     def readable(self) -> Readable:
         """The size and number of the keys, as of the same commit as ``result``."""
 
+    @property
+    def count_fault(self) -> str:
+        """The bug that makes ``readable`` invalid until the next start; or empty."""
+
     def disk_space(self) -> tuple[int, int] | None:
         """Return the free and the total bytes of the disk; None if there is none."""
         return None

@@ -91,6 +91,7 @@ class Committer:
         self.commits = 0
         self.metrics = CommitMetrics()
         self._began = 0.0
+        self._has_logged_count_fault = False
         self.storage.when_broken(self._broken)
         self.waiting = self.waiting_bytes = 0
         """The number of this node's own writes that are not durable yet, and the bytes
@@ -286,6 +287,14 @@ class Committer:
         self.metrics.versions.observe(len(commit.insert) + staged)
         self.metrics.seconds.observe(took_s)
         self.metrics.conflicts += commit.conflicts
+        if self.storage.count_fault and not self._has_logged_count_fault:
+            self._has_logged_count_fault = True
+            self._log.error(
+                "internal error while counting keys ({fault}): until its next start, "
+                "this node lists its keys for DBSIZE, and its cap also counts expired "
+                "values and siblings. No data is affected; please report this",
+                fault=self.storage.count_fault,
+            )
 
     def _failed(self, failure: Failure) -> None:
         failure.trap(DiskFull)

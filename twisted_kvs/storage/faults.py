@@ -22,6 +22,7 @@ _PRIMARY = 0xFF
 _DAMAGED = apsw.CorruptError, apsw.NotADBError
 _UNREADABLE = frozenset({apsw.SQLITE_IOERR_READ, apsw.SQLITE_IOERR_SHORT_READ})
 _LOCKED = frozenset({apsw.SQLITE_BUSY, apsw.SQLITE_LOCKED})
+_OF_QUERIES = frozenset({apsw.SQLITE_ERROR, apsw.SQLITE_TOOBIG, apsw.SQLITE_MISMATCH})
 _MAYBE_FULL = frozenset(
     {
         # When SQLite writes a page, or enlarges the index of its log (-shm).  Not when
@@ -85,6 +86,12 @@ def code_of(error: Exception) -> int:
 def is_damage(error: Exception) -> bool:
     """Whether an error means damaged data, not a lack of space, locks or memory."""
     return isinstance(error, _DAMAGED) or code_of(error) in _UNREADABLE
+
+
+def is_of_the_machine(error: Exception) -> bool:
+    """Whether an error comes from disk, memory or locks; it may end a transaction."""
+    is_of_query = code_of(error) & _PRIMARY in _OF_QUERIES or code_of(error) <= 0
+    return is_damage(error) or isinstance(error, MemoryError) or not is_of_query
 
 
 def database_files(path: Path) -> list[Path]:

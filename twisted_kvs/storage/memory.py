@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from dataclasses import replace
 from itertools import islice
 
@@ -22,7 +22,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
 from twisted_kvs.core.gc.compaction import loses_by_range
-from twisted_kvs.core.gc.key_counts import Shown, recounted, shown_at
+from twisted_kvs.core.gc.key_counts import Shown, shown_at
 from twisted_kvs.core.gc.usage import Usage, readable_bytes, usage_of
 from twisted_kvs.core.replica.reader import Change
 from twisted_kvs.core.replica.stage_changes import ValidateStage
@@ -174,6 +174,10 @@ class MemoryStorage(Storage):
     @property
     def readable(self) -> Readable:
         return self._tally.readable
+
+    @property
+    def count_fault(self) -> str:
+        return self._tally.count_fault
 
     def by_counter(self, actor: Actor, above: int, upto: int) -> list[Outline]:
         return first_outlines(
@@ -531,16 +535,9 @@ class MemoryStorage(Storage):
         self._tally.count_removed(record.stage, record.hash, usage_of([version]))
         self._size_bytes -= _size(version)
 
-    @contextmanager
-    def _recounting(self, keys: Collection[str]) -> Iterator[None]:
+    def _recounting(self, keys: Collection[str]) -> AbstractContextManager[None]:
         """Update ``readable`` for a change of these keys, or of its ``until``."""
-        had_bytes, gone = self._readable_of(keys)
-        yield
-        has_bytes, come = self._readable_of(keys)
-        size, until, counts = self.readable
-        if gone != come:
-            counts = recounted(counts, gone, come)
-        self._tally.readable = Readable(size + has_bytes - had_bytes, until, counts)
+        return self._tally.recounting(lambda: self._readable_of(keys))
 
     def _readable_of(self, keys: Collection[str]) -> tuple[int, list[Shown]]:
         size, shown, wall_us = 0, [], self.readable.until.expires

@@ -16,6 +16,7 @@ from .pieces import LENGTH
 from .queries import LIVE_FROM_KEY
 from .readable import ReadableRows
 from .schema import Record
+from .tally import Tally
 
 _OUTLINE = f"key, {LENGTH}, ts, expires, dot"
 BY_DOT = select_stored(_OUTLINE, "dot > ?1 AND dot <= ?2") + " ORDER BY dot"
@@ -46,9 +47,9 @@ def with_usage(connection: apsw.Connection, record: Record) -> Record:
         for key, length, expires, stage in connection.execute(_SIZES)
         if stage in visible
     )
-    readable = (
-        record.readable or ReadableRows(connection, ActorNumbers(connection)).measure()
-    )
+    tally, rows = Tally(), ReadableRows(connection, ActorNumbers(connection))
+    tally.recount(lambda _: record.readable or rows.measure())
+    readable = None if tally.count_fault else tally.readable
     return replace(record, usage=usage, readable=readable)
 
 

@@ -130,7 +130,8 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     """The size of the visible versions; None if it must be measured: after a split, or
     a commit of release 0.3.0."""
     readable: Readable | None = None
-    """None if it must be measured: after a split, or a commit of release 0.4.0."""
+    """None if it must be measured: after a split, a ``count_fault``, or a commit of
+    release 0.4.0."""
 
     def tally(self, fences: Mapping[int, Fence]) -> Tally:
         """
@@ -144,6 +145,7 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
             visible=self.visible,
             usage=self.usage or NO_USAGE,
             readable=self.readable or Readable(),
+            count_fault="" if self.readable else "the count at the start has failed",
             valid=dict(self.valid),
             active_fences={
                 stage: ActiveFence(fences[stage], searched)
@@ -162,7 +164,7 @@ def make_record(state: ReplicaState, tally: Tally) -> Record:
         live_hash=tally.live_hash,
         visible=tally.visible,
         usage=tally.usage,
-        readable=tally.readable,
+        readable=None if tally.count_fault else tally.readable,
         valid=list(tally.valid.items()),
         fences=[
             (stage, active.searched, dict(active.fence.claim))

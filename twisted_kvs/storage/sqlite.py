@@ -257,6 +257,10 @@ class SqliteStorage(Storage):
     def readable(self) -> Readable:
         return self._tally.readable
 
+    @property
+    def count_fault(self) -> str:
+        return "" if self._writer is None else self._writer.count_fault
+
     def disk_space(self) -> tuple[int, int] | None:
         try:
             total, _, free = shutil.disk_usage(self._directory.database)

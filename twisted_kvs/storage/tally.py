@@ -11,14 +11,21 @@ until they are removed, although reads no longer show them.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from typing import Concatenate, ParamSpec
 
 from twisted_kvs.core.causality import Dot, covers
 from twisted_kvs.core.gc.fence import Fence
+from twisted_kvs.core.gc.key_counts import Shown, recounted
 from twisted_kvs.core.gc.usage import NO_USAGE, Usage
 from twisted_kvs.core.replica.state import CommitResult
 
 from .api import Readable
+from .faults import is_of_the_machine
+
+P = ParamSpec("P")
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +65,9 @@ class Tally:
     usage: Usage = NO_USAGE
     """The size of the visible versions."""
     readable: Readable = field(default_factory=Readable)
-    """The store keeps this up to date itself."""
+    """The store keeps this up to date, by ``recount``."""
+    count_fault: str = ""
+    """See ``Storage.count_fault``."""
     valid: dict[int, int] = field(default_factory=dict)
     """For each valid stage, the oldest first: how many versions are left to fold."""
     active_fences: dict[int, ActiveFence] = field(default_factory=dict)
@@ -83,10 +92,47 @@ class Tally:
             visible=self.visible,
             usage=self.usage,
             readable=self.readable,
+            count_fault=self.count_fault,
             valid=dict(self.valid),
             active_fences=dict(self.active_fences),
             filling=dict(self.filling),
         )
+
+    def recount(
+        self,
+        count: Callable[Concatenate[Readable, P], Readable],
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> None:
+        """
+        Replace ``readable`` by what ``count`` makes of it; after a bug, stop counting.
+
+        The commit must go on: the same key would end each replica, at each start.
+        """
+        if self.count_fault:
+            return
+        try:
+            self.readable = count(self.readable, *args, **kwargs)
+        except Exception as error:
+            if is_of_the_machine(error):
+                raise
+            self.count_fault = f"{type(error).__name__}: {error}"
+
+    @contextmanager
+    def recounting(
+        self, measure: Callable[[], tuple[int, list[Shown]]]
+    ) -> Iterator[None]:
+        """Count a change of some keys; ``measure`` returns their bytes and values."""
+
+        def count(before: Readable, *, adds: bool) -> Readable:
+            size, shown = measure()
+            gone, come = ([], shown) if adds else (shown, [])
+            size = before.size + (size if adds else -size)
+            return Readable(size, before.until, recounted(before.keys, gone, come))
+
+        self.recount(count, adds=False)
+        yield
+        self.recount(count, adds=True)
 
     def shows(self, stage: int) -> bool:
         """

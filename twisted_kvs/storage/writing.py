@@ -18,7 +18,6 @@ import math
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
 from itertools import accumulate
 from typing import TypeAlias, TypeVar
 
@@ -27,7 +26,6 @@ import msgspec
 
 from twisted_kvs.core.causality import Dot, VersionVector, covers
 from twisted_kvs.core.gc.fence import Fence
-from twisted_kvs.core.gc.key_counts import recounted
 from twisted_kvs.core.gc.usage import measure, usage_of
 from twisted_kvs.core.replica.stage_changes import StagePart, ValidateStage
 from twisted_kvs.core.replica.state import Commit, GraveyardChanges, ReplicaState
@@ -36,7 +34,7 @@ from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Version, has_eviction, version_hash
 
 from . import queries as sql
-from .api import STORED_COUNTER_MAX, Readable
+from .api import STORED_COUNTER_MAX
 from .columns import COUNTER_BITS, HASH_MASK, ActorNumbers, AllColumns, join_hashes
 from .faults import report_full_disk
 from .file_space import Due, FileSpace
@@ -149,6 +147,10 @@ class CommitWriter:
         self._connection.close()
 
     @property
+    def count_fault(self) -> str:
+        return self._tally.count_fault
+
+    @property
     def due(self) -> Due:
         due = self.space.due
         if due is Due.CHECKPOINT:
@@ -232,7 +234,7 @@ class CommitWriter:
     def _apply(self, commit: Commit) -> Record:
         tally = self._tally
         if commit.wall_us:
-            tally.readable = self._readable.passed(tally.readable, commit.wall_us)
+            tally.recount(self._readable.passed, commit.wall_us)
         if self._can_wait(commit):
             return self._apply_small(commit)
         self._begin()
@@ -308,16 +310,16 @@ class CommitWriter:
     def _count_readable(self, commit: Commit, rows: list[AllColumns]) -> None:
         """Count the keys and bytes that a commit changes, before it writes rows."""
         tally, known = self._tally, commit.removed
-        before, dots = tally.readable, self._stored_dots(commit.remove)
+        dots = self._stored_dots(commit.remove)
         is_known = commit.lone and not (tally.valid or commit.fold_versions)
         if is_known and DAMAGED not in [version.value for version in known]:
             added = [(row[0], row[1], len(row[2]), row[7]) for row in rows]
             pairs = zip(dots, known, strict=True)
             gone = [(dot, v.key, len(v.value or b""), v.expires) for dot, v in pairs]
-            tally.readable = changed_alone(before, gone, added)
+            tally.recount(changed_alone, gone, added)
         else:
             keys = {row[3] for row in self._present(dots)} | {row[1] for row in rows}
-            tally.readable = self._readable.changed(before, keys, dots, rows)
+            tally.recount(self._readable.changed, keys, dots, rows)
 
     def _differs(self, state: ReplicaState) -> bool:
         """Whether the parts of the state that are not in the record need storing."""
@@ -445,19 +447,12 @@ class CommitWriter:
                 select = f"{self._visible()} AND key IN ({sql.KEYS_OF})"
                 self._drop_dominated(select, (encoded,))
             keys = set() if commit.lone else {row[3] for row in self._present(rows)}
-            with self._recounting(keys):
+            until = self._tally.readable.until
+            with self._tally.recounting(lambda: (0, self._readable.shown(keys, until))):
                 smaller += self._unsettled.forget(encoded)
         if smaller:
             pages = 1 + 2 * smaller * _ROW_BYTES // PAGE_BYTES
             self.space.count(pages, removed=smaller)
-
-    @contextmanager
-    def _recounting(self, keys: set[str]) -> Iterator[None]:
-        size, until, counts = self._tally.readable
-        gone = self._readable.shown(keys, until)
-        yield
-        counts = recounted(counts, gone, self._readable.shown(keys, until))
-        self._tally.readable = Readable(size, until, counts)
 
     def _bury(self, burials: GraveyardChanges) -> None:
         if burials.emptied:
@@ -490,7 +485,7 @@ class CommitWriter:
             (stage, last),
         )
         dots, keys = {row[0] for row in slice_}, [row[2] for row in slice_]
-        self._tally.readable = self._readable.folded(self._tally.readable, keys, dots)
+        self._tally.recount(self._readable.folded, keys, dots)
         self._connection.execute(sql.SETTLE, (stage, last))
         moved = self._connection.changes()
         self.space.count(size // PAGE_BYTES)
@@ -552,7 +547,7 @@ class CommitWriter:
         if rows:
             tally, dots = self._tally, [row[0] for row in rows]
             keys = {row[3] for row in rows}
-            tally.readable = self._readable.changed(tally.readable, keys, dots)
+            tally.recount(self._readable.changed, keys, dots)
             self._delete(dots)
 
     def _is_covered(

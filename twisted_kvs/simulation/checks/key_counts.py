@@ -12,6 +12,7 @@ from twisted_kvs.node import Node
 def check_key_counts(node: Node) -> None:
     """Raise ``AssertionError`` unless a node's store has counted its keys right."""
     storage = node.replica_set.storage
+    assert not storage.count_fault, f"{node.me} cannot count: {storage.count_fault}"
     if storage.result.unfolded:
         return
     _, (wall_us, _), counts = storage.readable
