@@ -6,6 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocol.names import NAMES, A, B, C, D
 from tests.protocol.written import play_at_sites
+from tests.resp.redis_case import RedisCase
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.names import parse_name
@@ -208,3 +209,33 @@ class CatchUpTests(ClusterCase):
         held.restore()
         self.assertTrue(self.cluster.advance(5, until=lambda: node.standing.serves))
         self.assertEqual(self.client().get(node.me, "key"), "new")
+
+
+class DemotionTests(RedisCase):
+    """A replica becomes a proxy while a command of its own client waits there."""
+
+    def setUp(self) -> None:
+        self.start(3, k=2, redis_local=True, id_keys=("id",))
+        self.cluster.advance(1)
+        self.line = self.connect(0)
+
+    def increment_during_move(self) -> None:
+        coalescer = self.node(0).writes.coalescer
+        held = self.patch(coalescer, "flush", lambda: None)
+        self.line.send("INCR", "id")
+        self.cluster.advance(0.05)
+        self.change_view(0, "last", self.names[0])
+        held.restore()
+        coalescer.flush()
+        taken = self.line.answer()
+        self.assertIsInstance(taken, int)
+        self.assertEqual(self.connect(1).ask("GET", "id"), str(taken).encode())
+
+    def test_first_command(self) -> None:
+        """It has waited for a pull, too.  A replica runs it, once."""
+        self.increment_during_move()
+
+    def test_later_command(self) -> None:
+        """It was queued without being routed.  A replica runs it, once."""
+        self.line.ask("GET", "id")
+        self.increment_during_move()

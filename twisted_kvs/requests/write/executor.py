@@ -67,6 +67,7 @@ from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
+from twisted_kvs.requests.catching_up import check_caught_up
 from twisted_kvs.requests.queues.dispatch import Dispatcher
 from twisted_kvs.requests.reads import ReadRequests
 from twisted_kvs.requests.request import KeyRequest
@@ -413,6 +414,8 @@ class WriteExecutor:
         Run a request's Redis commands on the in-memory state, and add their writes to a
         batch; return whether they write anything.
         """
+        # This node may have become a proxy while the request waited.
+        check_caught_up(self._runtime, self._standing, accepted.request)
         dispatcher = self._dispatcher
         try:
             writes = self._add_steps(accepted)

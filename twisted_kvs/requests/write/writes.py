@@ -37,7 +37,7 @@ from twisted_kvs.replication.large_values import PIECE_BYTES, LargeValues
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
-from twisted_kvs.requests.catching_up import check_caught_up
+from twisted_kvs.requests.catching_up import Postponed, check_caught_up
 from twisted_kvs.requests.causal_fetch import CausalFetch
 from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.request import KeyRequest
@@ -168,11 +168,11 @@ class WriteRequests:
     ) -> Deferred[Result]:
         """
         Route a write anew that failed here because the disk is full or behind, or
-        because this node is no longer the primary.
+        because this node is no longer the primary or a serving replica.
         """
         may_wait = request.waits and self._runtime.now() < request.starts_by
         if not (may_wait and failure.type is Overloaded):
-            failure.trap(StorageFull, NotPrimary)
+            failure.trap(StorageFull, NotPrimary, Postponed)
         if failure.check(NotPrimary):
             request = request.after_busy_primary(self._runtime.now() - began)
         return self.route(request)
