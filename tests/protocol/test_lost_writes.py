@@ -183,6 +183,34 @@ class GivenUpTests(LostWriteCase):
         self.assertIsNone(still_kept(self.cluster, ["other"], deletes=False))
 
 
+class NewNodeTests(ClusterCase):
+    """A client of a cluster reads at a node that has no view."""
+
+    def setUp(self) -> None:
+        name = self.start(2, k=3, lost_after_s=AFTER_S).injector.new_name()
+        assert name is not None
+        self.cluster.start_alone(name)
+        self.reader = self.client()
+        self.reader.put(self.names[0], "key", "value")
+        self.reader.get(name, "key")
+
+    def test_an_empty_node_gives_up_nothing(self) -> None:
+        """Once it is added, its cuts would make the members write their data again."""
+        before = self.node(0).replica.durable.vv
+        self.cluster.advance(HEALED_S)
+        self.change_view(0, "add", self.names[2])
+        self.cluster.advance(HEALED_S)
+        self.assertEqual([n.replica.durable.vv for n in self.nodes()], [before] * 3)
+        self.assertEqual(self.reader.get(self.names[2], "key"), "value")
+
+    def test_a_store_of_its_own_does(self) -> None:
+        """It has taken a write, and does not mark the client's answers forever."""
+        self.client().put(self.names[2], "own", "value")
+        self.cluster.advance(HEALED_S)
+        self.assertIsNone(self.reader.get(self.names[2], "key"))
+        self.assertFalse(self.reader.stale)
+
+
 class ReturnTests(LostWriteCase):
     """H22 to H26: writes that were given up, and are not lost after all."""
 

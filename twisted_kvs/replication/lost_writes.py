@@ -193,6 +193,8 @@ class LostWrites:
             self.standing.level is Standing.SERVING
             and replica.compactable
             and replica.cuts.settled
+            # A new, empty node may yet be added to the cluster that has the writes.
+            and (self.members.view or replica.durable.vv)
         ):
             self._named = None
             return
