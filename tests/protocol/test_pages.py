@@ -92,6 +92,19 @@ class SweepTests(PagesCase):
         self.cluster.advance(SWEPT_S)
         self.assertIsNone(self.simulation.monitor.pages.unswept())
 
+    def test_the_disk_is_full(self) -> None:
+        """The sweeper writes the seals of a failed commit again."""
+        self.add(0, *"abcd")
+        self.cluster.advance(SWEPT_S)
+        self.ask(0, "SREM k a b c")
+        self.injector.full(0, True)
+        committer = self.node(0).committer
+        self.assertTrue(self.cluster.advance(SWEPT_S, until=lambda: committer.full))
+        self.injector.full(0, False)
+        self.cluster.advance(SWEPT_S)
+        self.assertIsNone(self.simulation.monitor.pages.unswept())
+        self.assert_members("d")
+
     def test_both_sides_remove_the_last_members(self) -> None:
         """The sweeper empties the head, and accounts for the bytes of that write."""
         self.add(0, *"abcd")

@@ -149,6 +149,10 @@ class RowSweeper:
                 elif is_paged(version.value) or not (commit.lone or sign < 0):
                     self._head_changed(version, vv)
 
+    def rolled_back(self) -> None:
+        """Go through all rows again: a failed commit may have had their seals."""
+        self._restart(self._replica_set.replica.durable.vv)
+
     def _head_changed(self, version: Version, vv: VersionVector) -> None:
         """Note a collection unless all siblings of its key have the same trees."""
         siblings = self._replica_set.replica.antichains.durable(version.key)
@@ -249,7 +253,7 @@ class RowSweeper:
                     await replica_set.committer.durable(commit, with_others=True)
                     await deferLater(runtime.clock, runtime.settings.compact_pause_s)
         except DiskFull:
-            prefix = first = ROWS
+            pass  # See ``rolled_back``.
         finally:
             self._running = False
             if first is not None:
