@@ -237,3 +237,9 @@ class DestructionTests(ClusterCase):
             counts = simulation.testbed.verdicts.counts
             self.assertEqual(counts["strict histories", cause.event], 1)
             self.assertGreater(counts["convergence", None], 0)
+
+    def test_a_removal_lasts_while_values_expire(self) -> None:
+        """The checkers then look in the middle of a step; the time out still counts."""
+        history = "partition 1; put_with_ttl 0 0 0 1; view 1 0; advance 32000"
+        simulation = play(history, nodes=2, k=2)
+        self.assertIs(simulation.testbed.timeline.destroyed_by, Cause.EXILE)

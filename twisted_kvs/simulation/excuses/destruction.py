@@ -57,6 +57,9 @@ class Destruction:
     def look(self) -> None:
         """Notice writes that only a node has for which compaction does not wait."""
         cluster, timeline, now = self._cluster, self._timeline, self._timeline.now
+        if self._removed_at:
+            # Within a step, the timeline has not noted yet that the removals last.
+            timeline.look()
         removed = timeline.touched(Cause.REMOVED, since=now)
         self._removed_at = {name: self._removed_at.get(name, now) for name in removed}
         for name in (*removed, *timeline.touched(Cause.NOT_ADDED, since=0.0)):
