@@ -184,9 +184,10 @@ class StabilityChecks:
             # members believed alive.
             if not node.standing.was_replica:
                 self._owed.pop(process.boot_id, None)
-                self._first_owed.pop(process.name, None)
-                self._served.pop(process.disk, None)
                 self._serving.discard(process.boot_id)
+                if not self._has_only_restarted(process):
+                    self._first_owed.pop(process.name, None)
+                    self._served.pop(process.disk, None)
                 continue
             if process.boot_id not in self._owed:
                 self._promoted_at[process.boot_id] = now
@@ -209,6 +210,21 @@ class StabilityChecks:
             self._last_served_at = now
             if not leq(low, self._settled):
                 self._settled = joined(self._settled, low)
+
+    def _has_only_restarted(self, process: Process) -> bool:
+        """
+        Return whether a proxy has served until its restart, and is a proxy only because
+        it presumes a member alive of which it has not heard since.
+        """
+        members = process.node.members
+        return (
+            process.disk in self._served
+            and process.boot_id not in self._promoted_at
+            # Its role follows in the next round of gossip.
+            and (
+                members.is_replica or members.liveness.presumes_any(members.replicas())
+            )
+        )
 
     def _check_caught_up(self, process: Process) -> None:
         owed, vv = self._owed[process.boot_id], process.node.replica.durable.vv

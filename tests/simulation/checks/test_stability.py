@@ -1,0 +1,29 @@
+"""The checker lets only a replica that has just restarted resume (R15)."""
+
+from __future__ import annotations
+
+from tests.protocol.written import play
+from tests.simulation.cluster_case import ClusterCase
+from twisted_kvs.replication.standing import OwnStanding
+from twisted_kvs.simulation.violation import Violation
+
+STANDS_IN = "partition 1; put 0 1 0; advance 6000; heal"
+RESTARTS_APART = "partition 8; put 0 1 0; advance 100; restart 3; advance 9000"
+
+
+class ResumeTests(ClusterCase):
+    """The fourth node stands in for a replica, and later restarts in a partition."""
+
+    def test_a_stand_in(self) -> None:
+        """It is a proxy until it finds the others dead, and owes only its own data."""
+        for seed in range(4):
+            simulation = play(f"{STANDS_IN}; {RESTARTS_APART}", nodes=4, seed=seed)
+            node = simulation.cluster.nodes[simulation.names[3]]
+            self.assertTrue(node.standing.serves)
+            self.assertFalse(node.standing.is_fresh)
+
+    def test_a_former_stand_in(self) -> None:
+        """It was demoted before the restart, and is caught if it resumes."""
+        self.patch(OwnStanding, "_may_resume", lambda _: True)
+        with self.assertRaisesRegex(Violation, "but all replicas had"):
+            play(f"{STANDS_IN}; advance 5000; {RESTARTS_APART}", nodes=4)
