@@ -284,4 +284,33 @@ REPAIRS = (
         test="simulation.test_views.LastMemberTests"
         ".test_replicas_that_had_removed_each_other_go_on_serving",
     ),
+    _undone(
+        "R15",
+        "a step runs although its node has become a proxy while it waited",
+        "check_caught_up(self._runtime, self._standing, accepted.request)",
+        "pass",
+        test="protocol.test_catching_up.DemotionTests.test_first_command",
+    ),
+    _undone(
+        "R15",
+        "a queued step is refused if its node has become a proxy",
+        "NotPrimary, Postponed)",
+        "NotPrimary)",
+        test="protocol.test_catching_up.DemotionTests.test_later_command",
+    ),
+    _undone(
+        "R28",
+        "a new node gives up the writes of the cluster to which it will be added",
+        "and (self.members.view or replica.durable.vv)",
+        "",
+        test="protocol.test_lost_writes.NewNodeTests"
+        ".test_an_empty_node_gives_up_nothing",
+    ),
+    _undone(
+        "R42",
+        "the sweeper forgets the rows whose seals a full disk has undone",
+        "self.compactor.rows.rolled_back()",
+        "pass",
+        test="protocol.test_pages.SweepTests.test_the_disk_is_full",
+    ),
 )
