@@ -313,4 +313,13 @@ REPAIRS = (
         "pass",
         test="protocol.test_pages.SweepTests.test_the_disk_is_full",
     ),
+    _undone(
+        "R49",
+        "a replica that lacks what was read trims while it believes all members alive",
+        "partial(self._has_received, past)",
+        "lambda dots: self._members.peers <= self._members.alive()"
+        " or self._has_received(past, dots)",
+        test="protocol.test_trims.SilentPrimaryTests"
+        ".test_a_replica_that_lacks_what_was_read",
+    ),
 )

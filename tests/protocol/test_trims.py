@@ -1,0 +1,24 @@
+"""R49: a trim removes no unread element, at whichever replica it runs."""
+
+from __future__ import annotations
+
+from tests.resp.test_sites import SitesCase
+
+
+class SilentPrimaryTests(SitesCase):
+    """The primary has run the read, and is cut off but still believed alive."""
+
+    def test_a_replica_that_lacks_what_was_read(self) -> None:
+        """It keeps the element that has the same index there."""
+        self.spread("aa", 0, k=2, named=False)
+        producer, consumer = self.lines
+        consumer.ask("LLEN", "jobs")
+        self.patch(self.node(1).receiver, "may_take", lambda *_: False)
+        self.patch(self.node(0).pushes, "push", lambda *_: None)
+        producer.ask("RPUSH", "jobs", "read")
+        self.assertEqual(consumer.ask("LRANGE", "jobs", 0, 0), [b"read"])
+        self.simulation.injector.cut(0, 1)
+        self.assertEqual(consumer.ask("RPUSH", "jobs", "unread"), 1)
+        self.assertEqual(consumer.ask("LTRIM", "jobs", 1, -1), "OK")
+        self.assertIn(self.names[0], self.node(1).members.alive())
+        self.assertEqual(consumer.ask("LRANGE", "jobs", 0, -1), [b"unread"])
