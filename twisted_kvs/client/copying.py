@@ -7,7 +7,7 @@ take what is missing for a difference.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from typing import NamedTuple, cast
 
@@ -111,6 +111,27 @@ def changed(client: Client, since: str) -> ChangedKeys:
             if page.live or page.reset or len(keys) >= _CHANGES_MAX:
                 flags = page.live, page.reset, page.stale
                 return ChangedKeys(keys, page.checkpoint, *flags)
+
+
+def expiries(client: Client, prefix: str) -> Iterator[tuple[int, bytes, float]]:
+    """Yield database, name and expiry time, or infinity, of the keys with a prefix."""
+    feed = ChangeFeed(
+        client._session,
+        prefix,
+        since=None,
+        values=False,
+        read=lambda fields, _: fields,
+        more={"all": "true", "hidden": "false"},
+    )
+    with closing(WatchStream(client._carry_out, client._open)) as stream:
+        while True:
+            page = stream.run(feed.next())
+            for one in cast(dict[str, dict[str, Value]], page.keys).values():
+                if not one.get("deleted"):
+                    ends = float(one.get("expires", "inf"))
+                    yield int(one.get("db", 0)), _name(one), ends
+            if page.live:
+                return
 
 
 def status_of(client: Client, member: str = "") -> dict[str, Value]:

@@ -7,11 +7,10 @@ import json
 import lzma
 import os
 from pathlib import Path
-from typing import NoReturn
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cli.commands.backup import _restore, arriving
+from twisted_kvs.cli.commands.backup import _naming_lines, arriving
 from twisted_kvs.cli.transfer.backup_files import (
     BackupChain,
     choose,
@@ -66,13 +65,15 @@ class FileTests(SynchronousTestCase):
 
     def test_broken_connection(self) -> None:
         """The error names the file, and says what to do."""
-
-        def load(_: object) -> NoReturn:
-            raise Unanswered("reset")
-
         path = self.file(RESET, end("c1"))
-        error = self.assertRaises(Unanswered, _restore, load, [], [read_backup(path)])
-        self.assertEqual(str(error), f"{path}: reset; import all of it again")
+        with (
+            self.assertRaises(Unanswered) as caught,
+            _naming_lines([read_backup(path)]),
+        ):
+            raise Unanswered("reset")
+        self.assertEqual(
+            str(caught.exception), f"{path}: reset; import all of it again"
+        )
 
     def test_joined_backups(self) -> None:
         """In one file or pipe, too, each backup must continue the one before it."""

@@ -11,7 +11,7 @@ import os
 import select
 import sys
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import closing, nullcontext, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import partial
 from io import BufferedReader
 from itertools import chain, islice
@@ -36,6 +36,7 @@ from twisted_kvs.cli.transfer.backup_files import (
     read_backup,
 )
 from twisted_kvs.cli.transfer.backup_output import replace_file
+from twisted_kvs.cli.transfer.capped_restore import CappedRestore
 from twisted_kvs.cli.transfer.earlier_releases import RELEASES, Downgrade
 from twisted_kvs.cli.transfer.foreign_exports import read_export
 from twisted_kvs.cli.transfer.foreign_files import (
@@ -50,7 +51,7 @@ from twisted_kvs.cli.transfer.rdb_files import serving
 from twisted_kvs.cli.transfer.redis_connection import parse_url
 from twisted_kvs.cli.transfer.redis_format import as_commands
 from twisted_kvs.cli.transfer.redis_source import read_redis
-from twisted_kvs.cli.transfer.resumed_loads import Load, load_patiently
+from twisted_kvs.cli.transfer.resumed_loads import load_patiently
 from twisted_kvs.cli.transfer.target_status import TargetStatus
 from twisted_kvs.client import Client, KVSError, backup
 from twisted_kvs.client.results import Loaded
@@ -269,17 +270,11 @@ def import_(
         if is_export(in_utf_8(head)):
             one.move(read_export("standard input", pieces, progress.warn))
         else:
-            one.report(_restore_input(one.load, head, pieces))
+            one.report(_restore_input(one, head, pieces))
     elif is_export(head):
         one.move(read_export(first, content_of(first), progress.warn))
     else:
-        backups = choose([read_backup(_file(path)) for path in files])
-        if not backups[0].lines_before:
-            progress.warn(f"{backups[0].path} has only changes")
-        total = sum(each.lines - each.lines_before for each in backups)
-        one.report(
-            _restore(partial(one.load, total=total), pieces_of(backups), backups)
-        )
+        one.report(_restore_files(one, files, progress))
 
 
 class _Import:
@@ -298,15 +293,42 @@ class _Import:
         self._keeps, self._as_json = keeps, as_json
         self._move = Move(progress.warn, names_all=verbose)
         self._status: TargetStatus | None = None
+        self._capped: CappedRestore | None = None
+        self._lines = 0
+        """How many lines the input has; 0 if that is unknown."""
 
-    def load(self, pieces: Iterable[bytes], total: int = 0) -> Loaded:
+    def restore_files(self, backups: Sequence[Backup]) -> Loaded:
+        """Write the result of ``choose``."""
+        self._lines = sum(one.lines - one.lines_before for one in backups)
+        read, first = partial(pieces_of, backups), backups[0]
+        if capped := self._under_cap():
+            return capped.backups(read, first.prefix, is_full=first.lines_before > 0)
+        return self.load(read())
+
+    def restore_pipe(self, pieces: Iterable[bytes]) -> Loaded:
+        """Write chunks of lines that begin with a backup or a change feed."""
+        capped = self._under_cap()
+        return capped.pipe(pieces) if capped else self.load(pieces)
+
+    def _under_cap(self) -> CappedRestore | None:
+        status, warn = self._target(), self._progress.warn
+        if status.may_have_cap:
+            self._capped = CappedRestore(
+                self._client, status, self.load, keeps=self._keeps, warn=warn
+            )
+        return self._capped
+
+    def _target(self) -> TargetStatus:
+        self._status = self._status or TargetStatus(self._client, self._progress.warn)
+        return self._status
+
+    def load(self, pieces: Iterable[bytes]) -> Loaded:
         """Write chunks of lines, as far as the cluster's release can hold them."""
         warn = self._progress.warn
-        self._status = self._status or TargetStatus(self._client, warn)
         send = partial(backup.load, self._client, only_new=self._keeps, warn=warn)
         with closing(self._progress):
-            pieces = self._progress.counted(pieces, total)
-            if (protocol := self._status.protocol) <= max(RELEASES):
+            pieces = self._progress.counted(pieces, self._lines)
+            if (protocol := self._target().protocol) <= max(RELEASES):
                 pieces = Downgrade(protocol, self._move.leave_out).pieces(pieces)
             return load_patiently(send, pieces, keeps=self._keeps, warn=warn)
 
@@ -343,7 +365,13 @@ class _Import:
         click.echo(json.dumps(counts) if self._as_json else text)
         left_out, status = self._move.left_out, self._status
         flaws = [f"keys left out: {left_out}"] if left_out else []
-        flaws += filter(None, [status.evictions() if status else ""])
+        if evictions := status and status.evictions():
+            flaws.append(evictions)
+        elif missing := self._capped and self._capped.missing:
+            flaws.append(
+                f"{missing} keys are gone: a cap has evicted them, or clients have "
+                "deleted them meanwhile"
+            )
         if flaws or not self._move.complete:
             raise Incomplete("; ".join(["the import is incomplete", *flaws]))
 
@@ -354,7 +382,20 @@ def _file(path: str) -> str:
     return path
 
 
-def _restore_input(load: Load, head: bytes, pieces: Iterable[bytes]) -> Loaded:
+def _restore_files(one: _Import, files: Sequence[str], progress: Progress) -> Loaded:
+    backups = choose([read_backup(_file(path)) for path in files])
+    if not backups[0].lines_before:
+        progress.warn(f"{backups[0].path} has only changes")
+    elif backups[0].follows and backups[0].path == files[0]:
+        progress.warn(
+            f"{files[0]} has all keys, not only changes; keys of earlier backups "
+            "that it lacks are not deleted"
+        )
+    with _naming_lines(backups):
+        return one.restore_files(backups)
+
+
+def _restore_input(one: _Import, head: bytes, pieces: Iterable[bytes]) -> Loaded:
     """
     Import standard input, and raise if it is empty, or a part of a backup is missing.
 
@@ -362,10 +403,11 @@ def _restore_input(load: Load, head: bytes, pieces: Iterable[bytes]) -> Loaded:
     """
     if not in_utf_8(head).decode(errors="replace").strip("\ufeff \t\r\n"):
         raise BadRequest("standard input is empty; has the command before it failed?")
-    if not begins_backup(head):
-        return _restore(load, pieces, head=head)
-    backups = BackupChain()
-    loaded = _restore(load, backups.until_gap(pieces), head=head)
+    with _naming_lines(head=head):
+        if not begins_backup(head):
+            return one.load(pieces)
+        backups = BackupChain()
+        loaded = one.restore_pipe(backups.until_gap(pieces))
     if backups.gap or not backups.is_complete:
         raise BadRequest(
             f"standard input {backups.gap or 'has ended before the backup did'}; "
@@ -374,16 +416,13 @@ def _restore_input(load: Load, head: bytes, pieces: Iterable[bytes]) -> Loaded:
     return loaded
 
 
-def _restore(
-    load: Load,
-    pieces: Iterable[bytes],
-    backups: Sequence[Backup] = (),
-    *,
-    head: bytes = b"",
-) -> Loaded:
-    """Bulk-load the lines of backups; an error names the file and the line in it."""
+@contextmanager
+def _naming_lines(
+    backups: Sequence[Backup] = (), *, head: bytes = b""
+) -> Iterator[None]:
+    """Let the error of a bulk load name the file of the backup and the line in it."""
     try:
-        return load(pieces)
+        yield
     except KVSError as error:
         if error.at is None and isinstance(error, Unanswered):
             source = ", ".join(one.path for one in backups) or "standard input"

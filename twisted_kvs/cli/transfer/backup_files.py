@@ -80,6 +80,16 @@ def begins_backup(head: bytes) -> bool:
     return bool(_RESET.fullmatch(first) or checkpoint)
 
 
+def is_reset(line: bytes) -> bool:
+    """Return whether a line is the one that all keys follow."""
+    return bool(_RESET.fullmatch(line.removeprefix(BOM_UTF8)))
+
+
+def is_increment_head(line: bytes) -> bool:
+    """Return whether a line is one of ``increment_head``."""
+    return b'"incremental"' in line and bool(_checkpoint(line)[0])
+
+
 def increment_head(checkpoint: str) -> bytes:
     """Return the first line of an incremental backup that begins at ``checkpoint``."""
     # Not live: if no node answers, this line alone must be no complete backup.
@@ -99,6 +109,11 @@ class BackupChain:
         self._lines = 0
         self._reached: str | None = None
         """The last checkpoint; empty after a reset, None before either."""
+
+    @property
+    def prefix(self) -> str:
+        """The key prefix that was exported; empty before the first checkpoint."""
+        return prefix_of(self._reached or "")
 
     def take(self, line: bytes) -> None:
         """Follow the next line of the input."""

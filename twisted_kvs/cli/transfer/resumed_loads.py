@@ -45,15 +45,20 @@ def load_patiently(
     sections, total = _Sections(pieces), Loaded(0, 0, 0)
     while not sections.has_ended:
         with SpooledTemporaryFile(2 * SECTION_BYTES) as sent:
-            try:
-                done = _send(load, _Section(sections.next(), sent), keeps, warn)
-            except KVSError as error:
-                if error.at is None or not total.lines:
-                    raise
-                at, why = error.at + total.lines, str(error).partition(": ")[2]
-                raise type(error)(f"line {at}: {why}", at=at) from None
-        total = Loaded(*map(sum, zip(total, done, strict=True)))
+            section = _Section(sections.next(), sent)
+            total = continued(total, partial(_send, load, section, keeps, warn))
     return total
+
+
+def continued(total: Loaded, load: Callable[[], Loaded]) -> Loaded:
+    """Run a further load; its counts, or the line of its error, add to ``total``."""
+    try:
+        return Loaded(*map(sum, zip(total, load(), strict=True)))
+    except KVSError as error:
+        if error.at is None or not total.lines:
+            raise
+        at, why = error.at + total.lines, str(error).partition(": ")[2]
+        raise type(error)(f"line {at}: {why}", at=at) from None
 
 
 class _Sections:

@@ -1,11 +1,11 @@
-"""What an import learns from ``/kvs/status``: the protocol version, and evictions."""
+"""What an import learns from ``/kvs/status``: the protocol version, and the cap."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 from twisted_kvs.client import Client, KVSError
 from twisted_kvs.client.copying import status_of
@@ -18,6 +18,15 @@ EVICTION_S, _POLL_S = 5.0, 0.25
 """How long to wait for a node above its cap to begin evicting, and how often to ask."""
 _FIRST_PROTOCOL = 3
 """That of 0.1.0, whose status names none."""
+
+
+class Room(NamedTuple):
+    """What the caps of a cluster mean for data that is about to be added."""
+
+    is_taken: bool
+    """Whether a replica has data, beside which the new data would exceed its cap."""
+    may_evict: bool
+    """False only if no replica will evict for it."""
 
 
 class TargetStatus:
@@ -43,11 +52,30 @@ class TargetStatus:
         if data.get("bytes_max") or data.get("other_caps"):
             self._before = {name: _evicted(one) for name, one in self._members(status)}
 
+    @property
+    def may_have_cap(self) -> bool:
+        return bool(self._hidden or self._before)
+
+    def room_for(self, size: float) -> Room:
+        """Ask the members what would happen if any one group got ``size`` bytes."""
+        if not self._before:
+            return Room(is_taken=False, may_evict=self.may_have_cap)
+        status = status_of(self._client)
+        members = dict(self._members(status))
+        nodes = [one for x in members.values() for one in x.get("groups") or [x]]
+        held = [one["data"] for one in nodes if one.get("role") == "replica"]
+        full = [
+            one for one in held if 0 < (one["bytes_max"] or 0) < one["bytes"] + size
+        ]
+        evicts = any(one["policy"] != NO_EVICTION for one in full)
+        is_known = members.keys() >= {*status["alive"]}
+        return Room(any(one["bytes"] for one in full), evicts or not is_known)
+
     def evictions(self) -> str:
         """Return a sentence if a cap has evicted keys since the import began."""
         if hidden := self._hidden:
             self._hidden = ""
-            self._warn(f"evictions by a cap would go unnoticed: /kvs/status: {hidden}")
+            self._warn(f"evictions by a cap may go unnoticed: /kvs/status: {hidden}")
         for _ in range(int(EVICTION_S / _POLL_S) if self._before else 0):
             members = self._members(status_of(self._client))
             # A member that has restarted counts from 0.
