@@ -39,6 +39,21 @@ class ReportTests(OneNodeCase):
         self.connect()
         self.assertEqual(len(bytes(self.ask("CLIENT", "LIST")).splitlines()), 2)  # type: ignore[call-overload] # a text
 
+    def test_client_fields(self) -> None:
+        """CLIENT INFO and LIST have all fields of Redis 7.0, which clients convert."""
+        numbers = (
+            b"id fd age idle db sub psub ssub multi qbuf qbuf-free argv-mem multi-mem "
+            b"rbs rbp obl oll omem tot-mem redir resp"
+        )
+        for form in "INFO", "LIST":
+            line = self.ask("CLIENT", form)
+            assert isinstance(line, bytes)
+            fields = dict(one.split(b"=") for one in line.split())
+            for name in numbers.split():
+                self.assertRegex(fields.get(name, name), rb"^-?[0-9]+$")
+            for name in b"addr laddr name flags events cmd user".split():
+                self.assertIn(name, fields)
+
     def test_client_types(self) -> None:
         """CLIENT LIST tells subscribers from other clients."""
         self.connect().ask("SUBSCRIBE", "news")

@@ -285,6 +285,13 @@ def _line(client: RedisClient) -> bytes:
         "psub": len(client.patterns),
         "ssub": client.shard_channels,
         "multi": -1 if client.queue is None else len(client.queue),
+        # Clients expect every field of Redis 7.0.  Buffers are not measured.
+        **dict.fromkeys(("qbuf", "qbuf-free", "argv-mem"), 0),
+        "multi-mem": client.queued_bytes,
+        **dict.fromkeys(("rbs", "rbp", "obl", "oll", "omem"), 0),
+        "tot-mem": client.held_bytes,
+        "events": "r",
+        "cmd": "NULL",
         "redir": client.tracker.redirect if client.tracker else -1,
         "resp": client.protocol,
         "user": "default",
