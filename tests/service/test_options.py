@@ -309,6 +309,24 @@ class EveryOption(SynchronousTestCase):
         self.assertEqual(settings.ordered_keys, ("a\\ ", "3/b*", r"[x\,y]?"))
         self.assertEqual(parsed("--id-keys=*:id").settings.id_keys, ("*:id",))
 
+    def test_patterns_in_other_notations(self) -> None:
+        """The node starts with them as they are, and warns; usual ones are quiet."""
+        for words, texts in {
+            "a list": '["bull:*"] [bull:*] 3/[a*] (a:*,b:*)',
+            "quotes": "\u201cbull:*\u201d `bull:*`",
+            "commas": "a*\uff0cb*",
+            "alternatives": "{bull,rq}:* {bull:*,rq:*} a:*|b:* (a|b):*",
+            "regular expression": r"^bull:.* bull:.* .* job:\d+ job:[0-9]+ /bull.*/",
+            "a database": "db0/* DB3 /3/*",
+            "its name": "KVS_ID_KEYS=a*",
+        }.items():
+            for text in texts.split():
+                found = parsed(KVS_ID_KEYS=text)
+                self.assertEqual(",".join(found.settings.id_keys), text)
+                self.assertRegex("".join(found.warnings), f"KVS_ID_KEYS.*{words}", text)
+        usual = r"*,3/*,bull:*:id,{bull}:*,{a*,*}:id,celery.*,[ab]*[^|],\^a,db0\/*,a\|b"
+        self.assertEqual(parsed(KVS_ORDERED_KEYS=usual).warnings, ())
+
     def test_malformed_patterns(self) -> None:
         """The message names the setting, the pattern, and what was expected."""
         for text, words in {

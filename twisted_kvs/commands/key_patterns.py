@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
 
 from twisted_kvs.core.databases import DATABASES, database_and_name
@@ -21,6 +21,17 @@ _WORD = r"(?:\\.|[^,\s])+"
 _LISTED = re.compile(rf"{_WORD}(?:\s+{_WORD})*", re.DOTALL)
 _DATABASE = re.compile(r"(?:([0-9]+)/)?(.*)", re.DOTALL)
 _ESCAPED, _CLASS = re.compile(r"\\."), re.compile(r"\[[^]]*\]")
+
+_OTHER_NOTATIONS = {
+    r"^\[_*\]$|^\([^)]*$|^[^(*]*\)$|^\(.*\)$": "a list; leave out the brackets",
+    r"[`\xab\xbb\u2018-\u201f\u2039\u203a]": "a text in quotes; leave them out",
+    r"[\u3001\uff0c\uff1b]": "several patterns; put ASCII commas between them",
+    r"\{[^}*]*$|^[^{*]*\}|^[^{*][^{]*\}$|\|": "alternatives; write each as a pattern",
+    r"^\^|(^|[:/(])\.\*|[.\]]\+|^/.*\.\*/$": "a regular expression; use * for any text",
+    r"(?i)^db[0-9]+/|^db[0-9]+$|^/[0-9]+/": "a database; write that as in 3/*",
+    r"^KVS_\w+=": "a setting with its name; leave that out",
+}
+"""Valid patterns that were probably meant otherwise, with what they look like."""
 
 
 def parse_patterns(text: str) -> tuple[str, ...]:
@@ -64,6 +75,21 @@ def _fault(pattern: str) -> str | None:
     return next((expected for expected, holds in faults.items() if holds), None)
 
 
+def doubts(patterns: Sequence[str]) -> Iterator[str]:
+    """Yield a warning for each valid pattern that seems to be in another notation."""
+    for pattern in patterns:
+        # A class of a regular expression is a mere letter here.
+        glob = re.sub(r"\\[dwsS][+*]", ".+", _split(pattern)[1])
+        bare = _CLASS.sub("[_]", _ESCAPED.sub("_", glob))
+        for notation, what in _OTHER_NOTATIONS.items():
+            if re.search(notation, bare):
+                yield (
+                    f"{pattern[:60]!r} is read as a pattern of KEYS, but looks like "
+                    f"{what}, or put a \\ before a sign that is part of the keys"
+                )
+                break
+
+
 def _split(pattern: str) -> tuple[int | None, str]:
     found = _DATABASE.fullmatch(pattern)
     assert found is not None
@@ -72,7 +98,7 @@ def _split(pattern: str) -> tuple[int | None, str]:
 
 def quote(name: str) -> str:
     """Return the pattern that matches only this name."""
-    return re.sub(r"""[*?[\\, ;$'"]|^[0-9]""", r"\\\g<0>", name)
+    return re.sub(r"""[*?[\\, ;$'"^|]|^[0-9]""", r"\\\g<0>", name)
 
 
 class KeyPatterns:

@@ -17,7 +17,7 @@ from twisted_kvs.cli.admin.placement import holders
 from twisted_kvs.cli.admin.status_table import describe_similar
 from twisted_kvs.cli.client_options import GivenPath, one_line_errors
 from twisted_kvs.cli.terminal import echo, own_command
-from twisted_kvs.commands.key_patterns import parse_patterns
+from twisted_kvs.commands.key_patterns import doubts, parse_patterns
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.names import PORT_MAX, is_ip, parse_names, split_name
@@ -32,9 +32,12 @@ PORT_DEFAULT = 8080
 
 def _patterns(_: object, __: object, texts: Sequence[str]) -> tuple[str, ...] | None:
     try:
-        return parse_patterns(",".join(texts)) or None
+        patterns = parse_patterns(",".join(texts))
     except BadConfiguration as error:
         raise click.BadParameter(str(error)) from None
+    for doubt in doubts(patterns):
+        click.echo(f"kvs: {doubt}", err=True)
+    return patterns or None
 
 
 @click.command()
