@@ -6,6 +6,7 @@ A command is imported when it is used, so that each starts fast.
 
 from __future__ import annotations
 
+import re
 from importlib import import_module
 
 import click
@@ -42,6 +43,8 @@ COMMANDS = {
 """
 The module of each command in ``commands/``, in the order in which help lists them.
 """
+_CREDENTIALS = re.compile(r"((?:redis|valkey)s?:/+)(?![/[]).*@", re.IGNORECASE)
+"""In the URL of a Redis; not in the form with brackets that messages explain."""
 
 
 class _Commands(click.Group):
@@ -67,8 +70,10 @@ class _Commands(click.Group):
                 raise click.UsageError(
                     f"put -- before a value such as {error.option_name}", error.ctx
                 ) from None
+            # click quotes a misplaced argument.
+            message = _CREDENTIALS.sub(r"\1...@", error.message)
             # The message may quote a node, a key or a file, with control characters.
-            error.message = error_message(error.message)  # type: ignore[misc] # final in click, but a copy would lose its kind
+            error.message = error_message(message)  # type: ignore[misc] # final in click, but a copy would lose its kind
             raise
 
 

@@ -74,7 +74,7 @@ def _parse_node(given: object, *, tls: bool) -> NodeAddress:
     if not isinstance(given, str):
         raise BadName(f"got {type(given).__name__} as a node, expected a str: {_FORMS}")
     text = given.strip()
-    if text.startswith(("redis://", "rediss://")):
+    if text.startswith(("redis:/", "rediss:/", "valkey:/", "valkeys:/")):
         # Without the URL, which may contain a password.
         raise BadName(f"got a Redis URL as a node, expected its HTTP port: {_FORMS}")
     found = _NODE.fullmatch(text)

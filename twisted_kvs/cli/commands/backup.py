@@ -48,12 +48,13 @@ from twisted_kvs.cli.transfer.foreign_files import (
 from twisted_kvs.cli.transfer.migration import Move, Outcome
 from twisted_kvs.cli.transfer.progress import Progress
 from twisted_kvs.cli.transfer.rdb_files import serving
-from twisted_kvs.cli.transfer.redis_connection import parse_url
+from twisted_kvs.cli.transfer.redis_connection import looks_like_url, parse_url
 from twisted_kvs.cli.transfer.redis_format import as_commands
 from twisted_kvs.cli.transfer.redis_source import read_redis
 from twisted_kvs.cli.transfer.resumed_loads import load_patiently
 from twisted_kvs.cli.transfer.target_status import TargetStatus
 from twisted_kvs.client import Client, KVSError, backup
+from twisted_kvs.client.copying import expiries
 from twisted_kvs.client.results import Loaded
 from twisted_kvs.core.errors import BadRequest, Unanswered
 
@@ -144,8 +145,8 @@ def export(
         return
     if any(redis.values()):
         raise click.UsageError("the options for rediss:// need --follow or --verify")
-    if prefix.startswith(("redis://", "rediss://")):
-        click.echo("kvs: this is taken as a prefix; a Redis needs --follow", err=True)
+    if looks_like_url(prefix) and not (since and read_backup(since).prefix == prefix):
+        _check_prefix(client, prefix)
     if form == "resp" and since is not None:
         raise click.UsageError("--since and --format resp exclude each other")
     if not os.path.basename(output):
@@ -190,6 +191,17 @@ def export(
             replace_file(output, pieces)
 
 
+def _check_prefix(client: Client, url: str) -> None:
+    """Raise a usage error unless some key begins with what looks like a URL."""
+    # No password goes to the node, which may log the request.
+    keys = expiries(client, url.partition("/")[0] + "/" if "@" in url else url)
+    if not any(name.startswith(os.fsencode(url)) for _, name, _ in keys):
+        raise click.UsageError(
+            "a Redis needs --follow or --verify; as a prefix, this URL matches no key"
+        )
+    click.echo("kvs: this is taken as a prefix; a Redis needs --follow", err=True)
+
+
 @click.command("import")
 @click.argument("files", metavar="FILE...|URL", nargs=-1, required=True)
 @click.option("--keep", is_flag=True, help="Do not overwrite keys that have a value.")
@@ -231,10 +243,11 @@ def import_(
     FILE may also be an RDB file of Redis, or the JSON of "consul kv export" or "etcdctl
     get -w json".  A URL names a running Redis, Valkey or KeyDB, or any node of a Redis
     Cluster: redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// for TLS.
+    valkey:// and valkeys:// mean the same.
     """
     modes = [name for name in ("check", "follow", "verify") if others.pop(name)]
     replace, first = others.pop("replace"), files[0]
-    is_url = any("://" in source for source in files)
+    is_url = any(map(_is_url, files))
     if len(files) > 1 and (is_url or "-" in files):
         raise click.UsageError("standard input or a URL cannot be combined with files")
     if len(modes) + keep > 1:
@@ -374,6 +387,12 @@ class _Import:
             )
         if flaws or not self._move.complete:
             raise Incomplete("; ".join(["the import is incomplete", *flaws]))
+
+
+def _is_url(source: str) -> bool:
+    """Whether a source is meant as a URL; a mistyped one may have a password, too."""
+    is_mistyped = looks_like_url(source) or ":" in source.rpartition("@")[0]
+    return "://" in source or (is_mistyped and not os.path.exists(source))
 
 
 def _file(path: str) -> str:

@@ -33,6 +33,8 @@ _LINE_BYTES_MAX = _PIECE_BYTES = 2**16
 _DEPTH_MAX = 4
 """Limit for the nesting of a Redis reply; ``CLUSTER SLOTS`` needs this depth."""
 _FORM = "expected redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss://"
+_SCHEME = re.compile("(?:redis|valkey)(s?)")
+_URL = re.compile(rf"\s*{_SCHEME.pattern}:/", re.IGNORECASE)
 _TLS_ADVICE = {
     UNTRUSTED: "name its CA with --redis-ca",
     OTHER_NAME: "use a name in its certificate, or --redis-ca with --redis-any-name",
@@ -69,9 +71,14 @@ class RedisUrl(NamedTuple):
         return f"{host}:{self.port}" if self.port else host
 
 
+def looks_like_url(text: str) -> bool:
+    """Return whether a text begins like the URL of a Redis, also with one slash."""
+    return bool(_URL.match(text))
+
+
 def parse_url(text: str) -> RedisUrl:
     """
-    Read a URL as ``redis-cli -u`` does; ``REDISCLI_AUTH`` may have the password.
+    Read a URL as ``valkey-cli -u`` does; ``REDISCLI_AUTH`` may have the password.
 
     :raises BadRequest: if it is invalid.
     """
@@ -88,7 +95,7 @@ def parse_url(text: str) -> RedisUrl:
             "the URL has a query, which is not read; for TLS, see the options of: kvs "
             "import --help; in a password, write ? as %3F"
         )
-    if not path or url.fragment or not re.match("rediss?$", url.scheme):
+    if not path or url.fragment or not (scheme := _SCHEME.fullmatch(url.scheme)):
         raise BadRequest(
             f"the URL is invalid, {_FORM}; in a password, write / ? # % as %2F %3F %23 "
             "%25"
@@ -100,7 +107,7 @@ def parse_url(text: str) -> RedisUrl:
     password = password or os.environb.get(b"REDISCLI_AUTH", b"")
     credentials = tuple(filter(None, (user, password)))
     database = int(path[1]) if path[1] else None
-    return RedisUrl(host, port, url.scheme == "rediss", credentials, database)
+    return RedisUrl(host, port, bool(scheme[1]), credentials, database)
 
 
 class RedisTls(NamedTuple):
