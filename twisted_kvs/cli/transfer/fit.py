@@ -43,9 +43,11 @@ _CALLS = re.compile(r"^cmdstat_([^:]+):calls=([1-9][0-9]*)", re.MULTILINE)
 _OF_OPERATORS = re.compile(
     r"acl|bg.*|save|lastsave|debug|failover|lolwut|module|pfselftest|p?sync|replconf"
     r"|replicaof|slaveof|shutdown|config|memory|latency|commandlog|cluster|post|host"
+    r"|pfdebug|restore-asking"
+    r"|function\|(list|stats|dump|help|kill|flush|delete)"
 )
 """Commands of operators, replicas and monitoring, on which no application depends."""
-_REFUSED_PARTS = {"client|pause", "client|unpause", "client|reply", "script|debug"}
+_REFUSED_PARTS = {"client|reply"}
 _OTHER_LIBRARIES = {
     "Celery": r"_kombu\.binding\..+|celery-task-meta-.+",
     "Django sessions": r".*django\.contrib\.sessions\..+",
@@ -181,7 +183,7 @@ def _measure(fit: Fit, redis: RedisLink, fields: dict[str, str]) -> None:
         rate = max(count - before.get(name, 0), 0) / taken_s
         fit.commands_per_s += rate * (name != "info")
         if command is None or name in _REFUSED_PARTS:
-            if not _OF_OPERATORS.fullmatch(first):
+            if not any(map(_OF_OPERATORS.fullmatch, (first, name))):
                 fit.missing[name.upper().replace("|", " ")] += count
         # The commands of a script are counted themselves.
         elif command.writes and not first.startswith("eval"):
