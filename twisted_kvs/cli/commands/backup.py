@@ -265,7 +265,11 @@ def import_(
     progress = Progress("importing", is_shown=is_terminal(sys.stderr) and not is_typed)
     one = _Import(client, progress, keeps=keep, verbose=verbose, as_json=as_json)
     if is_url or is_rdb(head):
-        with nullcontext(parse_url(first)) if is_url else serving(first) as url:
+        with (
+            nullcontext(parse_url(first))
+            if is_url
+            else serving(first, progress.warn) as url
+        ):
             tls = parse_tls(others, is_used=url.tls)
             moving = Moving(client, url, tls, as_json, verbose)
             if modes == ["check"]:

@@ -39,6 +39,10 @@ _OF_STORES = (
         f"an append-only file, or commands, of Redis; {_START_REDIS}",
     ),
     (
+        rb"file \S+ seq [0-9]+ type ",
+        f"the manifest of the append-only files of Redis; {_START_REDIS}",
+    ),
+    (
         rb".{16}\xed\xda\x0c\xed",
         'a snapshot of etcd; restore it, and run: etcdctl get --prefix "" -w json | '
         "kvs import -",
