@@ -66,14 +66,13 @@ class FileTests(SynchronousTestCase):
     def test_broken_connection(self) -> None:
         """The error names the file, and says what to do."""
         path = self.file(RESET, end("c1"))
-        with (
-            self.assertRaises(Unanswered) as caught,
-            _naming_lines([read_backup(path)]),
-        ):
-            raise Unanswered("reset")
-        self.assertEqual(
-            str(caught.exception), f"{path}: reset; import all of it again"
-        )
+
+        def load() -> None:
+            with _naming_lines([read_backup(path)]):
+                raise Unanswered("reset")
+
+        error = self.assertRaises(Unanswered, load)
+        self.assertEqual(str(error), f"{path}: reset; import all of it again")
 
     def test_joined_backups(self) -> None:
         """In one file or pipe, too, each backup must continue the one before it."""

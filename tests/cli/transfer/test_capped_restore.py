@@ -57,14 +57,14 @@ def state(lines: Iterable[Line]) -> dict[object, int]:
     return {key: length for key, length in lengths.items() if length}
 
 
-ODD = {"type": "key", "db": 3, "key_base64": "/w=="}
-JOBS = {"type": "key", "key": "jobs", "kind": "list", "value": ["a", "b"]}
-MONDAY = [
+ODD: Line = {"type": "key", "db": 3, "key_base64": "/w=="}
+JOBS: Line = {"type": "key", "key": "jobs", "kind": "list", "value": ["a", "b"]}
+MONDAY: list[Line] = [
     *[put(f"login{n}", 3) for n in range(5)],
     *[JOBS, JOBS | {"offset": 2}, JOBS | {"offset": 4}, ODD | {"value": "x" * 9}],
     *[put(f"old{n}") for n in range(20)],
 ]
-TUESDAY = [
+TUESDAY: list[Line] = [
     *[put(f"new{n}") for n in range(18)],
     *[put(f"brief{n}") for n in range(9)],
     *[JOBS, JOBS | {"offset": 2}, ODD | {"deleted": True}],

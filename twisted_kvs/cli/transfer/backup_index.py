@@ -30,7 +30,7 @@ _ITEM_BYTES = 80
 _DELETES_AT_ONCE = 1000
 
 
-class _Line(msgspec.Struct, gc=False, omit_defaults=True):
+class _IndexedLine(msgspec.Struct, gc=False, omit_defaults=True):
     type: Literal["", "key", "checkpoint", "reset"] = ""
     db: int = 0
     key: str | None = None
@@ -41,7 +41,7 @@ class _Line(msgspec.Struct, gc=False, omit_defaults=True):
     deleted: bool = False
 
 
-_decode = msgspec.json.Decoder(_Line).decode
+_decode = msgspec.json.Decoder(_IndexedLine).decode
 
 
 @contextmanager
@@ -66,12 +66,14 @@ class BackupIndex:
         self._execute(
             f"PRAGMA cache_size = -{CACHE_KIB}; BEGIN; CREATE TABLE found (db, name);"
             "CREATE TABLE line "
-            "(number INTEGER PRIMARY KEY, first, db, name, ends, size)"
+            "(number INTEGER PRIMARY KEY, first INT, db, name, ends, size)"
         )
         self._insert("INSERT INTO line VALUES (?, ?, ?, ?, ?, ?)", _rows(pieces))
         self._execute(
-            "CREATE TABLE last AS SELECT db, name, max(first) AS first, ends FROM line "
-            "GROUP BY db, name; CREATE UNIQUE INDEX names ON last (db, name)"
+            "CREATE TABLE last AS SELECT db, name, CAST(max(first) AS INT) AS first, "
+            "ends FROM line GROUP BY db, name;"
+            "CREATE UNIQUE INDEX names ON last (db, name);"
+            "CREATE INDEX firsts ON last (first)"
         )
         self.stored_bytes: float = self._execute(
             "SELECT total(size) FROM line WHERE first IN (SELECT first FROM last)"
@@ -141,7 +143,7 @@ def _rows(pieces: Iterable[bytes]) -> Iterator[tuple[int, int, int, bytes, float
 
 def _delete(db: int, name: bytes) -> bytes:
     try:
-        line = _Line("key", db, key=name.decode(), deleted=True)
+        line = _IndexedLine("key", db, key=name.decode(), deleted=True)
     except UnicodeError:
-        line = _Line("key", db, key_base64=name, deleted=True)
+        line = _IndexedLine("key", db, key_base64=name, deleted=True)
     return msgspec.json.encode(line) + b"\n"
