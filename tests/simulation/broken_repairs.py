@@ -322,4 +322,11 @@ REPAIRS = (
         test="protocol.test_trims.SilentPrimaryTests"
         ".test_a_replica_that_lacks_what_was_read",
     ),
+    _undone(
+        "R50",
+        "a node that has removed all others gives the ids of a stream no offset",
+        "if len(view.entries) > 1 else None",
+        "if self._members.peers else None",
+        test="protocol.test_stream_ids.RemovalTests.test_two_nodes_remove_each_other",
+    ),
 )

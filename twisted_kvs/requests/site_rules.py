@@ -57,7 +57,8 @@ class SiteRules:
     def entry_offset(self) -> int | None:
         """Return the offset for the ids of a stream; a lone node needs none."""
         view, me = self._members.view, self._members.me
-        return None if self._members.alone else view.id_offset(me)
+        # Removed nodes count: both sides of a partition may have removed each other.
+        return view.id_offset(me) if len(view.entries) > 1 else None
 
     def begin_reads(self, past: VersionVector) -> RequestReads | None:
         """
