@@ -17,7 +17,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.replica.state import Commit, ReplicaState
-from twisted_kvs.core.versions import key_hash
+from twisted_kvs.core.versions import Version, key_hash
 from twisted_kvs.storage import file_space, heap, schema
 from twisted_kvs.storage.heap import trim_heap
 from twisted_kvs.storage.queries import EXPIRING
@@ -176,6 +176,19 @@ class GiveBackTests(_Room):
         connection.close()
         place = "USING INDEX version_expires (expires=? AND rowid<?)"
         self.assertTrue(any(place in step for step in steps), steps)
+
+    def test_removed_values_are_erased(self) -> None:
+        """The file no longer has their bytes."""
+        values = [
+            Version(A, n, f"k{n}", b'"secret%d"' % n, n, {}) for n in range(1, 99)
+        ]
+        self.put(*values)
+        self.storage.rest()
+        self.put(remove=[(A, 50)])
+        self.storage.rest()
+        self.close()
+        stored = (self.path / "kvs.sqlite").read_bytes()
+        self.assertEqual((b"secret49" in stored, b"secret50" in stored), (True, False))
 
     def test_lists_of_full_joins_are_dropped(self) -> None:
         """A list takes no room when nothing is left that it dooms, or after a crash."""

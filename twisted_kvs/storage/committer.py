@@ -292,7 +292,7 @@ class Committer:
             self._log.error(
                 "internal error while counting keys ({fault}): until its next start, "
                 "this node lists its keys for DBSIZE, and its cap also counts expired "
-                "values and siblings. No data is affected; please report this",
+                "values and siblings. Check the disk, and report this",
                 fault=self.storage.count_fault,
             )
 

@@ -254,7 +254,7 @@ class PieceWriter:
     def sweep(self) -> None:
         """Delete one piece of garbage."""
         self._delete_piece()
-        # Some builds of SQLite overwrite deleted pages.
+        # SQLite overwrites deleted pages.
         self._count(PIECE_BYTES)
 
     def _delete_piece(self) -> None:

@@ -344,6 +344,8 @@ def connect(
         # systems ignore these two.
         connection.execute("PRAGMA fullfsync = 1")
         connection.execute("PRAGMA checkpoint_fullfsync = 1")
+        # A deleted value, such as a session, must not stay readable in the file.
+        connection.pragma("secure_delete", 1)
         # The store decides itself when to checkpoint: see CommitWriter.due.
         connection.execute("PRAGMA wal_autocheckpoint = 0")
         connection.execute(f"PRAGMA journal_size_limit = {LOG_KEPT_BYTES}")
