@@ -12,7 +12,7 @@ from twisted_kvs.commands import steps
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.meter import RunInParts
 from twisted_kvs.commands.receipts import MustLeaveSite
-from twisted_kvs.core.errors import Overloaded
+from twisted_kvs.core.errors import CapReached, Overloaded
 from twisted_kvs.core.messages.requests import Step
 from twisted_kvs.core.pages.tree import NotReady
 from twisted_kvs.core.settings import PageSize
@@ -116,6 +116,34 @@ class RestTests(FailoverCase):
         [line] = self.lose_answer(["APPEND text a"])
         self.hinder(Overloaded("nothing was written"), lambda _: True)
         self.assert_refused(line.answer(limit_s=7), "UNKNOWN")
+
+    def test_a_condition_that_no_longer_holds(self) -> None:
+        """Neither the nil of EXEC nor a script's error denies what has counted."""
+        script = "assert(not(redis.call('get','w')));redis.call('incr','n')"
+        for commands in ["WATCH w", "MULTI", "INCR n", "EXEC"], [f"EVAL {script} 0"]:
+            self.begin()
+            [line] = self.lose_answer(commands)
+            self.lines[self.other].ask("SET", "w", 1)
+            self.cluster.advance(7)
+            self.assert_refused(line.received()[-1], "UNKNOWN")
+            self.assertEqual(self.after_heal("GET n"), [b"1"])
+
+    def test_a_plain_write_at_the_cap(self) -> None:
+        """OOM would say that nothing was written."""
+        [line] = self.lose_answer(["SET a 1"])
+        for node in self.nodes():
+            self.patch(node.evictor, "refusal", lambda: CapReached("full"))
+        self.assert_refused(line.answer(limit_s=7), "UNKNOWN")
+
+    def test_a_first_try_that_is_known(self) -> None:
+        """The steps that it has left over have not run, so they do now."""
+        self.patch(steps, "REQUEST_US", -1)
+        self.patch(self.node(self.first).pushes, "acknowledged", lambda _: Deferred())
+        self.lines[3].write(encode_command("INCR", "n") * 3)
+        self.cluster.advance(0.1)
+        self.simulation.injector.partition(1 << self.first)
+        self.cluster.advance(7)
+        self.assertEqual(self.lines[3].received(), [1, 2, 3])
 
     def test_a_step_that_is_never_ready(self) -> None:
         """The wait has a limit, and the steps before it keep their replies."""

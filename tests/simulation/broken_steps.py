@@ -276,7 +276,7 @@ STEPS = (
     Mutation(
         "R33",
         "the refusal of a repeat says that nothing was written",
-        (("_UNKNOWN if hides_refusals and", "_UNKNOWN if False and"),),
+        (("if _denies_writes(unpack_reply(one)) else", "if False else"),),
         test=f"{_RESTS}.test_a_refusal_of_the_repeat",
     ),
     Mutation(

@@ -170,7 +170,8 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
         Return the error for the client: ``refusal``, or ``Unanswered`` if an earlier
         try got no answer and may have written.
         """
-        if self.unanswered_at is None:
+        was_sent = self.waits and self.options.tried and not self.operation.reads
+        if self.unanswered_at is None and not was_sent:
             return refusal
         return Unanswered(MAYBE_EXECUTED)
 

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.commands.replies import pack_reply, unpack_reply
+from twisted_kvs.commands.replies import Reply, pack_reply, unpack_reply
 from twisted_kvs.commands.steps import IN_PARTS, LEAVE_SITE, NOT_READY
 from twisted_kvs.core.errors import MAYBE_EXECUTED, KVSError, Unanswered
 from twisted_kvs.core.messages.results import Changed, Result
@@ -40,7 +40,7 @@ class Rests:
     async def finish(self, repeated: Repeated) -> Changed:
         """Return the result of a repeated request with an outcome for each step."""
         request, steps = repeated.request, list(repeated.request.options.steps)
-        result = _joined(replace(repeated, replies=[]), repeated, request)
+        result = _joined(replace(repeated, replies=[]), repeated)
         last: Changed | None = repeated
         numbers, leaving = count(), None
         while last is not None and (at := len(result.replies)) < len(steps):
@@ -58,7 +58,7 @@ class Rests:
             )
             last = await (self._leave_site if leaving == at else self._send)(rest)
             if last is not None:
-                result = _joined(result, last, request)
+                result = _joined(result, last)
         unknown = [_UNKNOWN] * (len(steps) - len(result.replies))
         return replace(result, replies=result.replies + unknown)
 
@@ -86,11 +86,24 @@ class Rests:
         return result if isinstance(result, Changed) else None
 
 
-def _joined(before: Changed, last: Changed, request: KeyRequest) -> Changed:
+def _denies_writes(outcome: Reply) -> bool:
+    """
+    Whether an outcome would tell a client to try again: an error, or the nil of EXEC.
+
+    Not NOSCRIPT, which depends only on the step, so each try has got it.
+    """
+    replies = outcome if isinstance(outcome, list) else [outcome]
+    return outcome is None or any(
+        isinstance(one, KVSError)
+        and not (isinstance(one, Unanswered) or str(one).startswith("NOSCRIPT"))
+        for one in replies
+    )
+
+
+def _joined(before: Changed, last: Changed) -> Changed:
     """Return one result for the steps of two; a refusal holds only for the last try."""
-    hides_refusals = request.unanswered_at is not None
     replies = [
-        _UNKNOWN if hides_refusals and isinstance(unpack_reply(one), KVSError) else one
+        _UNKNOWN if _denies_writes(unpack_reply(one)) else one
         for one in last.replies
         if one not in SENT_BACK
     ]

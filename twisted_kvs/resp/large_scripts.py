@@ -12,6 +12,7 @@ A library's script that *clears* a queue runs at the primary, again and again; s
 
 from __future__ import annotations
 
+import re
 from contextlib import closing
 from typing import cast
 
@@ -27,7 +28,13 @@ from twisted_kvs.commands.scripts.evaluation import read_request
 from twisted_kvs.commands.scripts.source import script_hash
 from twisted_kvs.commands.steps import plan
 from twisted_kvs.commands.table import CLEAR
-from twisted_kvs.core.errors import BadRequest, Overloaded, TooLarge
+from twisted_kvs.core.errors import (
+    BadRequest,
+    NotServing,
+    Overloaded,
+    StorageFull,
+    TooLarge,
+)
 from twisted_kvs.core.messages.requests import LISTED_MAX
 from twisted_kvs.lua.process import LuaProcess
 
@@ -78,6 +85,8 @@ async def _clear(client: RedisClient, call: RedisCall) -> Reply:
     for done in range(PARTS_MAX):
         try:
             result, goes_on = await _run_part(client, part)
+        except (NotServing, StorageFull) as error:
+            raise type(error)(_partly(str(error)) if done else str(error)) from None
         except (BadRequest, TooLarge, Overloaded) as error:
             if done:
                 kind = Overloaded if isinstance(error, Overloaded) else BadRequest
@@ -106,7 +115,7 @@ async def _run_part(client: RedisClient, part: RedisCall) -> tuple[Reply, int]:
 
 
 def _partly(why: str) -> str:
-    why = why.removesuffix("; nothing was written")
+    why = re.sub("(;|, so) nothing was written", "", why)
     return f"{why}; the queue is cleared in part"
 
 

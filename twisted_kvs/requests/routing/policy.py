@@ -96,6 +96,8 @@ class Route:
     may name several replicas."""
     unanswered: int = 0
     """How many tries in the stage ``REPLICAS`` got no answer."""
+    silences: int = 0
+    """The same for all stages."""
     overloaded: bool | None = None
     """Whether all replicas that the request reached were overloaded; None if it reached
     none."""
@@ -387,6 +389,7 @@ class RoutingPolicy:
         :raises Unanswered: ``silence``, if the request must not be sent again.
         """
         request, name, settings = route.request, route.target, self.runtime.settings
+        route.silences += 1
         # A try lasts longer than that only if the replica confirmed that it was busy.
         route.discount_busy_time(self.runtime.now(), idle_s=settings.dead_after_s)
         if request.once:

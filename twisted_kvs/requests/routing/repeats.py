@@ -8,14 +8,18 @@ the index of its first step.  So a replica recognizes a step in any request.
 
 from __future__ import annotations
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from twisted_kvs.commands.replies import pack_reply
 from twisted_kvs.commands.steps import IN_PARTS, LEAVE_SITE, NOT_READY
+from twisted_kvs.core.causality import actor_name
+from twisted_kvs.core.errors import CapReached
 from twisted_kvs.core.messages.requests import Executed
-from twisted_kvs.core.messages.results import Changed
+from twisted_kvs.core.messages.results import Changed, Rejected, Result
 from twisted_kvs.core.replica.executed import ExecutedRequests, is_forwarding_id
 from twisted_kvs.requests.request import KeyRequest
+
+from .policy import Route
 
 SENT_BACK = {pack_reply(one): one for one in (IN_PARTS, LEAVE_SITE, NOT_READY)}
 """The outcomes of a step that has not run, by their packed form."""
@@ -26,6 +30,20 @@ class Repeated(Changed, frozen=True, kw_only=True):
 
     request: KeyRequest
     """What the last try has sent, with the id and the replicas that did not answer."""
+
+
+def after_silence(route: Route, result: Result) -> Result:
+    """Return what a result means, given that an earlier try may have run."""
+    request = route.request
+    if isinstance(result, Rejected) and isinstance(result.error, CapReached):
+        return Rejected.of(request.worded(result.error), result.payload)
+    if not (request.options.steps and isinstance(result, Changed)):
+        return result
+    known = result.executed if result.repeated and route.silences == 1 else None
+    if known is not None and actor_name(known.first[0]) in request.options.tried:
+        return result  # That of the only other try, so no further step has run.
+    sent = request.with_options(ordered=route.ordered, skipped=())
+    return Repeated(request=sent, **asdict(result))
 
 
 def rest_id(first_id: str, index: int, number: int) -> str:

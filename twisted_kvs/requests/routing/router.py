@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
-from msgspec.structs import asdict
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.runtime import Runtime
@@ -23,7 +22,7 @@ from twisted_kvs.requests.request import KeyRequest
 
 from .forwarding import Forwarder
 from .policy import Route, RoutingPolicy, Stage
-from .repeats import Repeated
+from .repeats import after_silence
 
 LOOK_S = 0.002
 """How often a node that forwarded a write checks whether the write has been replicated
@@ -65,16 +64,13 @@ class Router:
                     result = await self._send(route, replicas)
                 else:
                     result = await run_here(route.request)
-                options = route.request.options
-                if options.tried and options.steps and isinstance(result, Changed):
-                    sent = route.request.with_options(ordered=route.ordered, skipped=())
-                    return Repeated(request=sent, **asdict(result))
-                return result
+                break
             except KVSError as error:
                 pause_s = policy.failed(route, error)
             if pause_s:
                 await deferLater(self.runtime.clock, pause_s)
                 route.request.check_client()
+        return after_silence(route, result) if route.silences else result
 
     async def pass_on(self, request: KeyRequest, sender: Name) -> Result | Refused:
         """
