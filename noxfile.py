@@ -37,6 +37,7 @@ GATE = (
     "tests.process.test_production.ProductionTests.test_page",
     "tests.process.test_redis.RedisCase.test_both_ports",
     "tests.process.test_redis.RedisCase.test_tls",
+    "tests.process.test_redis_files",
     "tests.process.test_redis_oracle",
     "tests.process.test_redis_order",
     "tests.process.test_redis_scripts",

@@ -163,9 +163,10 @@ class ClearingTests(RedisCase):
         self.assert_refused(reply, "TRYAGAIN")
         self.assertEqual(self.other.ask("LLEN", "q"), JOBS)
 
-    def test_known_scripts_that_stay_atomic(self) -> None:
+    def test_known_ones_stay_atomic(self) -> None:
         """A script writes nothing if it gets no further, or is in a transaction."""
-        for script in READ, TRIM + "error('late')":
+        wrong_end = READ + "redis.call('ltrim', 'q', 0, -#ids - 1)"
+        for script in READ, wrong_end, TRIM + "error('late')":
             self.assert_script(script, "too many keys", left=JOBS + 1)
         self.know(TRIM)
         self.line.ask("MULTI")

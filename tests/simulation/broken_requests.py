@@ -266,7 +266,7 @@ REQUESTS = (
     Mutation(
         "R22",
         "a repeated request is executed again",
-        (("executed.find(name) if name else None", "executed.find('')"),),
+        (("find_execution(executed, name) if name else None", "executed.find('')"),),
     ),
     Mutation(
         "R22",

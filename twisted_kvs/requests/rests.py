@@ -65,12 +65,12 @@ class Rests:
     async def _leave_site(self, rest: KeyRequest) -> Changed | None:
         """Send only the first step of a rest, to the cluster's primary (R43, R48)."""
         first, me = rest.options.steps[:1], self.runtime.me
-        result = await self._send(
+        decided = await self._send(
             rest.with_options(steps=first, site="", decided=True, origin=me)
         )
-        if result is not None and rest.options.site:
-            await self.bring_to_site(result.payload)
-        return result
+        if decided is not None and rest.options.site:
+            await self.bring_to_site(decided.payload)
+        return decided
 
     async def _send(self, rest: KeyRequest) -> Changed | None:
         """Return the result of a rest; None if it has failed, or its time is up."""
