@@ -174,5 +174,11 @@ def xsetid(keyspace: Keyspace, args: Args) -> Reply:
             "ERR The entries_added specified in XSETID is smaller than the target "
             "stream length"
         )
+    is_lowered = last < last_id(stream)
     Removals(total, deleted or removals.greatest_id).store(stream, last)
+    for group in ConsumerGroup.all_of(stream) if is_lowered else ():
+        # Otherwise the group would take new entries below this id for late ones.
+        if (delivered := id_at(group.cursor.last)) > last:
+            keyspace.pops.check_may_pop()
+            group.move(delivered, group.cursor.read)
     return OK

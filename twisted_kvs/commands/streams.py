@@ -18,6 +18,7 @@ from .keyspace import Keyspace
 from .lists import checked, grown
 from .pops import NO_ARRAY, offers
 from .replies import RedisError, Reply, Shape, Shaped
+from .sequences.consumer_group import ConsumerGroup
 from .sequences.sequence import SequenceDraft, SequenceView
 from .sequences.stream_ids import (
     ID_BYTES,
@@ -111,11 +112,28 @@ def _trim(stream: SequenceDraft, options: _Options) -> int:
     if options.maxlen is not None:
         count = max(size - options.maxlen, 0)
     elif options.minid is not None:
-        count = stream.rank(options.minid.to_bytes(ID_BYTES))
+        count = _count_below(stream, options.minid)
     if count := min(count, options.limit or count):
         _note_removal(stream, count)
         stream.trim(count, size)
     return count
+
+
+def _count_below(stream: SequenceView, minid: int) -> int:
+    """
+    Return how many entries a trim by id removes.
+
+    In Redis, a trim up to a group's last delivered id takes no entry from that group.
+    So it stops at one that a merge has put behind that id (R49).
+    """
+    count = stream.rank(minid.to_bytes(ID_BYTES))
+    late = [
+        stream.rank(first.position)
+        for group in (ConsumerGroup.all_of(stream) if count else ())
+        if minid <= id_at(group.cursor.last) + 1
+        for first in islice(group.undelivered(), 1)
+    ]
+    return min([count, *late])
 
 
 def _note_removal(stream: SequenceDraft, count: int, greatest_id: int = 0) -> None:
