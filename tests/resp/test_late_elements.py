@@ -1,8 +1,11 @@
 """A trim spares what a merge has put into the part of a list that was read (R49)."""
 
-from typing import cast
+from typing import Any, cast
+
+from msgspec.structs import replace
 
 from tests.resp.test_sites import SitesCase
+from twisted_kvs.commands.sequences import sequence
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 
@@ -125,6 +128,15 @@ class TrimTests(LateCase):
         self.trim(line, 8)
         self.assertEqual(self.read(line), "z")
 
+    def test_insertions(self) -> None:
+        """That of the other side is late, but not one after the merge."""
+        self.read(line := self.lines[1])
+        self.lines[0].ask("LINSERT", "jobs", "AFTER", "a" * self.size, "x")
+        self.heal()
+        line.ask("LINSERT", "jobs", "BEFORE", "A" * self.size, "y")
+        self.trim(line, 4)
+        self.assertEqual(self.read(line), "axbBcC")
+
     def test_a_cap(self) -> None:
         """A log that is read and capped is back at its length with the second trim."""
         self.read(self.lines[1])
@@ -182,6 +194,23 @@ class LaggingTests(SitesCase):
             # The record has ended, so a list that is only capped makes progress.
             proxy.ask("LTRIM", "jobs", 1, -1, limit_s=9)
             self.assertEqual(proxy.ask("LRANGE", "jobs", 0, -1), [b"y"])
+
+    def test_a_lost_disk(self) -> None:
+        """Nor is anything trimmed once the cluster has given up what was read."""
+        self.spread("abb", 0, k=2, named=False)
+        old, _, proxy = self.lines
+        self.cluster.network.partition(self.names[:1], self.names[1:2])
+        old.ask("RPUSH", "jobs", "a", "b")
+        self.assertEqual(proxy.ask("LINDEX", "jobs", 0), b"a")
+        self.simulation.step(("replace", 0))
+        self.cluster.network.heal()
+        self.cluster.advance(5)
+        proxy.ask("GET", "other", limit_s=9)
+        self.cluster.advance(80)
+        self.assertTrue(self.node(1).replica.cuts.known)
+        proxy.ask("RPUSH", "jobs", "x", "y", limit_s=9)
+        proxy.ask("LTRIM", "jobs", 1, -1, limit_s=9)
+        self.assertEqual(proxy.ask("LRANGE", "jobs", 0, -1), [b"x", b"y"])
 
     def test_a_failover_without_a_lag(self) -> None:
         """A new primary that has all that was read trims as the old one would."""
@@ -254,3 +283,68 @@ class OneWriterTests(SitesCase):
         self.stop_primary()
         self.run_each("RPUSH q x y", "LTRIM q 1 0")
         self.assert_list("q", "")
+
+    def test_the_last_release(self) -> None:
+        """Its insertions have no context, and its records lack the later fields."""
+        self.patch(sequence, "pack_context", lambda history, writer: b"")
+        self.read_two()
+        self.run_each("RPUSH r a b", "LRANGE r 0 1", "DEL r")
+        reads = self.node(2).steps.rules.list_reads
+        for key, record in reads.of("pqr").items():
+            reads.keep({key: replace(record, late_until=None, dots=None)})
+        self.cluster.advance(30)
+        self.stop_primary()
+        self.assert_edits()
+        self.run_each("RPUSH r x y", "LTRIM r 1 0")
+        self.assert_list("r", "")
+
+    def test_a_slow_clock(self) -> None:
+        """A push may take a place nearer than that of an element that was popped."""
+        self.cluster.set_skew(self.names[1], -15_000_000)
+        self.run_each("RPUSH q a")
+        self.cluster.advance(1)
+        self.run_each("RPUSH q b", "LRANGE q 0 -1", "RPOP q")
+        self.stop_primary()
+        self.run_each("RPUSH q x y", "LTRIM q 2 -1")
+        self.assert_list("q", "y")
+
+
+class StreamTests(SitesCase):
+    """Only a merge puts undelivered entries behind a group's last delivered id."""
+
+    def setUp(self) -> None:
+        self.spread("ab", k=2)
+        self.ask = self.lines[0].ask
+        self.ask("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM")
+        self.cluster.advance(1)
+
+    def deliver(self) -> list[bytes]:
+        reply: Any = self.ask("XREADGROUP", "GROUP", "g", "me", "STREAMS", "s", ">")
+        return [entry_id for _, entries in reply or () for entry_id, _ in entries]
+
+    def overtake(self) -> tuple[Any, Any]:
+        """Return the id of a late entry, and the last delivered one."""
+        late, last = [one.ask("XADD", "s", "*", "f", "v") for one in self.lines[::-1]]
+        self.assertEqual(self.deliver(), [last])
+        self.cluster.advance(1)
+        return late, last
+
+    def test_a_trim_by_id(self) -> None:
+        """Up to the last delivered id, it removes only what the group has got."""
+        late, last = self.overtake()
+        self.assertEqual(self.ask("XTRIM", "s", "MINID", last), 0)
+        self.assertEqual(self.deliver(), [late])
+        self.assertEqual(self.ask("XTRIM", "s", "MINID", last), 1)
+
+    def test_an_abandoned_group(self) -> None:
+        """It does not hold up a trim beyond its last delivered id."""
+        self.overtake()
+        self.assertEqual(self.ask("XTRIM", "s", "MINID", 2**60), 2)
+
+    def test_a_lowered_id(self) -> None:
+        """After XSETID, a group skips new entries up to its last delivered id."""
+        self.ask("XADD", "s", 5, "f", "v")
+        self.deliver()
+        for command in "XTRIM s MAXLEN 0", "XSETID s 1", "XADD s 3 f v", "XADD s 6 f v":
+            self.ask(*command.split())
+        self.assertEqual(self.deliver(), [b"6-0"])

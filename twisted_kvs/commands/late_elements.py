@@ -129,9 +129,10 @@ def _was_concurrent(position: bytes, horizons: Horizons, reach: int) -> bool:
 
 
 def _is_behind(reads: RequestReads, history: History, record: ListRead) -> bool:
-    """Return whether this replica lacks changes that another one has read."""
+    """Return whether this replica lacks changes that a read has seen."""
+    is_own = record.dots is None and record.replica == reads.me
     # The history alone cannot tell: that of a deleted, compacted list is gone.
-    if record.replica == reads.me or reads.has_received(record.dots):
+    if is_own or reads.has_received(record.dots):
         return False
     return not all(
         history.has_seen(make_tag(first - 1, name))
@@ -152,6 +153,8 @@ def _carried(record: ListRead) -> Ranges:
 
 
 def _carrying(record: ListRead, late: Ranges) -> ListRead:
+    if not late:
+        return replace(record, earliest=record.latest, late_until={})
     starts = {name: start for name, (start, _) in late.items()}
     stops = {name: stop for name, (_, stop) in late.items()}
     return replace(record, earliest=record.latest | starts, late_until=stops)

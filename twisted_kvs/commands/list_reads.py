@@ -17,7 +17,7 @@ from twisted_kvs.core.causality import Dot, Name
 from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.messages.requests import ListRead
 
-BYTES_MAX = 16 * 2**20
+BYTES_MAX = 32 * 2**20
 """Limit for the records of a node: those of the last 10,000 lists or more."""
 
 

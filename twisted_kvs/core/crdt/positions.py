@@ -24,7 +24,7 @@ LAST_ID = b"i"
 """The name of the item with the greatest id that a stream has had.  It also keeps a
 stream without entries from counting as deleted."""
 _MIDDLE = 2**63
-_CONTEXT_WRITERS_MAX = 4
+_CONTEXT_WRITERS_MAX = 8
 """A context names the latest of the other writers, in 16 bytes each.  All further ones
 count as seen up to the last stamp of any of them."""
 
