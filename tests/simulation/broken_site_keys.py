@@ -92,6 +92,49 @@ SITE_KEYS = (
         "_carrying(record, {})",
         f"{_LATE}.TrimTests.test_another_reader",
     ),
+    _trims(
+        "every unseen insertion is late",
+        "context.has_seen(make_tag(first - 1, name))",
+        "False",
+    ),
+    _trims(
+        "no insertion is late", "context.has_seen(make_tag(first - 1, name))", "True"
+    ),
+    _tested(
+        "R49",
+        "a push is late for elements that were removed before it",
+        "reach = outermost(ends)",
+        "pass",
+        f"{_LATE}.OneWriterTests.test_a_slow_clock",
+    ),
+    _tested(
+        "R49",
+        "a replica is behind if it has compacted what was read",
+        " or reads.has_received(record.dots)",
+        "",
+        f"{_LATE}.OneWriterTests.test_a_compacted_list",
+    ),
+    _tested(
+        "R49",
+        "writes that were given up count as received",
+        "covers(vv, dot) and not cuts.above(dot) for dot in dots",
+        "covers(vv, dot) for dot in dots",
+        f"{_LATE}.LaggingTests.test_a_lost_disk",
+    ),
+    _tested(
+        "R49",
+        "XTRIM MINID removes entries behind the last delivered id",
+        "if minid <= id_at(group.cursor.last) + 1",
+        "if False",
+        f"{_LATE}.StreamTests.test_a_trim_by_id",
+    ),
+    _tested(
+        "R49",
+        "after XSETID, a lower id counts as a late entry",
+        "group.move(delivered, group.cursor.read)",
+        "pass",
+        f"{_LATE}.StreamTests.test_a_lowered_id",
+    ),
     _tested(
         "R49",
         "LSET counts late elements",

@@ -193,6 +193,7 @@ QUEUES = Mode(
         form("clear_queue", NODE, range(4), weight=3),
         form("cancel_job", NODE, NODE, weight=2),
         form("read_then_trim", NODE, DRAW, weight=4),
+        form("edit_list", NODE, DRAW, weight=2),
         form("work_stream", NODE, DRAW, weight=4),
         _PAUSE,
     ),

@@ -188,7 +188,7 @@ class Monitor:
         if self.is_strict:
             self.jobs.minted(process, batch, before, self.timeline.now)
             self._executions.minted(process, batch, before)
-            self.trims.minted(process, batch)
+            self.trims.minted(process, batch, before)
 
     def _committing(self, name: Name, commit: Commit) -> None:
         try:

@@ -1,5 +1,6 @@
 """
-Checks that a consumer which reads a list and then trims it loses no element (R49).
+Checks that a consumer which reads a list and then trims it loses no element, and that
+a list without concurrent writes is that of Redis (R49).
 
 Each list has one consumer.  ``docs/reference/queues.md`` names the exceptions.  They
 depend on where a read has run, and on what that replica had; no reply shows that.
@@ -7,16 +8,18 @@ depend on where a read has run, and on what that replica had; no reply shows tha
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
 from twisted_kvs.core.causality import Dot, VersionVector, covers
 from twisted_kvs.core.messages.results import Replied
+from twisted_kvs.core.versions import Antichain
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.write.batch import OpenBatch
 from twisted_kvs.simulation.excuses.events import Event
-from twisted_kvs.simulation.model.jobs import Act, QueueCall
+from twisted_kvs.simulation.model.jobs import Act, QueueCall, jobs_in
+from twisted_kvs.simulation.model.linearizability import Words
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.simulation.world.cluster import Process
 
@@ -37,6 +40,26 @@ class Consumed:
     """Whether the consumer has changed its node in this round."""
     excused: list[tuple[float, Event]] = field(default_factory=list)
     """When a trim has run that may remove unread elements, and why it may."""
+    is_edited: bool = False
+    """Whether its client also overwrites and deletes elements that it has not read."""
+    writes: dict[Dot, set[Dot]] = field(default_factory=dict)
+    """Each write of the list, with those that it has built on, and itself."""
+    insertions: list[tuple[int, set[Dot]]] = field(default_factory=list)
+    """Each inserted job, with the writes of the list that its replica had."""
+    in_order: set[int] = field(default_factory=set)
+    """The jobs inserted after all that a read has seen, and before its trim.  Redis
+    would lose them, too."""
+    model: list[int] | None = field(default_factory=list)
+    """The jobs that Redis would have; None once that is not promised."""
+    shown: set[Dot] = field(default_factory=set)
+    """The writes that the last read has seen."""
+
+    def within(self, siblings: Antichain) -> set[Dot]:
+        """Return the writes that some versions of the list have built on."""
+        return {dot for one in siblings for dot in self.writes.get(one.dot, ())}
+
+    def covered(self, vector: VersionVector) -> set[Dot]:
+        return {dot for dot in self.writes if covers(vector, dot)}
 
     def begin_round(self) -> None:
         self.earlier, self.reads, self.has_moved = tuple(self.trims), [], False
@@ -62,16 +85,44 @@ class TrimChecks:
         query: Callable[[KeyRequest], Replied],
         request: KeyRequest,
     ) -> Replied:
-        if one := self.lists.get(request.key):
-            one.reads.append((process, dict(process.node.replica.durable.vv)))
+        if not (one := self.lists.get(request.key)):
+            return query(request)
+        replica = process.node.replica
+        one.reads.append((process, dict(replica.durable.vv)))
+        one.shown = one.within(replica.antichains.durable(request.key))
+        if not one.shown <= one.covered(replica.durable.vv):
+            one.model = None  # The read may lack rows, whose elements a trim spares.
         return query(request)
 
-    def minted(self, process: Process, batch: OpenBatch) -> None:
-        """Record the trims in a batch, and whether each has an excuse."""
+    def minted(
+        self, process: Process, batch: OpenBatch, before: Mapping[str, Antichain]
+    ) -> None:
+        """Record the writes of lists in a batch, and whether a trim has an excuse."""
         for accepted in batch.accepted if self.lists else ():
             for key in self.lists.keys() & {key for key, _, _ in accepted.values}:
-                if any(words[0] == "LTRIM" for words, _ in commands_of(accepted, key)):
+                run = [words for words, _ in commands_of(accepted, key)]
+                self._written(process, key, before[key], run)
+                is_trim = any(words[0] == "LTRIM" for words in run)
+                if is_trim and not self.lists[key].is_edited:
                     self._trimmed(process, key)
+
+    def _written(
+        self, process: Process, key: str, before: Antichain, run: list[Words]
+    ) -> None:
+        one, replica = self.lists[key], process.node.replica
+        built_on, had = one.within(before), one.covered(replica.applied.vv)
+        # Compaction drops the versions of an empty list.
+        if had != one.writes.keys() or (one.model and built_on != had):
+            one.model = None
+        after = replica.antichains.applied(key)
+        [dot] = {new.dot for new in after} - {old.dot for old in before}
+        one.writes[dot] = built_on | had | {dot}
+        for words in run:
+            jobs = jobs_in(" ".join(words).encode())
+            if words[0] == "LINSERT":
+                one.insertions.append((jobs[1], built_on | had))
+            if one.model is not None:
+                _apply(one.model, words, jobs)
 
     def _trimmed(self, process: Process, key: str) -> None:
         one, replica, now = self.lists[key], process.node.replica, self._timeline.now
@@ -82,6 +133,8 @@ class TrimChecks:
             # A trim that the read has missed acts like that of a second consumer.
             if not all(covers(had, dot) for dot in merged):
                 one.excused.append((now, Event.PARTITION))
+            read = one.covered(had)
+            one.in_order |= {job for job, known in one.insertions if read <= known}
         [version] = replica.antichains.applied(key)
         one.trims.append(version.dot)
 
@@ -89,11 +142,44 @@ class TrimChecks:
         """:param calls: all; the last ones read what is left of each list."""
         seen = {n for call in calls if call.act is Act.READ for n in call.jobs}
         for push in calls:
-            if push.act is Act.PUSH and push.answered and push.key not in self._evicted:
-                excused = self.lists[push.key].excused
-                excuse = next((why for at, why in excused if at >= push.sent), None)
-                lost = set(push.jobs) - seen
+            one = self.lists.get(push.key)
+            if not one or one.is_edited or push.key in self._evicted:
+                continue
+            # LINSERT answers 0 or -1 if its pivot is gone.
+            if push.act is Act.PUSH and push.answered and push.reply not in (0, -1):
+                excuse = next((why for at, why in one.excused if at >= push.sent), None)
+                lost = set(push.jobs) - seen - one.in_order
                 if self._verdicts.judges("queues: read, then trim", excuse) and lost:
-                    told = [str(call) for call in calls if call.key == push.key]
                     what = f"read, then trim: no read has shown {sorted(lost)}"
-                    raise Violation("queues", "\n  ".join([what, *told]))
+                    raise _violation(what, push.key, calls)
+        left = {call.key: call.jobs for call in calls if call.act is Act.READ}
+        for key, one in self.lists.items():
+            # A crash may have lost the last write before it was acknowledged.
+            is_known = one.model is not None and one.shown == one.writes.keys()
+            if not is_known or key in self._evicted:
+                continue
+            if self._verdicts.judges("queues: as in Redis") and left[key] != one.model:
+                what = f"as in Redis: the list has {left[key]}, not {one.model}"
+                raise _violation(what, key, calls)
+
+
+def _violation(what: str, key: str, calls: list[QueueCall]) -> Violation:
+    told = [str(call) for call in calls if call.key == key]
+    return Violation("queues", "\n  ".join([what, *told]))
+
+
+def _apply(model: list[int], words: Words, jobs: list[int]) -> None:
+    """Change a list as Redis does; ``jobs`` are those among the words."""
+    match words[0]:
+        case "RPUSH":
+            model += jobs
+        case "LPUSH":
+            model[:0] = jobs[::-1]
+        case "LINSERT" if jobs[0] in model:
+            model.insert(model.index(jobs[0]) + (words[2] == "AFTER"), jobs[1])
+        case "LSET" if int(words[2]) < len(model):
+            model[int(words[2])] = jobs[0]
+        case "LTRIM":
+            model[:] = model[int(words[2]) : int(words[3]) + 1 or None]
+        case "DEL":
+            model.clear()

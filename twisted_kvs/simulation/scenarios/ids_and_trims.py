@@ -1,6 +1,6 @@
 """
 Redis clients that act on replies which several primaries give: they take ids from a
-counter (R48), or read a batch of a list and trim it later (R49).
+counter (R48), or read a list and later trim or edit it (R49).
 
 They pause between their commands, so later operations and faults fall in between.
 """
@@ -15,7 +15,7 @@ from twisted_kvs.simulation.checks.refusals import Requires
 from twisted_kvs.simulation.checks.trims import Consumed
 from twisted_kvs.simulation.excuses.promises import CONVERGE_S
 from twisted_kvs.simulation.faults.injector import FaultInjector
-from twisted_kvs.simulation.model.jobs import ID_KEYS, Act
+from twisted_kvs.simulation.model.jobs import ID_KEYS, Act, QueueCall
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.simulation.workloads.clients import Clients
@@ -106,6 +106,37 @@ class IdsAndTrims(ScriptedClients):
         self._injector.partition(1 << primary)
         self._cluster.advance(FAILOVER_S + 1)
 
+    @operation
+    def edit_list(self, node: int, draw: int) -> None:
+        """The only client of a new list reads it, adds to it, and uses an index."""
+        lists = self._monitor.trims.lists
+        lists[key := f"edited{len(lists)}"] = Consumed(is_edited=True)
+        self.connect(node, self._edit(Random(draw), key))
+        self._cluster.advance(0.05)
+
+    def _edit(self, rng: Random, key: str) -> Script:
+        sizes = rng.choice(((0,), SIZES))
+        for _ in range(2):
+            yield (push := self.push(rng, key, 4, left=False, sizes=sizes))
+            yield call_of(Act.READ, key, rng.choice(("READONLY", "READWRITE")))
+            yield call_of(Act.READ, key, f"LRANGE {key} 0 -1")
+            if is_deleted := rng.random() < 0.3:
+                yield call_of(Act.CLEAR, key, f"DEL {key}")
+            yield rng.choice((*PAUSES_S, math.inf))
+            if is_deleted:
+                yield (push := self.push(rng, key, 4, left=False, sizes=sizes))
+            yield self._placing(rng, b"LINSERT", key, b"AFTER", push.commands[0][2])
+            if rng.random() < 0.5:
+                yield self._placing(rng, b"LSET", key, b"3")
+            yield call_of(Act.CLEAR, key, f"LTRIM {key} 2 -1")
+            yield Move(rng.randrange(len(self._testbed.names)))
+
+    def _placing(self, rng: Random, name: bytes, key: str, *where: bytes) -> QueueCall:
+        """Return a call of LINSERT or LSET with a new job."""
+        call = self.push(rng, key, 1, left=False)
+        call.commands[0][:2] = name, key.encode(), *where
+        return call
+
     def _begin(self, node: int, rng: Random, works_s: list[float]) -> None:
         """:param works_s: for each round, the time between the read and the trim."""
         lists, left = self._monitor.trims.lists, rng.random() < 0.5
@@ -114,7 +145,12 @@ class IdsAndTrims(ScriptedClients):
 
         def produce(rng: Random) -> Script:
             for wait_s in rng.choice((0, 0.02, 0.15, 0.6, FAILOVER_S)), 0:
-                yield self.push(rng, key, rng.randint(1, 2), left=left, sizes=sizes)
+                push = self.push(rng, key, rng.randint(1, 2), left=left, sizes=sizes)
+                yield push
+                if len(push.jobs) == 2 and rng.random() < 0.5:
+                    # Not at the consumer's end, where Redis would lose it.
+                    side, pivot = b"BEFORE" if left else b"AFTER", push.commands[0][2]
+                    yield self._placing(rng, b"LINSERT", key, side, pivot)
                 yield wait_s
 
         for at in range(len(self._testbed.names)):
