@@ -44,8 +44,12 @@ def note_read(keyspace: Keyspace, sequence: SequenceView, count: int) -> None:
                 late.append(_late(reads, sequence, history, known))
             total = min(known.count + total, len(sequence))
             reach = max(known.reach, reach)
-    record = ListRead(reads.me, horizons, horizons, reach, total, dots=dots)
-    reads.put(key, _carrying(record, _united(late)), read=count)
+    record = ListRead(
+        reads.me, horizons, horizons, reach, total, late_until={}, dots=dots
+    )
+    if any(late):
+        record = _carrying(record, _united(late))
+    reads.put(key, record, read=count)
 
 
 def late_for_trim(
@@ -153,8 +157,6 @@ def _carried(record: ListRead) -> Ranges:
 
 
 def _carrying(record: ListRead, late: Ranges) -> ListRead:
-    if not late:
-        return replace(record, earliest=record.latest, late_until={})
     starts = {name: start for name, (start, _) in late.items()}
     stops = {name: stop for name, (_, stop) in late.items()}
     return replace(record, earliest=record.latest | starts, late_until=stops)
