@@ -85,13 +85,14 @@ class TrimChecks:
         query: Callable[[KeyRequest], Replied],
         request: KeyRequest,
     ) -> Replied:
-        if not (one := self.lists.get(request.key)):
-            return query(request)
         replica = process.node.replica
-        one.reads.append((process, dict(replica.durable.vv)))
-        one.shown = one.within(replica.antichains.durable(request.key))
-        if not one.shown <= one.covered(replica.durable.vv):
-            one.model = None  # The read may lack rows, whose elements a trim spares.
+        # The reads of several clients may share a request.
+        for key in sorted(self.lists.keys() & {request.key, *request.keys}):
+            one = self.lists[key]
+            one.reads.append((process, dict(replica.durable.vv)))
+            one.shown = one.within(replica.antichains.durable(key))
+            if not one.shown <= one.covered(replica.durable.vv):
+                one.model = None  # A trim spares the elements of missing rows.
         return query(request)
 
     def minted(
