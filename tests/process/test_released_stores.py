@@ -7,21 +7,24 @@ import shutil
 from collections.abc import Iterator
 
 from tests.releases.make_store import (
+    ABSENT,
     ANSWERS,
     ASSUMING,
+    FORGETTING,
     SINGLES,
     WITH_GROUPS,
     prepare_node,
     send_command,
 )
 
+from .asking import status
 from .harness import PROJECT, NodeProcess
 from .machines import wait_ready
 from .released import ReleasedCase
 
 
 class SingleTests(ReleasedCase):
-    """A machine with groups, and a node that only assumed its protocol version."""
+    """A machine with groups, and nodes whose other member is away."""
 
     def open(self, name: str) -> Iterator[tuple[NodeProcess, dict[str, str]]]:
         """
@@ -29,12 +32,13 @@ class SingleTests(ReleasedCase):
         were, increment a counter, and stop the node.
         """
         for packed in sorted(PROJECT.glob("tests/releases/*/singles.tar.xz")):
+            answers = json.loads(packed.with_name(ANSWERS).read_bytes())
+            if not (replies := answers["singles"].get(name)):
+                continue
             place = self.directory / packed.parent.name
             shutil.unpack_archive(packed, place / "kvs-data")
             node = prepare_node(place, name, **SINGLES[name])
             self.nodes.append(node)
-            answers = json.loads(packed.with_name(ANSWERS).read_bytes())
-            replies = answers["singles"][name]
             self.start_current(node)
             wait_ready(node)
             self.assert_replies(name, replies)
@@ -49,6 +53,15 @@ class SingleTests(ReleasedCase):
     def test_groups(self) -> None:
         """Each group opens its store."""
         self.assertTrue(list(self.open(WITH_GROUPS)))
+
+    def test_forgotten_evictions(self) -> None:
+        """The node still knows the member whose late writes it has to evict."""
+        bypassed = set()
+        for node, _ in self.open(FORGETTING):
+            self.start_current(node)
+            bypassed.add(tuple(status(FORGETTING)["data"]["bypassed"]))
+            node.stop()
+        self.assertEqual(bypassed, {(ABSENT,)})
 
     def test_assumed_version(self) -> None:
         """Its store has newer types than its format; the last release can open it."""

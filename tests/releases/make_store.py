@@ -3,7 +3,7 @@ Keeps what the nodes of a release have stored, for the tests of all later releas
 
 ``python -m tests.releases.make_store PROGRAM RELEASE`` writes three files to
 ``tests/releases/RELEASE/``: the data directories of a cluster of four nodes, those of
-two machines that run alone, and what all of them answered.
+three machines that run alone, and what all of them answered.
 ``PROGRAM`` is the directory from which Python imports the release: a checkout, an
 unpacked wheel, or the ``site-packages`` of a venv.
 
@@ -99,6 +99,22 @@ CRDT_WRITES = (
     "XDEL stream/short 3-0",
     *(f"XADD stream/long {n}-0 field {n:0500}" for n in range(1, 150)),
     *("XTRIM stream/long MAXLEN 140", "PFADD crdt/visitors a b c"),
+    "HSET paged/hash " + " ".join(f"f{n} {n}" for n in range(1000)),
+    "SADD paged/set " + " ".join(f"m{n}" for n in range(1000)),
+    "ZADD paged/zset " + " ".join(f"{n % 97}.5 m{n}" for n in range(1000)),
+    "SADD paged/gone " + " ".join(f"m{n}" for n in range(300)),
+    *("HINCRBY paged/hash f1 9", "HDEL paged/hash f2", "SREM paged/set m2"),
+    *("ZPOPMIN paged/zset 5", f"EXPIREAT paged/set {FAR}", "DEL paged/gone"),
+    *(f"XGROUP CREATE stream/long {name} 0" for name in ("many", "few", "gone")),
+    # So many pending entries are rows; the few of the short stream stay in its head.
+    "XREADGROUP GROUP many ann COUNT 135 STREAMS stream/long >",
+    "XREADGROUP GROUP few bob COUNT 3 STREAMS stream/long >",
+    *("XACK stream/long many 11-0", "XCLAIM stream/long many bob 0 12-0 JUSTID"),
+    *("XGROUP CREATECONSUMER stream/long few idle", "XGROUP DESTROY stream/long gone"),
+    *("XGROUP SETID stream/long few 100-0", "XGROUP CREATE stream/short g 0"),
+    "XREADGROUP GROUP g ann COUNT 1 STREAMS stream/short >",
+    *("XGROUP CREATE stream/empty g $ MKSTREAM", "INCR id/jobs", "INCR id/jobs"),
+    "SETRANGE pieces/bytes 2500000 \xff",
 )
 """CRDTs, names of any bytes and other databases; see ``parse_command``."""
 SIDE_WRITES = (
@@ -106,6 +122,12 @@ SIDE_WRITES = (
     *("HSET crdt/hash {side} v", "SADD crdt/set {side}", "ZINCRBY crdt/zset 1 b"),
     *("RPUSH list/short {side}", "LPUSH list/long {side}"),
     *("XADD stream/short * side {side}", "PFADD crdt/visitors {side}"),
+    *("HINCRBY paged/hash f1 100", "HDEL paged/hash f1{side}", "INCR id/jobs"),
+    *("ZINCRBY paged/zset 1 m7", "RPUSH list/late {side}a {side}b"),
+    # Enough to split pages, in another way on each side.
+    "SADD paged/set " + " ".join(f"{{side}}-{n}" for n in range(500)),
+    "XREADGROUP GROUP many side{side} COUNT 1 STREAMS stream/long >",
+    "XACK stream/long many 2{side}-0",
 )
 """Each side of each partition sends them, with a number of its own."""
 CRDT_READS = (
@@ -117,7 +139,15 @@ CRDT_READS = (
     *(f"LRANGE list/{name} 0 -1" for name in ("short", "long", "moved", "gone")),
     *("LLEN list/long", "LINDEX list/long 1000", "PEXPIRETIME list/short"),
     *("XRANGE stream/short - +", "XRANGE stream/long - +", "XLEN stream/long"),
-    "PFCOUNT crdt/visitors",
+    *("PFCOUNT crdt/visitors", "HLEN paged/hash", "SCARD paged/set"),
+    # The order of HGETALL and SMEMBERS depends on how pages were merged.
+    "HMGET paged/hash " + " ".join(f"f{n}" for n in range(200)),
+    *("SORT_RO paged/set ALPHA", "SCARD paged/gone"),
+    *("PEXPIRETIME paged/set", "ZRANGE paged/zset 0 -1 WITHSCORES"),
+    *("ZRANK paged/zset m7", "XPENDING stream/long many", "XPENDING stream/long few"),
+    *(f"XINFO GROUPS stream/{name}" for name in ("long", "short", "empty")),
+    *("XPENDING stream/short g", "GET id/jobs", "GET pieces/bytes"),
+    *("LRANGE list/late 0 -1", "DBSIZE", "3:DBSIZE", "15:DBSIZE"),
 )
 CACHED = [f"cache/{number:02}" for number in range(20)]
 """Keys that expire in this order, before all others.  The first ones are evicted."""
@@ -125,12 +155,21 @@ CACHED_BYTES = 100_000
 UNDELIVERED = "list/undelivered"
 """A list whose element was popped for a client that never read it (R43)."""
 WITH_GROUPS, ASSUMING = "127.0.0.1:21021", "127.0.0.1:21041"
+FORGETTING, ABSENT = "127.0.0.1:21061", "127.0.0.1:21062"
 SINGLES = {
     WITH_GROUPS: {"KVS_GROUPS": "4", "K": "1", "VIEW": WITH_GROUPS},
     ASSUMING: {"K": "1", "VIEW": f"{ASSUMING},{REMOVED}"},
+    FORGETTING: {
+        "K": "1",
+        "VIEW": f"{FORGETTING},{ABSENT}",
+        "KVS_VALUE_BYTES_MAX": "3MiB",
+        "KVS_DATA_BYTES_MAX": "4MiB",
+        "KVS_EVICTION_POLICY": "volatile-ttl",
+    },
 }
 """Settings of a machine with groups, and of a node whose other member never starts: it
-only assumes its protocol version, so its store has the format before (R29)."""
+only assumes its protocol version, so its store has the format before (R29).  The third
+has a cap, and forgets evictions because its other member has gone (R46)."""
 REDIS_OFFSET = 10
 """From the port of a node to its port for Redis clients."""
 STATUS = ("version_vector", "clock", "floor", "versions", "view", "numbers")
@@ -205,8 +244,8 @@ def write_redis(names: Sequence[str]) -> None:
 def prepare_node(directory: Path, name: str, **settings: str) -> NodeProcess:
     """Return a node with a Redis port, not started yet."""
     listen = f"tcp:{_redis_port(name)}:interface=127.0.0.1"
-    given = {"IPPORT": name, "KVS_REDIS_LISTEN": listen, **settings}
-    return NodeProcess(directory, given)
+    given = {"IPPORT": name, "KVS_REDIS_LISTEN": listen, "KVS_ID_KEYS": "id/*"}
+    return NodeProcess(directory, given | settings)
 
 
 def record_singles(directory: Path, program: str) -> dict[str, object]:
@@ -217,13 +256,40 @@ def record_singles(directory: Path, program: str) -> dict[str, object]:
         try:
             node.start()
             wait_ready(node)
+            if name == FORGETTING:
+                _meet_once(node)
             write_redis([name])
             wait_until("a key has expired", partial(_has_expired, name))
+            if name == FORGETTING:
+                _overfill(name)
             replies[name] = read_redis(name)
             node.stop()
         finally:
             node.discard()
     return replies
+
+
+def _meet_once(node: NodeProcess) -> None:
+    """Run the other member of a node until that node serves."""
+    with TemporaryDirectory() as place:
+        settings = SINGLES[node.name] | {"PYTHONPATH": node.settings["PYTHONPATH"]}
+        other = prepare_node(Path(place), ABSENT, **settings)
+        try:
+            start_all([other])
+            wait_serving(node.name)
+        finally:
+            other.discard()
+
+
+def _overfill(name: str) -> None:
+    """Write until the tombstones of evictions take so much that they are forgotten."""
+    for number in range(4000):
+        send_command(name, f"SET {number:0900} v EX 1000000000")
+    wait_until("it forgets", lambda: status(name)["data"]["bypassed"], 10 * REST_S)
+
+
+def _can_pop(name: str) -> bool:
+    return send_command(name, "LPOP list/none") == "None"
 
 
 def _has_expired(name: str) -> bool:
@@ -268,6 +334,7 @@ class Recording:
         self.fill()
         self.early_payload = self.payload
         self.split(*MERGED)
+        self.trim_after_merge(MERGED[1][-1])
         self.merge()
         seals = count_seals()
         self.delete(PROXY, "plain/2")
@@ -276,6 +343,14 @@ class Recording:
         # This kills the nodes before they drop the seal, two seconds later.
         self.split(*SPLIT)
         self.pop_undelivered(SPLIT[1][-1])
+
+    def trim_after_merge(self, side: Sequence[str]) -> None:
+        """Read a list at these nodes, and trim it once it has late elements (R49)."""
+        print(send_command(side[0], "LRANGE list/late 0 -1"))
+        start_all(node for node in self.nodes if node.name not in side)
+        self.wait_equal(REPLICAS)
+        for text in "LTRIM list/late 3 -1", "LRANGE list/late 0 -1":
+            print(text, send_command(side[0], text))
 
     def pop_undelivered(self, side: Sequence[str]) -> None:
         """Kill the nodes, of which these run, while they store the receipt of a pop."""
@@ -382,9 +457,11 @@ class Recording:
                     self.put(side[-1], prefix + plan, f"by side {turn}")
                 elif plan[turn] == "d":
                     self.delete(side[-1], prefix + plan)
+            if PROXY not in side:
+                wait_until("the side has a primary", partial(_can_pop, side[-1]))
             number = next(self._sides)
             for text in SIDE_WRITES:
-                print(text, send_command(side[-1], text.format(side=number)))
+                print(text[:80], send_command(side[-1], text.format(side=number)))
             if prefix == SPLIT[0] and turn == 0:
                 self.evict(*side)
             elif prefix == SPLIT[0]:
@@ -393,15 +470,18 @@ class Recording:
 
     def keep_answers(self, side: Sequence[str]) -> None:
         """Keep what these nodes answer once they have the same writes."""
-        self.wait_equal(side)
-        for name in side:
-            state = status(name)
-            self.stores[name] = {
-                "status": {field: state[field] for field in STATUS},
-                "payloads": [self.early_payload, self.payload],
-                "keys": self.ask_all(name),
-                "redis": read_redis(name),
-            }
+        before = None
+        # Again if a node has written meanwhile, as by an eviction.
+        while before != (now := {name: _state(name) for name in side}):
+            before = now
+            self.wait_equal(side)
+            for name in side:
+                self.stores[name] = {
+                    "status": now[name],
+                    "payloads": [self.early_payload, self.payload],
+                    "keys": self.ask_all(name),
+                    "redis": read_redis(name),
+                }
 
     def wait_equal(self, names: Sequence[str]) -> None:
         """Wait until these nodes have the same writes."""
@@ -421,6 +501,11 @@ class Recording:
             )
             for key in self.keys
         }
+
+
+def _state(name: str) -> dict[str, object]:
+    whole = status(name)
+    return {field: whole[field] for field in STATUS}
 
 
 def _path(key: str, root: str = "/kv-store/") -> str:
