@@ -33,7 +33,7 @@ class ManifestTests(KubernetesCase):
     def test_update(self) -> None:
         """No request fails, and afterwards ``kubectl scale`` adds a member."""
         [wheel] = PROJECT.glob("tests/releases/*/*.whl")
-        given = f"--from-file=kvs.zip={self.without_docstrings(wheel)}"
+        given = f"--from-file=kvs.zip={self.shrink(wheel)}"
         self.kubectl("create", "configmap", "released", given)
         entries = (
             f"--from-literal={n}={secrets.token_hex()}" for n in ("secrets", "auth")
@@ -57,11 +57,14 @@ class ManifestTests(KubernetesCase):
         with self.step("kubectl scale", nodes=5):
             self.kubectl("scale", "statefulset/kvs", "--replicas=5")
 
-    def without_docstrings(self, wheel: Path) -> Path:
+    def shrink(self, wheel: Path) -> Path:
         """Return a copy of a wheel that fits into a ConfigMap, which holds 1 MiB."""
         smaller = Path(self.mktemp()).absolute()
         with ZipFile(wheel) as whole, ZipFile(smaller, "w") as copy:
             for entry in whole.infolist():
+                # No node imports the packages of the simulator.
+                if re.match(r"twisted_kvs/simulation/\w+/", entry.filename):
+                    continue
                 content = whole.read(entry)
                 if entry.filename.endswith(".py"):
                     content = ast.unparse(

@@ -60,22 +60,32 @@ class RollBackTests(CommandCase, ReleasedCase, RedisServersCase):
             for group in "gh":
                 redis.xgroup_create("log", group, "0")
                 redis.xreadgroup(group, "ann", {"log": ">"}, count=3)
+                redis.xgroup_createconsumer("log", group, "idle")
             other.set("cached", 1)
         self.kvs("export", "--node", new, "--since", "monday", "--output", "tuesday")
         self.start_released(self.node(old))
         files = "monday", "tuesday"
-        counts = self.kvs("import", "--node", old, "--json", *files, status=5)
+        status = 5 if left_out else 0
+        counts = self.kvs("import", "--node", old, "--json", *files, status=status)
         named = {line.split("'")[1] for line in self.said.splitlines() if "'" in line}
-        self.assertEqual(named, left_out | {"log"}, self.said)
-        self.assertEqual(json.loads(counts)["left_out"], len(left_out))
+        self.assertEqual(named, left_out and left_out | {"log"}, self.said)
+        self.assertEqual(json.loads(counts).get("left_out", 0), len(left_out))
         client = Client(old, timeout_s=60)
         self.addCleanup(client.close)
         self.assertTrue(all(client.get(key) == x for key, x in SESSIONS.items()))
-        self.assertIsNone(client.get("wide"))
+        self.assertEqual(client.read("wide") is None, "wide" in left_out)
         return client
+
+    def test_0_5_0(self) -> None:
+        """Nothing is left out."""
+        client = self.roll_back(set())
+        sizes = client.run(["HLEN", "wide"], ["LLEN", "jobs"], ["STRLEN", "film"])
+        self.assertEqual(sizes, [10_001, 1500, 16 * MIB])
+        self.assertEqual(client.run(["XACK", "log", "g", "1-0", "3-0", "4-0"]), [2])
 
     def test_0_4_0(self) -> None:
         """Only very large values and consumer groups are left out."""
+        self.unpack("a040a2ce")
         client = self.roll_back(LARGE)
         self.assertIn("the consumer groups of 'log'", self.said)
         self.assertEqual(client.run(["LLEN", "jobs"], ["XLEN", "log"]), [1500, 40])

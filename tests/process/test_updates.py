@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from itertools import count, cycle
 from threading import Event, Lock, Thread
 
@@ -21,7 +22,9 @@ NEXT = ("-m", "tests.process.programs.next_release", *TWISTD[2:])
 WRITTEN = 20
 """Writes between two restarts, at least."""
 BACKLOG = 300
-"""Jobs that wait at the start, so that the list is a long one (R42)."""
+"""Jobs that wait at the start, so that the list is a long one (R42).  As many items
+put a collection into pages (R47)."""
+COLLECTIONS = ("HSET", "hash"), ("SADD", "set"), ("ZADD", "zset")
 
 
 class Sessions:
@@ -29,7 +32,8 @@ class Sessions:
     Clients that note everything that goes wrong.
 
     HTTP clients write and read back.  At the Redis ports, a producer pushes and counts
-    jobs, and a worker pops them.
+    jobs, and a worker pops them.  A third client adds items to large collections, and
+    reads each from a stream through a consumer group.
     """
 
     def __init__(self, redis_ports: dict[str, int]) -> None:
@@ -39,6 +43,7 @@ class Sessions:
         """Redis clients avoid a node while its lock is held, as behind a balancer."""
         self.pushed = BACKLOG
         self.popped: list[int] = []
+        self.added = BACKLOG
         self._ended = Event()
         self.written: dict[str, int] = {}
         self.troubles: list[str] = []
@@ -46,16 +51,16 @@ class Sessions:
     @contextmanager
     def running(self) -> Iterator[None]:
         """Use the cluster as long as this lasts."""
-        ask_redis(
-            self._redis_ports[self._names[0]],
-            "RPUSH",
-            "jobs",
-            *map(_job, range(BACKLOG)),
-        )
+        port = self._redis_ports[self._names[0]]
+        ask_redis(port, "RPUSH", "jobs", *map(_job, range(BACKLOG)))
+        pairs = [str(n) for n in range(BACKLOG) for _ in range(2)]
+        for command, key in COLLECTIONS:
+            ask_redis(port, command, key, *pairs)
+        ask_redis(port, "XGROUP", "CREATE", "log", "g", "0", "MKSTREAM")
         threads = [Thread(target=self._use, args=(n,)) for n in range(3)]
         threads += [
             Thread(target=self._use_redis, args=(step,))
-            for step in (self._push, self._pop)
+            for step in (self._push, self._pop, self._add)
         ]
         for thread in threads:
             thread.start()
@@ -106,6 +111,20 @@ class Sessions:
         if reply:
             self.popped.append(int(reply[1]))
 
+    def _add(self, port: int) -> None:
+        send, item = partial(ask_redis, port), b"%d" % self.added
+        self.added += 1
+        added = [send(command, key, item, item) for command, key in COLLECTIONS]
+        assert added == [1, 1, 1], added
+        entry = send("XADD", "log", "*", "n", item)
+        assert isinstance(entry, bytes), entry
+        read = send("XREADGROUP", "GROUP", "g", item, "STREAMS", "log", ">")
+        assert read == [[b"log", [[entry, [b"n", item]]]]], read
+        # The entries of even items stay pending.
+        if int(item) % 2:
+            assert (acknowledged := send("XACK", "log", "g", entry)) == 1, acknowledged
+        assert (tracks := send("CLIENT", "TRACKING", "ON")) == "OK", tracks
+
 
 def _job(number: int) -> str:
     return f"{number:0100}"
@@ -141,6 +160,8 @@ class UpdateTests(ReleasedCase):
             wait_until("all nodes are ready", self.are_ready)
         popped = len(self.load.popped) + WRITTEN
         wait_until("the worker goes on", lambda: len(self.load.popped) >= popped)
+        added = self.load.added + len(self.names)
+        wait_until("items are added", lambda: self.load.added > added)
         enough = min(written + WRITTEN, 150)
         wait_until("clients go on", lambda: len(self.load.written) >= enough)
 
@@ -167,9 +188,23 @@ class UpdateTests(ReleasedCase):
             assert isinstance(left, list), left
             jobs = [*self.load.popped, *map(int, left)]
             self.assertEqual(jobs, list(range(self.load.pushed)))
+            self.assert_items(port)
         for name in self.names:
             for key, value in self.load.written.items():
                 self.assertEqual(get(name, key).fields["value"], value)
+
+    def assert_items(self, port: int) -> None:
+        """A node has all items, and the pending entries of the consumer group."""
+        items = [b"%d" % n for n in range(self.load.added)]
+        self.assertEqual(ask_redis(port, "ZRANGE", "zset", "0", "-1"), items)
+        for command, key in ("HVALS", "hash"), ("SMEMBERS", "set"):
+            found = ask_redis(port, command, key)
+            assert isinstance(found, list), found
+            self.assertEqual(sorted(found, key=int), items)
+        self.assertEqual(ask_redis(port, "XLEN", "log"), len(items) - BACKLOG)
+        pending = ask_redis(port, "XPENDING", "log", "g", "-", "+", str(len(items)))
+        assert isinstance(pending, list), pending
+        self.assertEqual([one[1] for one in pending], items[BACKLOG::2])
 
     def test_from_the_last_release(self) -> None:
         """A node can be put back until all are updated; then the old one is refused."""
@@ -188,22 +223,15 @@ class UpdateTests(ReleasedCase):
             wait_until("all are updated", lambda: self.uses(PROTOCOL_VERSION))
         self.assert_all_well()
         second.stop()
-        second.settings["PYTHONPATH"] = str(self.released)
-        second.start()
-        self.assertNotEqual(second.ended(), 0)
-        self.assertIn("has format 7, this version reads", second.tail())
-        kept = second.data.rename(second.data.with_name("kept"))
+        # The store has the format of the last release, which finds its version there.
         self.start_released(second)
-        # Without data it begins with its oldest version.
-        refusal = f"{second.name} uses protocol version {PROTOCOL_MIN - 1}"
+        refusal = f"{second.name} speaks protocol version {PROTOCOL_MIN}, but"
         wait_until("the old program is refused", lambda: refusal in first.log_text)
         wait_until(
             "it does not count as alive",
             lambda: not status(first.name)["peers"][second.name]["alive"],
         )
         second.stop()
-        shutil.rmtree(second.data)
-        kept.rename(second.data)
         self.start_current(second)
         wait_until(
             "it is back", lambda: self.uses(PROTOCOL_VERSION) and self.are_ready()
