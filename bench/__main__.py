@@ -16,6 +16,8 @@ from importlib import import_module
 from pathlib import Path
 from types import FrameType, ModuleType
 
+from twisted_kvs.core.protocol import LAST_RELEASE
+
 from . import (
     against,
     batches,
@@ -48,7 +50,7 @@ from . import (
     writes,
 )
 from .observing import machine_cpu_s, machine_line, system_line
-from .processes import NotInstalled, RunFailed, Sandbox
+from .processes import PROJECT, NotInstalled, RunFailed, Sandbox
 from .report import Row, as_json, table, without
 from .wire import BrokenAnswer
 
@@ -110,7 +112,8 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         "--against",
         type=_checkout,
         metavar="DIR",
-        help="compare with a node of another checkout; nothing else without --only",
+        help="compare with a node of another checkout, or of the last release by its "
+        "version; nothing else without --only",
     )
     parser.add_argument(
         "--backlog",
@@ -129,10 +132,15 @@ def parse(arguments: list[str]) -> argparse.Namespace:
 
 
 def _checkout(given: str) -> Path:
+    if Path(given, "twisted_kvs", "tap.py").is_file():
+        return Path(given).resolve()
+    if given == LAST_RELEASE:
+        [wheel] = PROJECT.glob("tests/releases/*/*.whl")
+        return wheel
     # Else the installed package would be measured, without a word.
-    if not Path(given, "twisted_kvs", "tap.py").is_file():
-        raise argparse.ArgumentTypeError(f"{given} is not a checkout of twisted-kvs")
-    return Path(given).resolve()
+    raise argparse.ArgumentTypeError(
+        f"{given} is not a checkout of twisted-kvs, or the last release, {LAST_RELEASE}"
+    )
 
 
 def _chosen(options: argparse.Namespace) -> Iterator[tuple[str, ModuleType, object]]:

@@ -1,4 +1,4 @@
-"""A durable node of this checkout against one of another checkout."""
+"""A durable node of this checkout against one of another checkout, or of a release."""
 
 from __future__ import annotations
 
@@ -6,6 +6,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from importlib.util import find_spec
 from pathlib import Path
+from shutil import unpack_archive
+
+from twisted_kvs.core.protocol import LAST_RELEASE
 
 from .load import KEY, REDIS_GET, REDIS_SET, Order, fill, get, put
 from .merging import HGET, HSET, KEYS, fill_hashes
@@ -33,6 +36,7 @@ class Plan:
     """What to compare with, and how long."""
 
     checkout: Path = PROJECT
+    """A directory, or the wheel of the last release."""
     turns: int = 7
     seconds: float = 2.0
     jobs: int = 1000
@@ -43,6 +47,9 @@ QUICK = Plan(turns=1, seconds=0.5, jobs=50)
 
 def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure one kind of request after the other."""
+    if plan.checkout.is_file():
+        unpack_archive(plan.checkout, sandbox.directory / LAST_RELEASE, "zip")
+        plan = replace(plan, checkout=sandbox.directory / LAST_RELEASE)
     # On a slow machine, BullMQ's jobs exceed the default limit of a transaction.
     settings = {"KVS_SCRIPT_CPU_S": "1"}
     ours = start_node(sandbox, settings)
