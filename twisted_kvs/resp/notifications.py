@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from twisted_kvs.commands.channel_names import event_channels
 from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.core.databases import database_and_name
-from twisted_kvs.core.messages.results import EventName, KeyEvent, Watched
+from twisted_kvs.core.messages.results import EventName, Watched
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.requests.api import NodeApi
 
@@ -64,12 +64,7 @@ class Notifications:
         self.flags = flags
 
     async def _tell(self, page: Watched) -> None:
-        # Replicas send a proxy only entries until all members are updated (R29).
-        plain = [
-            KeyEvent(entry.key, "del" if entry.value is None else "set")
-            for entry in page.entries
-        ]
-        for event in page.events or plain:
+        for event in page.events:
             if self.flags.isdisjoint(_CLASSES[event.name]):
                 continue
             (database, name), word = database_and_name(event.key), event.name.encode()
