@@ -75,6 +75,20 @@ class GroupBackupTests(SynchronousTestCase):
         self.assertEqual((consumer[1], consumer[-1]), ("idle", -1))
         self.assertEqual(self.ask("LLEN", "queue"), 100)
 
+    def test_incremental_backup(self) -> None:
+        """It has the changes of a group that leave the head of its stream alone."""
+        self.add(1, 21)
+        self.ask("XGROUP", "CREATE", "s", "g", 0)
+        self.read("a", 20)
+        for change in "XACK s g 20", "XCLAIM s g a 0 19", "XGROUP CREATECONSUMER s g b":
+            self.world.wait(lambda: False, 1)
+            saved = list(backup.export(self.kvs))
+            self.ask(*change.split())
+            before = self.state("s")
+            since = json.loads(saved[-1].splitlines()[-1])["checkpoint"]
+            backup.load(self.kvs, [*saved, *backup.export(self.kvs, since=since)])
+            self.assertEqual(self.state("s"), before)
+
     def test_busy_consumers(self) -> None:
         """The copy delivers or has pending every entry that was not acknowledged."""
         self.add(1, 1001)

@@ -20,6 +20,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from twisted_kvs.core.causality import Dot, VersionVector, join, leq, restrict
+from twisted_kvs.core.crdt.consumer_groups import GROUP_ROW, count_groups
 from twisted_kvs.core.crdt.contents import is_paged
 from twisted_kvs.core.databases import (
     FIRST_PLAIN,
@@ -32,7 +33,7 @@ from twisted_kvs.core.payload import Checkpoint
 from twisted_kvs.core.replica.cuts import below
 from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.replica.pending import PendingSiblings
-from twisted_kvs.core.rows import ROWS, head_of, is_internal, outside
+from twisted_kvs.core.rows import ROWS, head_of, is_internal, outside, rows_of
 from twisted_kvs.core.versions import Antichain, has_any_value, visible
 
 from .listing import PAGE_BYTES_MAX, answer_bytes, join_upto
@@ -274,10 +275,7 @@ class Feed:
                 wanted = key.startswith(prefixes) and key not in page.keys
                 wanted = wanted and key != NO_KEY and not is_internal(key)
                 if wanted and key != stored:
-                    # A page may arrive after the head of another actor that has
-                    # replaced its own; it changes the value, but not the key (R47).
-                    heads = [x for x in antichains.durable(key) if is_paged(x.value)]
-                    wanted = any(head.actor != dot[0] for head in heads)
+                    wanted = self._is_changed_by(stored, dot, antichains.durable(key))
                 # Values count even if the reader does not want them: they are read.
                 if wanted and not page.add(key, antichains.durable(key), values=True):
                     return done if before is None else join(done, until(upto, before))
@@ -289,6 +287,19 @@ class Feed:
             if len(page.keys) * FRUITLESS_MAX > self._examined_max:
                 break
         return done
+
+    def _is_changed_by(self, row: str, dot: Dot, heads: Antichain) -> bool:
+        """Whether a row may change a value although no write of its head follows."""
+        # A page may arrive after the head of another actor that has replaced its own
+        # (R47).
+        if any(is_paged(head.value) and head.actor != dot[0] for head in heads):
+            return True
+        # A new consumer, a claim or an acknowledgement may write only rows (R50).
+        return (
+            self._lists
+            and row.startswith(rows_of(head_of(row)) + GROUP_ROW)
+            and any(count_groups(head.value) for head in heads)
+        )
 
 
 def for_reader(checkpoint: Checkpoint, durable: Frontier) -> Checkpoint:
