@@ -25,7 +25,7 @@ from .results import (
     lacks_elements,
 )
 from .sequences import ElementPages, shaped
-from .session import PAYLOAD_HEADER_BYTES_MAX, Call
+from .session import PAYLOAD_HEADER_BYTES_MAX, Call, Pause, Steps
 from .watching import ChangeFeed
 
 LOAD_S = 60.0
@@ -36,6 +36,8 @@ GROUP_S, GROUPS_S_MAX = 0.5, 240.0
 is short for its work, so the buffers of a socket may hold 100,000 pending entries."""
 PAGE_S = 15.0
 """The additional timeout for a page of a large value, which may have 8 MiB."""
+RETRY_S = 1.0
+"""The pause before ``follow`` reads a value again whose page no node has sent."""
 RESET = b'{"type":"reset"}'
 POSTPONED_MAX = 5000
 """An export reads large values last, since the feed names a busy one again
@@ -53,7 +55,7 @@ class _KeyLine(NamedTuple):
     """The key's database and name."""
     text: bytes
     is_partial: bool
-    """Whether it lacks elements or consumer groups."""
+    """Whether elements or consumer groups must be fetched."""
 
 
 def export(
@@ -76,23 +78,9 @@ def export(
     :param warn: called with a sentence if the backup lacks concurrent versions.
     :raises NoNodeReached: if no node answers at the beginning.
     """
-
-    def read(fields: dict[str, Value], line: bytes) -> _KeyLine:
-        if "omitted" in fields:
-            warn(
-                f"the backup lacks {fields['omitted']} of the concurrent versions of "
-                f"{decode_key(fields)!r}: they are too large together, or too many"
-            )
-        name = int(fields.get("db", 0)), decode_key(fields)
-        return _KeyLine(name, line, lacks_elements(fields) or "group_count" in fields)
-
-    def follow(more: dict[str, str]) -> ChangeFeed:
-        return ChangeFeed(
-            client._session, prefix, since=since, values=True, read=read, more=more
-        )
-
     more = {"all": "true", "hidden": "" if everything else "false"}
-    feed, pages = follow(more), _Pages(client, prefix)
+    pages = _Pages(client, prefix, warn)
+    feed = pages.feed(since, more)
     with closing(WatchStream(client._carry_out, client._open)) as stream:
         live = False
         while not live:
@@ -104,7 +92,7 @@ def export(
                 # If the request had another fault, this one is refused, too.
                 # Other databases exist only when all members are updated.
                 more = {}
-                feed = follow(more)
+                feed = pages.feed(since, more)
                 changes = stream.run(feed.next())
                 if everything:
                     warn(
@@ -115,12 +103,65 @@ def export(
             yield from pages.pieces(changes)
 
 
+def follow(
+    client: Client,
+    prefix: str = "",
+    *,
+    since: str | None = None,
+    everything: bool = True,
+    warn: Callable[[str], object] = warnings.warn,
+) -> Iterator[bytes]:
+    """
+    Yield a backup as ``export`` does, then each change, for ever and on any node.
+
+    :param everything: False: only the keys that ``Client.watch`` has, without
+        concurrent versions, and of a large value only the length.
+    """
+    pages = _Pages(client, prefix, warn, has_large=everything, is_patient=True)
+    feed = pages.feed(since, {"all": "true"} if everything else {})
+    with closing(WatchStream(client._carry_out, client._open)) as stream:
+        while True:
+            yield from pages.pieces(stream.run(feed.next()))
+
+
+def _pause() -> Steps[None]:
+    yield Pause(RETRY_S)
+
+
 class _Pages:
     """Makes a backup of the feed's pages, and fetches the values that they lack."""
 
-    def __init__(self, client: Client, prefix: str) -> None:
-        self._client, self._prefix = client, prefix
+    def __init__(
+        self,
+        client: Client,
+        prefix: str,
+        warn: Callable[[str], object],
+        *,
+        has_large: bool = True,
+        is_patient: bool = False,
+    ) -> None:
+        """:param is_patient: whether to outlast an outage, as the feed does."""
+        self._client, self._prefix, self._warn = client, prefix, warn
+        self._has_large, self._is_patient = has_large, is_patient
         self._postponed: dict[tuple[int, str], _KeyLine] = {}
+
+    def feed(self, since: str | None, more: dict[str, str]) -> ChangeFeed:
+        """Return a feed whose changes ``pieces`` takes."""
+        session, prefix = self._client._session, self._prefix
+        return ChangeFeed(
+            session, prefix, since=since, values=True, read=self._read, more=more
+        )
+
+    def _read(self, fields: dict[str, Value], line: bytes) -> _KeyLine:
+        if "omitted" in fields:
+            self._warn(
+                f"the backup lacks {fields['omitted']} of the concurrent versions of "
+                f"{decode_key(fields)!r}: they are too large together, or too many"
+            )
+        name = int(fields.get("db", 0)), decode_key(fields)
+        if lacks_elements(fields):
+            return _KeyLine(name, line, self._has_large)
+        return _KeyLine(name, line, "group_count" in fields)
 
     def pieces(self, changes: Changes) -> Iterator[bytes]:
         """Yield the lines for one page of the feed, in pieces."""
@@ -135,12 +176,29 @@ class _Pages:
                 postponed.pop(line.name, None)
                 lines.append(line.text)
         if changes.live or len(postponed) >= POSTPONED_MAX:
-            for part in chain.from_iterable(map(self._parts, postponed.values())):
+            for part in chain.from_iterable(map(self._fetch, postponed.values())):
                 yield b"\n".join([*lines, part, b""])
                 lines = []
             postponed.clear()
-        end = {"checkpoint": changes.checkpoint, "live": changes.live}
-        yield b"\n".join([*lines, encode_fields({"type": "checkpoint", **end}), b""])
+        # A reader that resumed at this checkpoint would miss the postponed values.
+        if not postponed:
+            end = {"checkpoint": changes.checkpoint, "live": changes.live}
+            end |= {"stale": True} if changes.stale else {}
+            lines.append(encode_fields({"type": "checkpoint", **end}))
+        if lines:
+            yield b"\n".join([*lines, b""])
+
+    def _fetch(self, line: _KeyLine) -> Iterator[bytes]:
+        while True:
+            try:
+                # The first line replaces what an earlier try has written.
+                yield from self._parts(line)
+            except KVSError as error:
+                if not self._is_patient or error.status not in (503, 504):
+                    raise
+                self._client._run(_pause())
+            else:
+                return
 
     def _parts(self, line: _KeyLine) -> Iterator[bytes]:
         """Fetch a large value or a stream with consumer groups, and yield its lines."""
@@ -148,18 +206,21 @@ class _Pages:
         head, mark, hidden = line.text.partition(b',"hidden":')
         fields = decode_json(head + b"}" * bool(mark))
         kind, offset = kind_of(fields), 0
-        for name in ("length", "kind", "value"):
-            del fields[name]
-        end: dict[str, Value] = {}
-        if kind == "stream":
-            end["last_id"] = fields.pop("last_id")
-        has_groups, ids = fields.pop("group_count", 0), [*end.values()]
+        has_groups, is_short = fields.pop("group_count", 0), not lacks_elements(fields)
+        own = {name: fields.pop(name) for name in ("kind", "length", "value")}
+        end = {"last_id": fields.pop("last_id")} if kind == "stream" else {}
 
         def encoded(part: dict[str, Value]) -> bytes:
             text = encode_fields(fields | ({"offset": offset} if offset else {}) | part)
             return text[:-1] + mark + hidden if mark and not offset else text
 
-        for page, is_last in self._pages(line, kind):
+        if is_short and own["value"]:
+            yield encoded(own)
+            offset = len(own["value"])
+        for page, is_last in () if is_short else self._pages(line, kind):
+            if end and page:
+                ids = end["last_id"], page[-1][0]
+                end["last_id"] = max(ids, key=lambda text: [*map(int, text.split("-"))])
             # The lines of the groups have the last id.
             last: dict[str, Value] = end if is_last and not has_groups else {}
             # A stream has a line even without entries.
@@ -167,13 +228,10 @@ class _Pages:
                 value = shaped(page[start : start + LINE_ITEMS_MAX], kind)
                 yield encoded(encode_value(value, kind) | last)
                 offset += len(value)
-            if has_groups and page:
-                ids[1:] = [page[-1][0]]
         if has_groups:
             # After the entries: else a group could pass one that has arrived late.
-            last_id = max(ids, key=lambda text: [*map(int, text.split("-"))])
-            empty = encode_value([], kind) | {"last_id": last_id}
-            for page, _ in self._pages(line, "groups", last_id):
+            empty = encode_value([], kind) | end
+            for page, _ in self._pages(line, "groups", end["last_id"]):
                 group = dict(zip(page[::2], page[1::2], strict=True))
                 yield encoded(empty | ({"group": group} if group else {}))
                 offset += bool(group)

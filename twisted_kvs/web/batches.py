@@ -256,7 +256,7 @@ def _complete(part: Excerpt | Portion, item: KeyWrite) -> bytes:
         what = "elements" if part.kind.is_sequence else "fields or members"
         raise BadRequest(
             f"the value has {part.end} of {item.length} {what}; kvs export copies "
-            "large values whole"
+            "large values whole, as does kvs watch --all"
         )
     if part.end == part.before and part.kind is not ValueKind.STREAM:
         raise BadRequest(

@@ -128,7 +128,8 @@ def parse_line(text: bytes, *, first: bool, value_bytes_max: int) -> KeyVersions
         raise BadRequest("type must be key, reset or checkpoint")
     if "group_count" in members:
         raise BadRequest(
-            "the line lacks the consumer groups of its stream; kvs export copies them"
+            "the line lacks the consumer groups of its stream; kvs export copies them, "
+            "as does kvs watch --all"
         )
     if (size := len(members.get("group", b""))) > GROUP_BYTES_MAX:
         raise TooLarge(f"group has {size} bytes; the limit is {GROUP_BYTES_MAX}")

@@ -85,6 +85,7 @@ class FileTests(SynchronousTestCase):
             ([*full, *second], 4, False),
             ([*full[:2], *first], 3, False),
             ([*full, *first[:2]], 5, False),
+            ([*full, key("b")], 4, False),
         ):
             text = "\n".join(lines).encode()
             for size in (1, 7, len(text)):

@@ -13,6 +13,9 @@ from tests.client.feed_nodes import Feeds
 from tests.client.memory import PORT, MemoryClient, World
 from twisted_kvs.cli.commands.watch import is_abandoned
 from twisted_kvs.cli.main import main
+from twisted_kvs.client import backup
+from twisted_kvs.client.sequences import ElementPages
+from twisted_kvs.core.errors import Unanswered
 
 NODE = f"10.0.0.21:{PORT}"
 
@@ -77,3 +80,55 @@ class WatchTests(SynchronousTestCase):
             self.assertFalse(is_abandoned(output))
             os.close(reader)
             self.assertTrue(is_abandoned(output))
+
+
+class PipeTests(SynchronousTestCase):
+    """What the command prints for ``kvs import``."""
+
+    def setUp(self) -> None:
+        self.world = World()
+        self.world.start(1)
+        self.kvs = MemoryClient(self.world, self.world.names)
+        self.addCleanup(self.kvs.close)
+
+    def watch(self, option: str) -> bytes:
+        """Return what the command prints until Ctrl-C."""
+
+        def interrupt() -> None:
+            raise KeyboardInterrupt
+
+        self.world.callLater(5, interrupt)
+        given = ["watch", option, "--node", self.world.names[0]]
+        result = CliRunner().invoke(main, given, obj=partial(MemoryClient, self.world))
+        self.assertEqual((result.exit_code, result.stderr), (0, ""))
+        return result.stdout_bytes
+
+    def test_nothing_is_dropped(self) -> None:
+        """``--json`` keeps consumer groups, last ids, and the text of a JSON value."""
+        self.kvs.put("j", {"a": [1, 2]})
+        self.kvs.run(["XADD", "s", 1, "f", "v"], ["XSETID", "s", 9])
+        self.kvs.run(["XGROUP", "CREATE", "s", "g", 0])
+        self.kvs.run(["XREADGROUP", "GROUP", "g", "ann", "STREAMS", "s", ">"])
+        reads = ["XINFO", "STREAM", "s", "FULL"], ["GET", "j"]
+        before = self.kvs.run(*reads)
+        backup.load(self.kvs, [self.watch("--json")])
+        self.assertEqual(self.kvs.run(*reads), before)
+
+    def test_long_list(self) -> None:
+        """``--json`` prints its length; ``--all`` its elements, despite a failure."""
+        self.kvs.run(["RPUSH", "q", *range(1500)])
+        self.assertEqual(
+            json.loads(self.watch("--json").splitlines()[1])["length"], 1500
+        )
+        real, calls = ElementPages.next, iter(range(9))
+
+        def fail_once(pages: ElementPages, patience_s: float = 0) -> object:
+            if next(calls) == 1:
+                raise Unanswered("lost")
+            return real(pages, patience_s)
+
+        self.patch(ElementPages, "next", fail_once)
+        lines = self.watch("--all")
+        self.kvs.delete("q")
+        backup.load(self.kvs, [lines])
+        self.assertEqual(self.kvs.get("q"), [*map(str, range(1500))])

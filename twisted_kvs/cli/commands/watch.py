@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import select
 import sys
@@ -10,12 +9,14 @@ from collections.abc import Iterator
 from typing import IO
 
 import click
+import msgspec
 
 from twisted_kvs.cli.client_options import asks, db_option
 from twisted_kvs.cli.exact_json import to_json
 from twisted_kvs.cli.names import name_fields, shown
 from twisted_kvs.cli.terminal import echo
-from twisted_kvs.client import Changes, Client
+from twisted_kvs.client import Changes, Client, backup
+from twisted_kvs.client.results import decode_key
 
 from .keys import state
 
@@ -23,6 +24,7 @@ AGAIN = (
     "kvs: all keys again: the nodes no longer know which ones were deleted in the "
     "meantime"
 )
+_members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 @click.command()
@@ -33,9 +35,18 @@ AGAIN = (
     help='Print only what has changed since then; "now" for future changes only.  '
     "Checkpoints are in the output with --json.",
 )
+@click.option(
+    "--all",
+    "everything",
+    is_flag=True,
+    help="Print the lines of a backup, for kvs import: with all databases, large "
+    "values and concurrent versions.",
+)
 @db_option
 @asks
-def watch(client: Client, prefix: str, since: str | None, as_json: bool) -> None:
+def watch(
+    client: Client, prefix: str, *, since: str | None, everything: bool, as_json: bool
+) -> None:
     """
     Print the keys with a PREFIX, then every change.
 
@@ -43,12 +54,16 @@ def watch(client: Client, prefix: str, since: str | None, as_json: bool) -> None
     prints lines as GET /v1/watch does, with checkpoints.
     """
     expected = since is None
+    if as_json or everything:
+        batches = _as_json(client, prefix, since, everything=everything)
+    else:
+        feed = client.watch(prefix, since=since)
+        batches = ((one.reset, list(_as_text(client, one))) for one in feed)
     try:
-        for changes in client.watch(prefix, since=since):
-            if changes.reset and not expected:
+        for is_reset, lines in batches:
+            if is_reset and not expected:
                 echo(AGAIN, err=True)
             expected = False
-            lines = list((_as_json if as_json else _as_text)(client, changes))
             if lines:
                 echo("\n".join(lines))
             elif is_abandoned(sys.stdout):
@@ -88,15 +103,29 @@ def _as_text(client: Client, changes: Changes) -> Iterator[str]:
             yield f"{name} = {to_json(found.value)}"
 
 
-def _as_json(client: Client, changes: Changes) -> Iterator[str]:
-    if changes.reset:
-        yield json.dumps({"type": "reset"})
-    for key, found in changes.keys.items():
-        deleted = name_fields(client, key) | {"deleted": True}
-        fields = deleted if found is None else state(client, key, found)
-        fields.pop("stale", None)
-        yield to_json({"type": "key", **fields})
-    end = {"checkpoint": changes.checkpoint, "live": changes.live}
-    if changes.stale:
-        end["stale"] = True
-    yield json.dumps({"type": "checkpoint", **end})
+def _as_json(
+    client: Client, prefix: str, since: str | None, *, everything: bool
+) -> Iterator[tuple[bool, list[str]]]:
+    """Yield batches of lines, each with whether it begins with a reset."""
+
+    def warn(message: str) -> None:
+        echo(f"kvs: {message}", err=True)
+
+    for piece in backup.follow(
+        client, prefix, since=since, everything=everything, warn=warn
+    ):
+        lines = piece.split(b"\n")[:-1]
+        texts = [x.decode() if everything else _spelled(client, x) for x in lines]
+        yield piece.startswith(backup.RESET), texts
+
+
+def _spelled(client: Client, line: bytes) -> str:
+    """Return a line in the form of ``kvs get --json``; its value keeps its text."""
+    fields = {name: bytes(raw).decode() for name, raw in _members(line).items()}
+    if names := fields.keys() & {"key", "key_base64"}:
+        key = decode_key({one: msgspec.json.decode(fields.pop(one)) for one in names})
+        named = {name: to_json(x) for name, x in name_fields(client, key).items()}
+        fields = {"type": fields["type"]} | named | fields
+        if "deleted" not in fields:
+            fields.setdefault("siblings", "1")
+    return "{" + ", ".join(f'"{name}": {text}' for name, text in fields.items()) + "}"

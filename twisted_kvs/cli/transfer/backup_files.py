@@ -30,6 +30,7 @@ PIECE_BYTES = 2**17
 CHECKPOINT_BYTES_MAX = 2**20
 """How much of an unfinished input line is kept, to recognize a checkpoint."""
 _RESET = re.compile(rb'\s*\{\s*"type"\s*:\s*"reset"\s*\}\s*')
+_KEY_LINES = b'{"type":"key"', b'{"type": "key"'
 _OF_FEED = re.compile(rb'\s*\{.*?"type"\s*:\s*"(reset|key|checkpoint)"')
 _OF_LOAD = re.compile(rb'\s*\{.*?"key(_base64)?"\s*:')
 _LOOKS_LIVE = re.compile(rb'"live"\s*:\s*true[^{]*\}')
@@ -105,7 +106,7 @@ class BackupChain:
         """What is missing or cut off, as a text to follow the input's name; or
         empty."""
         self.is_complete = False
-        """Whether the last backup so far has reached its live checkpoint."""
+        """Whether the last backup so far has a live checkpoint after its last key."""
         self._lines = 0
         self._reached: str | None = None
         """The last checkpoint; empty after a reset, None before either."""
@@ -123,6 +124,8 @@ class BackupChain:
             self.gap, self.is_complete, self._reached = "", False, ""
         checkpoint, live = _checkpoint(line) if b'"live"' in line else ("", False)
         if not checkpoint:
+            # A watch may end between the lines of one value.
+            self.is_complete &= not line.startswith(_KEY_LINES)
             return
         if b'"incremental"' in line:
             self.is_complete = False
