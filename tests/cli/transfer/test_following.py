@@ -8,13 +8,14 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.client.memory import MemoryClient, World
-from twisted_kvs.cli.transfer import following
+from twisted_kvs.cli.transfer import audit, following
 from twisted_kvs.cli.transfer.cluster_store import ClusterStore
 from twisted_kvs.cli.transfer.comparison import Comparison
 from twisted_kvs.cli.transfer.following import Follower
 from twisted_kvs.cli.transfer.migration import Move
 from twisted_kvs.cli.transfer.progress import Progress
 from twisted_kvs.cli.transfer.redis_connection import Words
+from twisted_kvs.cli.transfer.stores import News
 from twisted_kvs.cli.transfer.verification import Verification
 from twisted_kvs.client import Client
 from twisted_kvs.core.errors import BadRequest, KVSError, Unanswered
@@ -37,6 +38,10 @@ class Side(ClusterStore):
 
     def scan(self, db: int, cursor: str) -> tuple[list[bytes], str]:
         return super().scan(self._db, cursor)
+
+    def news(self) -> News:
+        news = super().news()
+        return news._replace(keys=[(0, x) for db, x in news.keys if db == self._db])
 
     def run(self, *commands: str) -> list[Any]:
         """Run commands as a client of this store does."""
@@ -170,16 +175,87 @@ class FollowTests(SynchronousTestCase):
         self.follower.end()
         self.assertIn("still changes", "".join(self.follower.run()))
 
-    def test_target_is_flushed(self) -> None:
-        """The copy is not called exact, although the source has named no key since."""
-        self.source.run("MSET a 1 b 2")
-        self.follow()
-        self.target.run("DEL a b")
+    def flaws(self) -> str:
+        """End the copy, and return why it is not exact."""
         self.follower.end()
-        self.assertEqual(self.follower.run(), ["the cluster has lost database 0"])
+        return "".join(self.follower.run())
+
+    def test_target_is_flushed(self) -> None:
+        """The copy is not called exact, although it has got one key again."""
+        self.source.run("MSET a 1 b 2", f"RPUSH q {numbers(300)}")
+        self.follow()
+        self.target.run("DEL a b q")
+        self.source.run("INCR a")
+        self.assertIn("2 keys differ", self.flaws())
+
+    def test_client_switches_early(self) -> None:
+        """Its write in the target is named, and stays."""
+        self.follow()
+        self.target.run("SET order 1")
+        self.assertIn("1 keys differ", self.flaws())
+        self.assertIn("'order' in database 0: only the copy has it", self.said.text)
+        self.assertEqual(self.target.run("GET order"), [b"1"])
+
+    def test_very_many_keys_differ(self) -> None:
+        """Beyond the memory for them, the copy ends at once."""
+        self.patch(audit, "KEPT_MAX", 1)
+        self.follow()
+        self.target.run("MSET a 1 b 2")
+        self.assertIn("--replace", str(self.assertRaises(KVSError, self.follower.step)))
+
+    def test_edit_goes_wrong(self) -> None:
+        """A list is read back, also from a target that names no changes."""
+
+        def refuse(**_: object) -> None:
+            raise BadRequest("no tracking")
+
+        self.patch(self.target, "watch", refuse)
+        self.source.run(f"RPUSH q {numbers(300)}")
+        self.follow()
+        self.assertIn("may go unnoticed: no tracking", self.said.text)
+        self.source.run("LINSERT q BEFORE 100 new")
+        self.target.after = lambda commands: self.target.run(
+            *["LSET q 7 wrong" for one in commands if one[0] == b"LINSERT"]
+        )
+        self.assertIn("1 keys differ", self.flaws())
+
+    def test_idle_time(self) -> None:
+        """A claim that changes only the idle time of an entry is copied."""
+        self.source.run("XADD s 1-1 a 1", "XGROUP CREATE s g 0")
+        self.source.run("XCLAIM s g ann 0 1-1 FORCE IDLE 7200000")
+        self.follow()
+        self.source.run("XCLAIM s g ann 0 1-1 JUSTID")
+        self.finish("XPENDING s g IDLE 3600000 - + 9")
+
+    def test_pending_without_entry(self) -> None:
+        """It is copied, whether its entry went before the first copy or after it."""
+        read = "XREADGROUP GROUP g ann STREAMS s >"
+        self.source.run("XADD s 1-1 a 1", "XADD s 2-1 a 2", "XGROUP CREATE s g 0")
+        self.source.run(read, "XTRIM s MAXLEN 1")
+        self.follow()
+        self.source.run("XADD s 3-1 a 3", read, "XDEL s 3-1")
+        self.finish("XPENDING s g", "XRANGE s - +")
+
+    def test_verify_beside_other_keys(self) -> None:
+        """Hints as vague as those of Redis excuse only the values that change."""
+        for name in "busy", "wrong":
+            self.source.run(f"RPUSH {name} {numbers(300)}")
+            self.source.run(f"XGROUP CREATE {name}-log g 0 MKSTREAM")
+        hints = News([(0, b"busy"), (0, b"wrong")], groups=True)
+        count = iter(range(10**6))
+
+        def news() -> News:
+            consumer = f"XGROUP CREATECONSUMER busy-log g {next(count)}"
+            self.source.run("RPOPLPUSH busy busy", consumer)
+            return hints
+
+        self.patch(self.source, "news", news)
+        result = Verification(self.comparison, self.said, **self.time).run(0)
+        self.assertEqual(sorted(result.different), [(0, b"wrong"), (0, b"wrong-log")])
+        self.assertEqual(result.changing, [(0, b"busy"), (0, b"busy-log")])
 
     def test_idle_consumer(self) -> None:
-        """A read without entries creates it, and the feed does not name the stream."""
+        """A read without entries creates it."""
         self.source.run("XGROUP CREATE log g $ MKSTREAM")
         self.follow()
         self.source.run("XREADGROUP GROUP g idle STREAMS log >")

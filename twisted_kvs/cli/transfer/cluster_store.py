@@ -8,7 +8,7 @@ from typing import Any
 
 from twisted_kvs.client import Client, copying
 from twisted_kvs.commands.sequences.stream_ids import ID_BYTES, id_text, parse_id
-from twisted_kvs.core.errors import BadRequest, TooLarge
+from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge
 from twisted_kvs.slots import slot_of
 from twisted_kvs.web.commands import COMMANDS_MAX
 
@@ -34,7 +34,7 @@ class ClusterStore:
         """:param status: for ``evictions``, if the cluster is the target."""
         self._client, self._status = client, status
         self._has_groups = copying.has_groups(client)
-        self._checkpoint = ""
+        self._checkpoint, self._is_source = "", False
 
     def __str__(self) -> str:
         return "the cluster"
@@ -96,7 +96,11 @@ class ClusterStore:
             return last
         return min(last, parse_id(facts[b"last_delivered_id"]))
 
-    def watch(self) -> None:
+    def has_field_ttls(self) -> bool:
+        return False
+
+    def watch(self, *, is_source: bool = True) -> None:
+        self._is_source = is_source
         self._checkpoint = copying.changed(self._client, "now").checkpoint
 
     def news(self) -> News:
@@ -104,9 +108,12 @@ class ClusterStore:
             return News()
         changes = copying.changed(self._client, self._checkpoint)
         if changes.reset and changes.stale:
-            raise SourceLost.after("the cluster lacks writes that it has had")
+            event = "the cluster lacks writes that it has had"
+            if self._is_source:
+                raise SourceLost.after(event)
+            raise KVSError(f"{event}; to go on, run --follow with --replace")
         if changes.reset:
-            self.watch()
+            self.watch(is_source=self._is_source)
             return News(upset="the cluster no longer knows which keys have changed")
         self._checkpoint = changes.checkpoint
         return News(changes.keys, changes.live)

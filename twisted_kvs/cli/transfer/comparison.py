@@ -12,7 +12,7 @@ has then.  So nothing is remembered between two comparisons.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any, NamedTuple, TypeAlias
 
@@ -23,18 +23,22 @@ from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 
 from .key_reader import KeyChanged, KeyReader, KeyRefused, Repairs, checked
-from .list_repairs import list_repairs
+from .list_repairs import list_pages, list_repairs
 from .redis_collections import SourceCollection, items_of
 from .redis_connection import Refusal, Words
 from .redis_source import TYPES
 from .stores import Key, Store
-from .stream_repairs import group_repairs, last_id, stream_repairs
+from .stream_repairs import group_repairs, last_id, stream_repairs, stream_state
 
 BATCH_KEYS = 500
 SMALL_ITEMS, SMALL_BYTES = 200, 32 * 1024
 """The limits of a small collection or list, and of a small string."""
 ROUGH_MS = 1000
 """Expiry times that differ by less count as equal if one was computed from a TTL."""
+REST, REST_MAX_S = 9, 50.0
+"""A large value waits so many times as long as its last comparison, with a limit."""
+SLICE_S = 0.25
+"""After this time with large values, the small ones get their turn."""
 _NONE, _STREAM = b"none", b"stream"
 _HYPERLOGLOGS = b"HYLL\0\0\0\0", b"HYLL\1\0\0\0"
 _ITEMS = {
@@ -59,6 +63,18 @@ class _Head(NamedTuple):
     type: bytes
     expires_ms: int
     """Since the epoch; 0: never."""
+
+
+class Fingerprint(NamedTuple):
+    """Stands for the state of a key in the source."""
+
+    head: _Head
+    content: object
+
+
+def rest_s(taken_s: float) -> float:
+    """Return how long a large value waits after a comparison that took this long."""
+    return min(REST * taken_s, REST_MAX_S)
 
 
 class Comparison:
@@ -107,6 +123,13 @@ class Comparison:
         reads = {name: _read(name, head.type) for name, head in heads.items()}
         alike = {n: x for n, x in reads.items() if self._is_like(heads[n], old[n])}
         found = _ask_each(self.target, db, alike)
+        hashes = {
+            name: reply[::2]
+            for name, reply in found.items()
+            if heads[name].type == b"hash" and isinstance(reply, list)
+        }
+        for name in _expiring(self.target, db, hashes):
+            del found[name]
         verdicts: dict[bytes, Verdict] = {}
         for name, reply in _ask_each(self.source, db, reads).items():
             head = heads[name]
@@ -164,7 +187,47 @@ class Comparison:
         if last_id(source) != last_id(target):
             # XSETID, too, does not name its key.
             raise KeyChanged
-        yield from group_repairs(source, target)
+        if not (yield from group_repairs(source, target)):
+            raise KeyChanged
+
+    def difference(self, key: Key, verdict: Verdict, hear: Callable[[], None]) -> str:
+        """
+        Return how a key differs; empty if it is equal.  Nothing is written.
+
+        :param hear: called between the pages of a large value.
+        """
+        if verdict == [[b"DEL", key[1]]]:
+            return "only the copy has it"
+        try:
+            if isinstance(verdict, Exception):
+                raise verdict
+            if isinstance(verdict, list) and verdict:
+                raise KeyChanged
+            for commands in self.large(key) if isinstance(verdict, Large) else ():
+                if commands:
+                    raise KeyChanged
+                hear()
+        except KeyRefused as error:
+            return str(error)
+        except KeyChanged:
+            return "the copy lacks it, or has another value or TTL"
+        return ""
+
+    def fingerprint(self, key: Key, hear: Callable[[], None]) -> Fingerprint:
+        """Read a key of the source whole; ``hear`` is as for ``difference``."""
+        head, total, last = _Head(_NONE, 0), 0, None
+        try:
+            head = _known(checked(_heads(self.source, key[0], [key[1]])[key[1]]))
+            for last in _state(KeyReader(self.source, key), TYPES[head.type].kind):
+                total += hash(last)
+                hear()
+        except (KeyChanged, KeyRefused) as error:
+            return Fingerprint(head, str(error))
+        return Fingerprint(head, (total, last if head.type == _STREAM else None))
+
+    def has_changed(self, new: Fingerprint, old: Fingerprint) -> bool:
+        """Whether two fingerprints of a key stand for different states."""
+        return new.content != old.content or not self._is_like(new.head, old.head)
 
 
 class Walk:
@@ -225,6 +288,33 @@ def _heads(store: Store, db: int, names: Sequence[bytes]) -> dict[bytes, Any]:
     return heads
 
 
+def _expiring(
+    store: Store, db: int, hashes: Mapping[bytes, list[bytes]]
+) -> list[bytes]:
+    """Return the hashes in which one of the given fields has a TTL."""
+    reads = {
+        name: [b"HPTTL", name, b"FIELDS", b"%d" % len(fields), *fields]
+        for name, fields in hashes.items()
+        if fields and store.has_field_ttls()
+    }
+    ttls = _ask_each(store, db, reads).items()
+    return [name for name, x in ttls if not isinstance(x, list) or set(x) != {-1}]
+
+
+def _state(reader: KeyReader, kind: ValueKind) -> Iterator[object]:
+    """Yield a value in hashable pieces, whose order means nothing."""
+    if kind is ValueKind.STRING:
+        size = reader.ask(b"STRLEN", reader.name)
+        yield size if size > VALUE_BYTES_MAX else reader.ask(b"GET", reader.name)
+    elif kind is ValueKind.LIST:
+        yield from enumerate(map(tuple, list_pages(reader)))
+    elif kind is ValueKind.STREAM:
+        yield from stream_state(reader)
+    else:
+        for items in _portions(reader, kind):
+            yield from items.items()
+
+
 def _known(head: _Head) -> _Head:
     if head.type not in TYPES:
         raise KeyRefused(f"it is a {str(head.type, 'latin-1')}")
@@ -280,6 +370,9 @@ def _collection_repairs(source: KeyReader, target: KeyReader, of: bytes) -> Repa
     name, kind, count = source.name, TYPES[of].kind, TYPES[of].measure
     for items in _portions(source, kind):
         found = _look_up(target, kind, list(items))
+        hashes = {name: list(found)} if kind is ValueKind.HASH else {}
+        if _expiring(target.store, target.key[0], hashes):
+            found = {}  # HSET ends the TTL of a field.
         wrong = {item: x for item, x in items.items() if found.get(item) != x}
         yield [_addition(name, kind, wrong)] if wrong else []
     if source.ask(count, name) == target.ask(count, name):

@@ -6,7 +6,8 @@ compared after it was named, so the last comparison of a key sees its last chang
 names may be missing, as after a lost connection, the walk begins again.
 
 Invariant: a key leaves its queue only when its comparison begins, and returns if that
-fails.  So the copy is exact when the walk has ended and the queues are empty.
+fails.  So the copy is exact when the walk has ended, the queues are empty, and the
+``Audit`` finds that the target still has what was written.
 """
 
 from __future__ import annotations
@@ -19,26 +20,23 @@ from twisted_kvs import clock
 from twisted_kvs.core.databases import DATABASES
 from twisted_kvs.core.errors import BadRequest, KVSError
 
-from .comparison import BATCH_KEYS, Comparison, Large, Walk
+from .audit import Audit
+from .comparison import BATCH_KEYS, ROUGH_MS, SLICE_S, Comparison, Large, Walk, rest_s
 from .key_reader import KeyChanged, KeyRefused, Repairs, checked
-from .migration import LeftOut, Move
+from .migration import NAMED_MAX, LeftOut, Move
 from .progress import Progress
 from .redis_connection import Words
 from .stores import Key, Store
 
 POLL_S = 0.1
 """How often an idle follower asks for changes."""
-REST, REST_MAX_S = 9, 50.0
-"""A large value waits so many times as long as its last comparison, with a limit."""
-SLICE_S = 0.25
-"""After this time with large values, the small ones get their turn."""
 READY_S = 1.0
 """One can switch once the walk has ended, and small values lag by less than this."""
 QUIET_S, FINISH_S = 0.25, 5.0
 """At the end, the source must be quiet for so long, and within so many seconds."""
 GROUPS_S, STREAM_S = 1.0, 0.05
 """Consumer groups are compared at this interval, and later for each stream, even if the
-source names no change: a cluster names none for a new consumer."""
+source names no change: a node of 0.5.0 names none for a new consumer."""
 RETRY_S, GIVE_UP_S = 1.0, 600.0
 """The pause after a store has failed, and for how long it may fail."""
 QUEUE_BYTES_MAX, _KEY_BYTES = 64 * 2**20, 200
@@ -86,6 +84,10 @@ class Follower:
         self._progress, self._move, self._now, self._sleep = progress, move, now, sleep
         self._walk = Walk(comparison, database)
         self._walked_at: float | None = None
+        self._copied_at: float | None = None
+        """When all keys of the walk were copied."""
+        self._audit = Audit(comparison, now, self._keep_hearing)
+        self._hears_target = True
         self._failed_at: float | None = None
         self._changed: dict[Key, float] = {}
         """The keys to compare, oldest first, each with the time when it was named."""
@@ -107,6 +109,12 @@ class Follower:
 
         :raises BadRequest: if the target has keys, unless these may be replaced.
         """
+        self._target.settle()
+        try:
+            self._target.watch(is_source=False)
+        except BadRequest as error:
+            self._hears_target = False
+            self._progress.warn(f"writes of other clients may go unnoticed: {error}")
         for db in () if replaces else self._databases:
             if _first_names(self._target, db):
                 raise BadRequest(
@@ -152,11 +160,14 @@ class Follower:
     def step(self) -> bool:
         """Do a bounded piece of work; return whether more is waiting."""
         self._hear()
+        for key in islice(self._changed, BATCH_KEYS):
+            self._audit.forget(key)
+        is_due = self._audit.step()
         if not self._walk.has_ended and len(self._large) < TRACKED_MAX:
             self._enqueue(self._walk.next() if len(self._changed) < WALK_AHEAD else ())
             self._walked_at = self._heard_at if self._walk.has_ended else None
         self._copy_small()
-        is_due = self._copy_large()
+        is_due |= self._copy_large()
         if not self._is_ready and self._is_close():
             if evictions := self._target.evictions():
                 raise BadRequest(evictions)
@@ -171,8 +182,13 @@ class Follower:
         return bool(self._changed) or not (self._walk.has_ended and self._has_heard_all)
 
     def _is_close(self) -> bool:
-        """Whether all keys of the walk are copied, and small values hardly lag."""
+        """Whether all keys of the walk are copied and audited, and few changes lag."""
         if self._walked_at is None or self._oldest() <= self._walked_at:
+            return False
+        if self._copied_at is None:
+            # The audit sees the last writes in the next step.
+            self._copied_at = self._now() + POLL_S
+        if min(self._heard_at, self._audit.oldest()) <= self._copied_at:
             return False
         oldest = next(iter(self._changed.values()), self._now())
         return self._now() - oldest < READY_S and self._has_heard_all
@@ -189,12 +205,14 @@ class Follower:
             while not self._walk.has_ended or self._oldest() <= began:
                 self.step()
             waits = self._changed or not all(x for _, x in self._large.values())
-            if self.written > written or not self._has_heard_all:
-                quiet_since = self._now()
+            is_quiet = self.written == written and self._has_heard_all
+            if not is_quiet:
+                # A claim that was slow to arrive has left a wrong idle time.
+                quiet_since, self._groups_due_at = self._now(), 0.0
             elif began - quiet_since >= QUIET_S and not waits:
                 break
             until = until or self._now() + FINISH_S
-            if began > until:
+            if began > until and (waits or not is_quiet):
                 return [f"{self._source} still changes; stop all its clients first"]
             self._sleep(QUIET_S / 5)
         for one in lacking:
@@ -203,17 +221,38 @@ class Follower:
         flaws += [f"keys left out: {len(self.left_out)}"] if self.left_out else []
         if evictions := self._target.evictions():
             return [*flaws, evictions]
-        emptied = filter(self._is_emptied, self._databases)
-        return flaws + [f"{self._target} has lost database {db}" for db in emptied]
+        return flaws + self._end_audit()
 
-    def _is_emptied(self, db: int) -> bool:
-        """Whether the target lacks a whole sample of the source, as after a flush."""
-        names = _first_names(self._source, db)[:BATCH_KEYS]
-        exist = [[b"EXISTS", name] for name in names if (db, name) not in self.left_out]
-        # The source comes last: the keys may have expired meanwhile.
-        return 1 not in self._target.ask(db, exist, writes=False) and (
-            1 in self._source.ask(db, exist, writes=False)
-        )
+    def _end_audit(self) -> list[str]:
+        """Return a sentence if keys differ although the source is quiet."""
+        for db in () if self._hears_target else self._databases:
+            self._note((db, name) for name in _first_names(self._source, db))
+        self._target.settle()
+        until = self._now() + FINISH_S
+        self._hear()
+        while not self._has_heard_all and self._now() < until:
+            self._hear()
+        has_heard_all = self._has_heard_all
+        different = self._audit_all()
+        if different:
+            # A key may expire a moment earlier in one store.
+            self._sleep(ROUGH_MS / 1000)
+            different = self._audit_all()
+        for key, how in islice(different.items(), NAMED_MAX):
+            self._progress.warn(f"{LeftOut.key(*key, how).what}: {how}")
+        if not different and has_heard_all and self._walk.has_ended:
+            return []
+        count = f"{len(different)} keys differ" if different else "keys may differ"
+        return [
+            f"{count}: {self._target} was flushed, or a client still writes to one of "
+            "the stores; to go on, run --follow with --replace"
+        ]
+
+    def _audit_all(self) -> dict[Key, str]:
+        # Nothing is copied any more, so what the source has named since is audited.
+        self._audit.note([*self._audit.different, *self._changed])
+        self._audit.step(is_last=True)
+        return self._audit.different
 
     def _oldest(self) -> float:
         """Return when the key that has waited longest was named."""
@@ -227,10 +266,12 @@ class Follower:
 
     def _hear(self) -> None:
         asked_at, self._has_heard_all = self._now(), False
-        if upset := self._target.news().upset:
-            self._begin_again(upset)
+        echo = self._target.news()
+        if echo.upset:
+            self._begin_again(echo.upset)
+        self._note(key for key in echo.keys if self._database in (None, key[0]))
         news = self._source.news()
-        self._heard_at, self._has_heard_all = asked_at, news.is_all
+        self._heard_at, self._has_heard_all = asked_at, news.is_all and echo.is_all
         self._enqueue(key for key in news.keys if self._database in (None, key[0]))
         if news.groups or asked_at >= self._groups_due_at:
             self._groups_due_at = asked_at + GROUPS_S + STREAM_S * len(self._streams)
@@ -243,6 +284,23 @@ class Follower:
         ):
             self._begin_again(f"{self._source} changes faster than it is copied")
         self._show()
+
+    def _keep_hearing(self) -> None:
+        if self._is_ending and not self._was_ready:
+            raise _Interrupted(_INTERRUPTED)
+        # Redis closes the connection of a subscriber that reads nothing.
+        if self._now() - self._heard_at > READY_S:
+            self._hear()
+
+    def _note(self, keys: Iterable[Key]) -> None:
+        """Let the audit compare keys of the target, unless they are copied anyway."""
+        self._audit.note(
+            key
+            for key in keys
+            if key not in self._changed
+            and key not in self.left_out
+            and self._large.get(key, (0.0, True))[1]
+        )
 
     def _show(self) -> None:
         if self._failed_at is not None:
@@ -266,6 +324,7 @@ class Follower:
         self._walk, self._is_ready = Walk(self._comparison, self._database), False
         self._changed, self._changed_bytes, self._walked_at = {}, 0, None
         self._large, self._streams, self.left_out = {}, {}, {}
+        self._copied_at = None
 
     # Copying.
 
@@ -294,6 +353,7 @@ class Follower:
             named_at = self._changed.pop(key)
             self._changed_bytes -= _KEY_BYTES + len(key[1])
             self._streams.pop(key, None)
+            self._audit.forget(key)
             if isinstance(verdict, Large):
                 self._large[key] = self._large.get(key, (named_at,))[0], False
                 if verdict.is_stream:
@@ -304,6 +364,7 @@ class Follower:
                 self._large.pop(key, None)
                 if isinstance(verdict, list):
                     self.left_out.pop(key, None)
+                    self._note([key] if verdict else [])
 
     def _copy_large(self) -> bool:
         """Copy the large values that have rested; return whether more are due."""
@@ -325,7 +386,7 @@ class Follower:
             except KVSError:
                 self._enqueue([key])
                 raise
-            rests[key] = self._now() + min(REST * (self._now() - at), REST_MAX_S)
+            rests[key] = self._now() + rest_s(self._now() - at)
         return False
 
     def _copy_one(self, key: Key, *, only_groups: bool) -> None:
@@ -352,11 +413,8 @@ class Follower:
             if commands:
                 self.written, is_first = self.written + is_first, False
                 self._write(key[0], commands)
-            if self._is_ending and not self._was_ready:
-                raise _Interrupted(_INTERRUPTED)
-            if self._now() - self._heard_at > READY_S:
-                # Redis closes the connection of a subscriber that reads nothing.
-                self._hear()
+                self._note([key])
+            self._keep_hearing()
 
     def _write(self, db: int, commands: Sequence[Words]) -> None:
         for reply in self._target.ask(db, commands, writes=True):
@@ -365,6 +423,7 @@ class Follower:
     def _leave_out(self, key: Key, why: str) -> None:
         """Name a key that cannot be copied, and delete its outdated or partial copy."""
         self._target.ask(key[0], [[b"DEL", key[1]]], writes=True)
+        self._audit.forget(key)
         if key not in self.left_out:
             self._move.leave_out(LeftOut.key(*key, why))
             self._track(self.left_out, key, "keys that cannot be copied")

@@ -54,10 +54,10 @@ def list_repairs(source: KeyReader, target: KeyReader) -> Repairs:
     """Yield the repairs of a list; the target has a list, or no value."""
     with SpooledTemporaryFile(MEMORY_BYTES) as file:
         new, old = _Elements(file), array("q")
-        for page in _pages(source):
+        for page in list_pages(source):
             new.extend(page)
             yield []
-        for page in _pages(target):
+        for page in list_pages(target):
             old.extend(map(hash, page))
             yield []
         # From the right, so that the indexes of the other edits stay valid.
@@ -65,7 +65,7 @@ def list_repairs(source: KeyReader, target: KeyReader) -> Repairs:
             yield from _commands(source.name, edit, new, len(old))
 
 
-def _pages(reader: KeyReader) -> Iterator[list[bytes]]:
+def list_pages(reader: KeyReader) -> Iterator[list[bytes]]:
     """
     Yield the elements of a list.
 

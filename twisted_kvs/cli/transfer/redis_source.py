@@ -57,7 +57,7 @@ _OF_ONE_KEY = {
     "NOPERM .*(?i:to access)": "this user may not read it",
 }
 """The Redis errors that concern only one key, with reasons; the import skips it."""
-_FIELDS_EXPIRE = re.compile("(?:subexpiry|keys_with_volatile_items)=([1-9][0-9]*)")
+FIELDS_EXPIRE = re.compile("(?:subexpiry|keys_with_volatile_items)=([1-9][0-9]*)")
 
 
 class RedisType(NamedTuple):
@@ -193,7 +193,7 @@ def databases_in(url: RedisUrl, info: str) -> Iterator[int | LeftOut]:
             why = f"there are only databases 0 to {DATABASES - 1}"
             yield LeftOut(f"database {database}", why, int(keys))
             continue
-        if found := _FIELDS_EXPIRE.search(more):
+        if found := FIELDS_EXPIRE.search(more):
             what = f"the times to live of single fields in database {database}"
             yield LeftOut(what, f"they do not expire here (hashes: {found[1]})", 0)
         yield database

@@ -18,7 +18,7 @@ from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge, Unanswered
 
 from .migration import LeftOut
 from .redis_connection import RedisLink, RedisTls, RedisUrl, Refusal, Words
-from .redis_source import SCAN_COUNT, databases_in, fields_of, logged_in
+from .redis_source import FIELDS_EXPIRE, SCAN_COUNT, databases_in, fields_of, logged_in
 from .stores import Key, News, SourceLost
 
 ASK_BYTES_MAX = 32 * 2**20
@@ -47,7 +47,7 @@ class RedisStore:
         self._links = ExitStack()
         self._link: RedisLink | None = None
         self._listener: RedisLink | None = None
-        self._is_watched = False
+        self._is_watched = self._is_source = self._has_field_ttls = False
         self._selected = 0
         self._used: set[int] = set()
         """The databases in which a changed name is looked up."""
@@ -96,10 +96,13 @@ class RedisStore:
     def delivered(self, key: Key, group: bytes, last: int) -> int:
         return last
 
-    def watch(self) -> None:
+    def has_field_ttls(self) -> bool:
+        return self._has_field_ttls
+
+    def watch(self, *, is_source: bool = True) -> None:
         with self._connected():
             self._listen()
-        self._is_watched = True
+        self._is_watched, self._is_source = True, is_source
         self.news()
 
     def news(self) -> News:
@@ -158,10 +161,11 @@ class RedisStore:
         run_id = fields_of(info).get("run_id", "")
         if self._run_id not in ("", run_id):
             self._upset = f"{self} has restarted, or another server has its address"
-            if self._is_watched:
+            if self._is_source:
                 raise SourceLost.after(self._upset)
         elif self._is_watched:
             self._upset = f"the changes of {self} were not received for a while"
+        if self._is_watched:
             self._listen()
         self._run_id = run_id
         return link
@@ -209,7 +213,10 @@ class RedisStore:
         with self._connected() as link:
             # Before 7.0, INFO takes one section.
             texts = [_ask(link, b"INFO", one) for one in sections]
-            return b"".join(texts).decode(errors="replace")
+            info = b"".join(texts).decode(errors="replace")
+        if "# Keyspace" in info:
+            self._has_field_ttls = bool(FIELDS_EXPIRE.search(info))
+        return info
 
 
 def _ask(link: RedisLink, *words: bytes) -> Any:

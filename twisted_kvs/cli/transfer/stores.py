@@ -66,8 +66,15 @@ class Store(Protocol):
     def delivered(self, key: Key, group: bytes, last: int) -> int:
         """Return the id up to which a consumer group has got all entries."""
 
-    def watch(self) -> None:
-        """Let ``news`` name each key that changes from now on."""
+    def has_field_ttls(self) -> bool:
+        """Whether a field of some hash had a TTL at the last ``news`` or ``scan``."""
+
+    def watch(self, *, is_source: bool = True) -> None:
+        """
+        Let ``news`` name each key that changes from now on.
+
+        :raises BadRequest: if the store refuses that.
+        """
 
     def news(self) -> News:
         """Return what has happened, without waiting for anything to happen."""

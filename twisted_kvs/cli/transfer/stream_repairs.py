@@ -1,17 +1,21 @@
 """
 Compares a stream and its consumer groups in two stores, and writes only what differs.
 
-The times of consumers and deliveries are not compared.  Neither are pending entries
-that the stream no longer has: no command can create them.
+An *orphan* is a pending entry that the stream no longer has.  Only an entry that exists
+can be claimed, so the stream is written anew, with a placeholder that is then deleted.
+
+The times of consumers are not compared, since no command sets them.
 """
 
 from __future__ import annotations
 
-import secrets
+import heapq
 from collections.abc import Generator, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from itertools import groupby
 from typing import Any
 
+from twisted_kvs import clock
 from twisted_kvs.commands.sequences.stream_ids import id_text, parse_id
 
 from .key_reader import (
@@ -25,8 +29,14 @@ from .key_reader import (
 )
 from .redis_connection import Words
 
+PLACEHOLDER = b"", b""
+"""The field and value of the entry that stands for an orphan."""
+IDLE_SLACK_S = 1.0
+"""The idle times of pending entries count as equal if they differ by less."""
 _Rows = Iterator[tuple[int, Any]]
 """Entries or pending entries, each with its id, in the order of the ids."""
+_Attempt = Generator[Sequence[Words], None, bool]
+"""Repairs that return False if the stream must be written anew."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +45,28 @@ class _Delivery:
 
     consumer: bytes
     count: int
-    idle_ms: int = field(compare=False)
+    earliest: float
+    latest: float
+    """The bounds for the time of its delivery, on the clock of this process."""
+
+    def __eq__(self, other: object) -> bool:
+        return (
+            isinstance(other, _Delivery)
+            and (self.consumer, self.count) == (other.consumer, other.count)
+            and self.earliest - other.latest < IDLE_SLACK_S
+            and other.earliest - self.latest < IDLE_SLACK_S
+        )
+
+    def __hash__(self) -> int:
+        return hash((self.consumer, self.count))
+
+
+def creation(name: bytes) -> list[Words]:
+    """Return the commands that create a stream without entries and without an id."""
+    return [
+        [b"XGROUP", b"CREATE", name, b"creating", b"0", b"MKSTREAM"],
+        [b"XGROUP", b"DESTROY", name, b"creating"],
+    ]
 
 
 def stream_repairs(source: KeyReader, target: KeyReader) -> Repairs:
@@ -43,26 +74,49 @@ def stream_repairs(source: KeyReader, target: KeyReader) -> Repairs:
     name = source.name
     new = _facts(source.ask(b"XINFO", b"STREAM", name))
     end = parse_id(new[b"last-generated-id"])
-    if not (yield from _entries(source, target, new)):
-        yield [[b"DEL", name]]
-        yield from _entries(source, target, new)
-    if last_id(target) != end:
-        yield [[b"XSETID", name, id_text(end)]]
+    if (
+        target.ask(b"EXISTS", name)
+        and (yield from _entries(_range(source, end), target, new))
+        and (yield from group_repairs(source, target))
+    ):
+        return
+    yield [[b"DEL", name], *creation(name)]
+    yield from _entries(_with_placeholders(source, end), target, new)
+    # If either fails, the source has changed, and names the stream again.
     yield from group_repairs(source, target)
+    if target.ask(b"XLEN", name) != new[b"length"]:
+        yield from _entries(_range(source, end), target, new)
 
 
-def _entries(
-    source: KeyReader, target: KeyReader, new: dict[bytes, Any]
-) -> Generator[Sequence[Words], None, bool]:
-    """Yield the repairs of the entries; return False if they must be written anew."""
-    name, end = source.name, parse_id(new[b"last-generated-id"])
-    if not target.ask(b"EXISTS", name):
-        # No other command creates a stream without an id.
-        group = name, secrets.token_hex(16).encode()
-        yield [
-            [b"XGROUP", b"CREATE", *group, b"0", b"MKSTREAM"],
-            [b"XGROUP", b"DESTROY", *group],
-        ]
+def stream_state(reader: KeyReader) -> Iterator[object]:
+    """Yield all that is compared; last the latest delivery, as hashes lack times."""
+    yield (end := last_id(reader))
+    yield from ((at, *fields) for at, fields in _range(reader, end))
+    newest = _Delivery(b"", 0, -1e18, -1e18)
+    for group, last in _groups(reader).items():
+        yield group, last, frozenset(_consumers(reader, group))
+        for at, one in _pending(reader, group):
+            yield group, at, one
+            earliest = max(one.earliest, newest.earliest)
+            newest = _Delivery(b"", 0, earliest, max(one.latest, newest.latest))
+    yield newest
+
+
+def _with_placeholders(source: KeyReader, end: int) -> _Rows:
+    """Yield the entries up to an id, and a placeholder for each orphan."""
+    pending = [_pending(source, group) for group in _groups(source)]
+    # Of equal ids, the entry comes first.
+    merged = heapq.merge(_range(source, end), *pending, key=lambda row: row[0])
+    for at, rows in groupby(merged, key=lambda row: row[0]):
+        if at > end:
+            return
+        _, row = next(rows)
+        yield at, PLACEHOLDER if isinstance(row, _Delivery) else row
+
+
+def _entries(rows: _Rows, target: KeyReader, new: dict[bytes, Any]) -> _Attempt:
+    """Yield the repairs of the entries, and of the last id."""
+    name, end = target.name, parse_id(new[b"last-generated-id"])
     old = _facts(target.ask(b"XINFO", b"STREAM", name))
     if (last := parse_id(old[b"last-generated-id"])) > end:
         return False
@@ -72,7 +126,7 @@ def _entries(
         first = new[b"first-entry"][0]
         if parse_id(old[b"first-entry"][0]) < parse_id(first):
             yield [[b"XTRIM", name, b"MINID", first]]
-    for page in _joined(_range(source, end), _range(target, last)):
+    for page in _joined(rows, _range(target, last)):
         if any(fields and at <= last for at, fields in page):
             return False
         yield [
@@ -81,13 +135,15 @@ def _entries(
             else [b"XDEL", name, id_text(at)]
             for at, fields in page
         ]
+    if last_id(target) != end:
+        yield [[b"XSETID", name, id_text(end)]]
     return True
 
 
-def group_repairs(source: KeyReader, target: KeyReader) -> Repairs:
+def group_repairs(source: KeyReader, target: KeyReader) -> _Attempt:
     """Yield the repairs of the consumer groups of a stream that both stores have."""
     name = source.name
-    new, old = _groups(source), _groups(target)
+    new, old, is_done = _groups(source), _groups(target), True
     yield [[b"XGROUP", b"DESTROY", name, group] for group in old if group not in new]
     for group, last in new.items():
         place = source.store.delivered(source.key, group, last)
@@ -103,23 +159,35 @@ def group_repairs(source: KeyReader, target: KeyReader) -> Repairs:
             )
             for one in sorted(names)
         ]
-        yield from _pending_repairs(source, target, group)
+        is_done &= yield from _pending_repairs(source, target, group)
+    return is_done
 
 
-def _pending_repairs(source: KeyReader, target: KeyReader, group: bytes) -> Repairs:
-    name = source.name
+def _pending_repairs(source: KeyReader, target: KeyReader, group: bytes) -> _Attempt:
+    name, is_done = source.name, True
     for page in _joined(_pending(source, group), _pending(target, group)):
         commands: list[Words] = [
             [b"XACK", name, group, id_text(at)] for at, new in page if new is None
         ]
-        claims = [(id_text(at), new) for at, new in page if new is not None]
-        entries = source.pipeline([[b"XRANGE", name, at, at] for at, _ in claims])
-        for (at, new), entry in zip(claims, entries, strict=True):
-            if entry != []:
-                claim = [b"XCLAIM", name, group, new.consumer, b"0", at, b"FORCE"]
-                facts = b"IDLE", b"%d" % new.idle_ms, b"RETRYCOUNT", b"%d" % new.count
-                commands.append([*claim, *facts, b"JUSTID"])
+        claims = {at: new for at, new in page if new is not None}
+        if lacking := _lacking(target, list(claims)):
+            # Later ones have come after the entries were compared.
+            end = last_id(target)
+            is_done &= all(at > end for at in lacking)
+            claims = {at: claims[at] for at in sorted(claims.keys() - lacking)}
+        for at, new in claims.items():
+            idle = b"%d" % ((clock.seconds() - new.latest) * 1000)
+            claim = [b"XCLAIM", name, group, new.consumer, b"0", id_text(at), b"FORCE"]
+            facts = b"IDLE", idle, b"RETRYCOUNT", b"%d" % new.count
+            commands.append([*claim, *facts, b"JUSTID"])
         yield commands
+    return is_done
+
+
+def _lacking(reader: KeyReader, ids: list[int]) -> list[int]:
+    """Return those of some ids that no entry has."""
+    reads = [[b"XRANGE", reader.name, at, at] for at in map(id_text, ids)]
+    return [at for at, x in zip(ids, reader.pipeline(reads), strict=True) if x == []]
 
 
 def _joined(new: _Rows, old: _Rows) -> Iterator[list[tuple[int, Any]]]:
@@ -168,10 +236,12 @@ def _pending(reader: KeyReader, group: bytes) -> _Rows:
     """Yield the pending entries of a group."""
     first = b"-"
     while True:
-        count = b"%d" % PAGE_ITEMS
+        count, asked_at = b"%d" % PAGE_ITEMS, clock.seconds()
         page = reader.ask(b"XPENDING", reader.name, group, first, b"+", count)
+        moments = asked_at, clock.seconds()
         for text, who, idle_ms, deliveries in page:
-            yield parse_id(text), _Delivery(who, max(deliveries, 0), idle_ms)
+            bounds = [at - idle_ms / 1000 for at in moments]
+            yield parse_id(text), _Delivery(who, max(deliveries, 0), *bounds)
         if len(page) < PAGE_ITEMS:
             return
         first = b"(" + page[-1][0]

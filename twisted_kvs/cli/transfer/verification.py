@@ -3,6 +3,8 @@ Compares all keys of a source and its copy, also while the copy follows the sour
 
 A key that differs is compared again for some seconds, since the copy may only lag.  If
 it still differs, it counts as different unless the source has changed it meanwhile.
+The source's news only hint at that: Redis names no database, and no stream whose groups
+have changed.  So the key must also have been seen in two states.
 """
 
 from __future__ import annotations
@@ -14,9 +16,8 @@ from typing import NamedTuple
 from twisted_kvs import clock
 from twisted_kvs.core.errors import Unanswered
 
-from .comparison import BATCH_KEYS, Comparison, Large, Verdict, Walk
-from .following import READY_S, REST
-from .key_reader import KeyChanged, KeyRefused
+from .comparison import BATCH_KEYS, REST, Comparison, Fingerprint, Large, Verdict, Walk
+from .following import READY_S
 from .progress import Progress
 from .stores import Key
 
@@ -54,8 +55,9 @@ class Verification:
         self._different: dict[Key, str] = {}
         self._streams: set[Key] = set()
         self._changing: set[Key] = set()
-        self._repairs: dict[Key, int | None] = {}
-        """For small values: a hash of their repairs; None if these have varied."""
+        self._hinted: set[Key] = set()
+        self._states: dict[Key, Fingerprint | int] = {}
+        """Of each key that differs; for a small value, the hash of its repairs."""
         self._heard_at = now()
         self._patience_s = PATIENCE_S
 
@@ -72,8 +74,6 @@ class Verification:
                     break
         else:
             self._compare_again()
-        # Redis names no database, so a name may have changed in another one.
-        self._changing -= {key for key, one in self._repairs.items() if one is not None}
         changing = sorted(self._changing & self._different.keys())
         different = {
             k: x for k, x in self._different.items() if k not in self._changing
@@ -81,8 +81,12 @@ class Verification:
         return Verified(walk.count, different, changing, walk.has_ended)
 
     def _compare_again(self) -> None:
+        # A change during the walk is no excuse: the copy has had time for it.
         self._hear()
+        for key in self._hinted | self._changing:
+            self._states.pop(key, None)
         self._changing.clear()
+        self._compare([key for key in self._different if key not in self._states])
         until = self._now() + self._patience_s
         while self._different and self._now() < until:
             self._sleep(self._patience_s / 10)
@@ -94,46 +98,48 @@ class Verification:
             self._hear()
             batch = keys[start : start + BATCH_KEYS]
             for key, verdict in self._comparison.small(batch).items():
-                if how := self._difference(key, verdict):
+                began = self._now()
+                if how := self._comparison.difference(key, verdict, self._keep_hearing):
                     self._different[key] = how
-                    if verdict == Large(is_stream=True):
-                        self._streams.add(key)
-                    found = hash(repr(verdict)) if isinstance(verdict, list) else None
-                    if self._repairs.setdefault(key, found) != found:
-                        self._repairs[key] = None
+                    self._note_state(key, verdict)
+                    # A follower lets a large value rest.
+                    rest_s = PATIENCE_S + 2 * REST * (self._now() - began)
+                    self._patience_s = min(
+                        max(self._patience_s, rest_s), PATIENCE_MAX_S
+                    )
                 else:
                     self._different.pop(key, None)
-                    self._repairs.pop(key, None)
+                    self._states.pop(key, None)
 
-    def _difference(self, key: Key, verdict: Verdict) -> str:
-        """Return how a key differs; empty if it is equal."""
-        began = self._now()
-        try:
-            if isinstance(verdict, Exception):
-                raise verdict
-            repairs = (
-                self._comparison.large(key) if isinstance(verdict, Large) else [verdict]
-            )
-            for commands in repairs:
-                if verdict == [[b"DEL", key[1]]]:
-                    return "only the copy has it"
-                if commands:
-                    raise KeyChanged
-                if self._now() - self._heard_at > READY_S:
-                    self._hear()
-        except KeyRefused as error:
-            return str(error)
-        except KeyChanged:
-            # A follower lets a large value rest.
-            rest_s = PATIENCE_S + 2 * REST * (self._now() - began)
-            self._patience_s = min(max(self._patience_s, rest_s), PATIENCE_MAX_S)
-            return "the copy lacks it, or has another value or TTL"
-        return ""
+    def _note_state(self, key: Key, verdict: Verdict) -> None:
+        """Count a key that differs as changing if the source has another state now."""
+        comparison = self._comparison
+        if key in self._changing or (key in self._states and key not in self._hinted):
+            return
+        self._hinted.discard(key)
+        if verdict == Large(is_stream=True):
+            self._streams.add(key)
+        new: Fingerprint | int
+        if isinstance(verdict, list) and comparison.source.has_exact_expiry:
+            new = hash(repr(verdict))
+        else:
+            new = comparison.fingerprint(key, self._keep_hearing)
+        old = self._states.setdefault(key, new)
+        if isinstance(new, int) or isinstance(old, int):
+            has_changed = new != old
+        else:
+            has_changed = comparison.has_changed(new, old)
+        if has_changed:
+            self._changing.add(key)
+
+    def _keep_hearing(self) -> None:
+        if self._now() - self._heard_at > READY_S:
+            self._hear()
 
     def _hear(self) -> None:
         news, self._heard_at = self._comparison.source.news(), self._now()
         if news.upset:
             raise Unanswered(f"{news.upset}; verify again")
-        self._changing.update(filter(self._different.__contains__, news.keys))
+        self._hinted.update(filter(self._different.__contains__, news.keys))
         if news.groups:
-            self._changing |= self._streams
+            self._hinted |= self._streams
