@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Iterable, Iterator
-from itertools import chain
+from itertools import chain, groupby
+from tempfile import SpooledTemporaryFile
 
 from twisted_kvs.client.backup import RESET
 from twisted_kvs.commands.excerpts import Excerpt, part_of
+from twisted_kvs.commands.portions import Portion
 from twisted_kvs.commands.sequences.copies import GroupCopy
-from twisted_kvs.commands.sequences.stream_ids import id_at, id_text
+from twisted_kvs.commands.sequences.stream_ids import ID_BYTES, id_at, id_text
 from twisted_kvs.core.crdt.contents import ONLY, ValueKind, content_of
 from twisted_kvs.core.databases import database_and_name
 from twisted_kvs.core.errors import Unanswered
@@ -16,61 +19,146 @@ from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.values import VALUE_BYTES_MAX, from_stored
 from twisted_kvs.web.bulk_lines import parse_line
 
+from .backup_files import PIECE_BYTES
+from .list_repairs import MEMORY_BYTES
 from .redis_connection import Words, encode_command
+from .stream_repairs import PLACEHOLDER, creation
 
 
 def as_commands(pieces: Iterable[bytes]) -> Iterator[bytes]:
     """
-    Convert each chunk of a backup to the RESP commands that recreate it in Redis.
+    Convert the chunks of a backup to the RESP commands that recreate it in Redis.
 
     :raises Unanswered: if the backup begins anew: deleted keys would stay in Redis.
     """
-    selected, sequences = None, _Sequences()
+    piece = bytearray()
+    for command in _commands(pieces):
+        piece += encode_command(command)
+        if len(piece) >= PIECE_BYTES:
+            yield bytes(piece)
+            piece.clear()
+    yield bytes(piece)
+
+
+def _lines(
+    pieces: Iterable[bytes],
+) -> Iterator[tuple[int, Write, Excerpt | Portion | None]]:
+    """Yield the parsed lines, each with the number of the value that it belongs to."""
+    values = 0
     for number, piece in enumerate(pieces):
         if number and piece.startswith(RESET):
             raise Unanswered("the node has begun the export anew; run it again")
-        commands: list[Words] = []
         for line in piece.split(b"\n"):
             if found := parse_line(line, first=True, value_bytes_max=VALUE_BYTES_MAX):
-                database, name = database_and_name(found.write.key)
-                if database != selected:
-                    selected = database
-                    commands.append([b"SELECT", b"%d" % database])
-                commands += _commands(name, found.write, sequences)
-        yield b"".join(map(encode_command, commands))
+                part = part_of(found.write.value)
+                values += part is None or not part.before
+                yield values, found.write, part
 
 
-class _Sequences:
-    """Converts the consecutive parts of lists and streams."""
+def _commands(pieces: Iterable[bytes]) -> Iterator[Words]:
+    selected = None
+    for _, lines in groupby(_lines(pieces), key=lambda line: line[0]):
+        _, write, first = next(rest := iter(lines))
+        database, name = database_and_name(write.key)
+        if database != selected:
+            selected = database
+            yield [b"SELECT", b"%d" % database]
+        at_ms = b"%d" % -(-write.expires // 1000)
+        if write.value is None:
+            yield [b"DEL", name]
+        elif first is None:
+            text = from_stored(content_of(write.value).items[ONLY])
+            yield [b"SET", name, text, *([b"PXAT", at_ms] if write.expires else [])]
+        else:
+            parts = chain([first], (part for _, _, part in rest if part))
+            yield from ([b"MULTI"], [b"DEL", name])
+            for number, commands in enumerate(_additions(name, first.kind, parts)):
+                # Each part is a transaction, so a small value is written atomically.
+                yield from ([b"EXEC"], [b"MULTI"]) if number else ()
+                yield from commands
+            yield from [[b"PEXPIREAT", name, at_ms]] if write.expires else []
+            yield [b"EXEC"]
 
-    def __init__(self) -> None:
-        self._last_id = 0
+
+def _additions(
+    name: bytes, kind: ValueKind, parts: Iterable[Excerpt | Portion]
+) -> Iterator[Iterable[Words]]:
+    """Yield the commands that add each part of a value."""
+    if kind is ValueKind.STREAM:
+        yield from _Stream(name).additions(x for x in parts if isinstance(x, Excerpt))
+        return
+    for part in parts:
+        if isinstance(part, Excerpt):
+            yield [[b"RPUSH", name, *part.contents]]
+        elif kind is ValueKind.SET:
+            yield [[b"SADD", name, *part.items]]
+        elif kind is ValueKind.HASH:
+            yield [[b"HSET", name, *chain(*part.items.items())]]
+        else:
+            yield [[b"ZADD", name, *chain(*map(reversed, part.items.items()))]]
+
+
+class _Stream:
+    """
+    Converts the parts of one stream.
+
+    A pending entry that the stream no longer has needs a placeholder among the entries.
+    A backup has the groups last, so all parts first go to a temporary file.
+    """
+
+    def __init__(self, name: bytes) -> None:
+        self._name, self._last_id = name, 0
         self._groups: set[bytes] = set()
         self._moved: dict[int, list[int]] = {}
         """The ids in Redis of the entries that could not keep theirs."""
+        self._pending: Iterator[int] = iter(())
+        self._next_pending: int | None = 0
+        self._placeholders = bytearray()
 
-    def commands(self, name: bytes, part: Excerpt) -> Iterator[Words]:
-        """Yield the commands that append a part."""
-        if not part.before:
-            self._last_id, self._groups, self._moved = 0, set(), {}
-        if part.kind is ValueKind.LIST:
-            yield [b"RPUSH", name, *part.contents]
-            return
+    def additions(self, parts: Iterable[Excerpt]) -> Iterator[Iterable[Words]]:
+        """Yield the commands for each part; consume them before the next."""
+        pending: dict[bytes, bytearray] = {}
+        with SpooledTemporaryFile(MEMORY_BYTES) as file:
+            sizes = []
+            for part in parts:
+                sizes.append(file.write(part.pack()))
+                for group, copy in part.groups:
+                    pending.setdefault(group, bytearray()).extend(chain(*copy.pending))
+            self._pending = heapq.merge(*map(_ids, pending.values()))
+            file.seek(0)
+            for size in sizes:
+                yield self._part(Excerpt.of(file.read(size)))
+        if placeholders := self._placeholders:
+            yield ([b"XDEL", self._name, id_text(at)] for at in _ids(placeholders))
+
+    def _part(self, part: Excerpt) -> Iterator[Words]:
+        name = self._name
+        if not (part.before or part.contents):
+            yield from creation(name)
         for entry_id, (_, fields) in zip(part.ids, part.entries(), strict=True):
+            yield from self._placeholders_before(entry_id)
             # Both sides of a partition may have used an id; Redis takes it only once.
             self._last_id = max(entry_id, self._last_id + 1)
             if self._last_id != entry_id:
                 self._moved.setdefault(entry_id, []).append(self._last_id)
             yield [b"XADD", name, id_text(self._last_id), *fields]
-        if (last_id := max(part.last_id, 1)) > self._last_id:
-            # Unlike XSETID, this also creates a stream without entries.
-            yield [b"XADD", name, id_text(last_id), b"", b""]
-            yield [b"XDEL", name, id_text(last_id)]
-            self._last_id = last_id
+        yield from self._placeholders_before(part.last_id + 1)
+        if part.last_id > self._last_id:
+            self._last_id = part.last_id
+            yield [b"XSETID", name, id_text(part.last_id)]
         for group, copy in part.groups:
-            yield from self._group(name, group, copy)
+            yield from self._group(group, copy)
 
-    def _group(self, name: bytes, group: bytes, copy: GroupCopy) -> Iterator[Words]:
+    def _placeholders_before(self, stop: int) -> Iterator[Words]:
+        while (at := self._next_pending) is not None and at < stop:
+            if at > self._last_id:
+                self._last_id = at
+                self._placeholders += at.to_bytes(ID_BYTES)
+                yield [b"XADD", self._name, id_text(at), *PLACEHOLDER]
+            self._next_pending = next(self._pending, None)
+
+    def _group(self, group: bytes, copy: GroupCopy) -> Iterator[Words]:
+        name = self._name
         if group not in self._groups:
             self._groups.add(group)
             # Redis 6.2 does not know ENTRIESREAD.
@@ -80,37 +168,12 @@ class _Sequences:
         for at, one in copy.pending.items():
             ids = map(id_text, [id_at(at), *self._moved.get(id_at(at), ())])
             yield [
-                *(
-                    b"XCLAIM",
-                    name,
-                    group,
-                    one.consumer,
-                    b"0",
-                    *ids,
-                    b"FORCE",
-                    b"JUSTID",
-                ),
-                *(b"TIME", b"%d" % one.delivered_ms),
+                *(b"XCLAIM", name, group, one.consumer, b"0", *ids),
+                *(b"FORCE", b"JUSTID", b"TIME", b"%d" % one.delivered_ms),
                 *(b"RETRYCOUNT", b"%d" % one.deliveries),
             ]
 
 
-def _commands(name: bytes, write: Write, sequences: _Sequences) -> list[Words]:
-    """Return the Redis commands that atomically apply one line of a backup."""
-    if write.value is None:
-        return [[b"DEL", name]]
-    part, at_ms = part_of(write.value), b"%d" % -(-write.expires // 1000)
-    if part is None:
-        text = from_stored(content_of(write.value).items[ONLY])
-        return [[b"SET", name, text, *([b"PXAT", at_ms] if write.expires else [])]]
-    commands: list[Words] = [] if part.before else [[b"DEL", name]]
-    if isinstance(part, Excerpt):
-        commands += sequences.commands(name, part)
-    elif part.kind is ValueKind.SET:
-        commands.append([b"SADD", name, *part.items])
-    elif part.kind is ValueKind.HASH:
-        commands.append([b"HSET", name, *chain(*part.items.items())])
-    else:
-        commands.append([b"ZADD", name, *chain(*map(reversed, part.items.items()))])
-    expire = [[b"PEXPIREAT", name, at_ms]] if write.expires else []
-    return [[b"MULTI"], *commands, *expire, [b"EXEC"]]
+def _ids(packed: bytearray) -> Iterator[int]:
+    for at in range(0, len(packed), ID_BYTES):
+        yield int.from_bytes(packed[at : at + ID_BYTES])
