@@ -259,6 +259,9 @@ class Walk:
         self._cursor = cursor
         if not cursor:
             del self._left[0]
+            if self._left and not names:
+                # Most databases are empty, and a step of a busy follower is long.
+                return self.next()
         return [(db, name) for name in names]
 
 

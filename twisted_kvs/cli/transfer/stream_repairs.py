@@ -4,7 +4,8 @@ Compares a stream and its consumer groups in two stores, and writes only what di
 An *orphan* is a pending entry that the stream no longer has.  Only an entry that exists
 can be claimed, so the stream is written anew, with a placeholder that is then deleted.
 
-The times of consumers are not compared, since no command sets them.
+The times of consumers are not compared, since no command sets them.  Nor is the idle
+time of an orphan: any claim drops it.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Generator, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import groupby
+from itertools import groupby, islice
 from typing import Any
 
 from twisted_kvs import clock
@@ -25,14 +26,17 @@ from .key_reader import (
     KeyRefused,
     Pager,
     Repairs,
+    checked,
     size_of,
 )
 from .redis_connection import Words
 
 PLACEHOLDER = b"", b""
 """The field and value of the entry that stands for an orphan."""
-IDLE_SLACK_S = 1.0
+IDLE_SLACK_S = 2.0
 """The idle times of pending entries count as equal if they differ by less."""
+CLAIMS_MAX = 100
+"""Limit for the claims of a batch: the time that it takes is lost from idle times."""
 _Rows = Iterator[tuple[int, Any]]
 """Entries or pending entries, each with its id, in the order of the ids."""
 _Attempt = Generator[Sequence[Words], None, bool]
@@ -166,22 +170,35 @@ def group_repairs(source: KeyReader, target: KeyReader) -> _Attempt:
 def _pending_repairs(source: KeyReader, target: KeyReader, group: bytes) -> _Attempt:
     name, is_done = source.name, True
     for page in _joined(_pending(source, group), _pending(target, group)):
-        commands: list[Words] = [
-            [b"XACK", name, group, id_text(at)] for at, new in page if new is None
-        ]
+        yield [[b"XACK", name, group, id_text(at)] for at, new in page if new is None]
         claims = {at: new for at, new in page if new is not None}
-        if lacking := _lacking(target, list(claims)):
-            # Later ones have come after the entries were compared.
-            end = last_id(target)
-            is_done &= all(at > end for at in lacking)
-            claims = {at: claims[at] for at in sorted(claims.keys() - lacking)}
-        for at, new in claims.items():
-            idle = b"%d" % ((clock.seconds() - new.latest) * 1000)
-            claim = [b"XCLAIM", name, group, new.consumer, b"0", id_text(at), b"FORCE"]
-            facts = b"IDLE", idle, b"RETRYCOUNT", b"%d" % new.count
-            commands.append([*claim, *facts, b"JUSTID"])
-        yield commands
+        if lacking := {at: claims.pop(at) for at in _lacking(target, list(claims))}:
+            is_done = is_done and _has_orphans(target, group, lacking)
+        left = iter(claims.items())
+        while batch := list(islice(left, CLAIMS_MAX)):
+            yield [_claim(name, group, at, new) for at, new in batch]
     return is_done
+
+
+def _claim(name: bytes, group: bytes, at: int, new: _Delivery) -> Words:
+    idle_ms = (clock.seconds() - new.latest) * 1000
+    return [
+        *(b"XCLAIM", name, group, new.consumer, b"0", id_text(at), b"FORCE", b"JUSTID"),
+        *(b"IDLE", b"%d" % idle_ms, b"RETRYCOUNT", b"%d" % new.count),
+    ]
+
+
+def _has_orphans(target: KeyReader, group: bytes, wanted: dict[int, _Delivery]) -> bool:
+    """Whether the target has these pending entries, whatever their idle times."""
+    # Later ids have come after the entries were compared.
+    end = last_id(target)
+    due = {id_text(at): one for at, one in wanted.items() if at <= end}
+    reads = [[b"XPENDING", target.name, group, at, at, b"1"] for at in due]
+    return all(
+        [(who, count) for _, who, _, count in checked(reply)]
+        == [(one.consumer, one.count)]
+        for one, reply in zip(due.values(), target.pipeline(reads), strict=True)
+    )
 
 
 def _lacking(reader: KeyReader, ids: list[int]) -> list[int]:
