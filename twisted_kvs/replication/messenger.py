@@ -83,11 +83,6 @@ class Messenger:
         """Set the function that gives the Redis address for this node's headers."""
         self._redis = redis
 
-    @property
-    def version(self) -> int:
-        """The protocol version whose features this node uses (R29)."""
-        return self._protocol.version
-
     async def ask(
         self, peer: Name, request: PeerRequest, *, connect_s: float, total_s: float
     ) -> PeerAnswer:

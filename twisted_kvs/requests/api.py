@@ -99,14 +99,6 @@ class PrimaryApi(Protocol):
         """List the replicas in the order in which they become the primary."""
 
 
-class ProtocolApi(Protocol):
-    """Read-only access to the protocol version of the cluster (R29)."""
-
-    @property
-    def version(self) -> int:
-        """The protocol version whose features this node offers."""
-
-
 class NodeApi(Protocol):
     """The whole interface that a port may use of its node."""
 
@@ -137,10 +129,6 @@ class NodeApi(Protocol):
     @property
     def members(self) -> MembersApi:
         """The members of the cluster and their roles."""
-
-    @property
-    def protocol(self) -> ProtocolApi:
-        """The protocol version of the cluster."""
 
     @property
     def primary_order(self) -> PrimaryApi:

@@ -18,7 +18,6 @@ from twisted.internet.defer import Deferred, ensureDeferred, succeed
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.excerpts import write_excerpts
 from twisted_kvs.commands.list_reads import made_by
@@ -111,10 +110,9 @@ class WriteExecutor:
         may_block: Callable[[float], bool],
         dispatcher: Dispatcher,
         evictor: Evictor,
-        protocol: CommonProtocol,
         site_rules: SiteRules,
     ) -> None:
-        self._protocol, self._site_rules = protocol, site_rules
+        self._site_rules = site_rules
         self._lua, self._dispatcher, self._evictor = lua, dispatcher, evictor
         self._may_block = may_block
         self._primary_order = primary_order
