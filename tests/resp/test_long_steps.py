@@ -97,10 +97,10 @@ class NoticeTests(RedisCase):
             line.ask("SET", "k", "old")
         finish = Keyspace.finish
 
-        def slowly(keyspace: Keyspace, limit: int) -> dict[str, Edit]:
+        def slowly(keyspace: Keyspace) -> dict[str, Edit]:
             if keyspace.meter.us > meter.LONG_US:
                 self.cluster.work(self.cluster.processes[0], 1.5)
-            return finish(keyspace, limit)
+            return finish(keyspace)
 
         self.patch(Keyspace, "finish", slowly)
 
