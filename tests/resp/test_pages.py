@@ -304,6 +304,18 @@ class SummaryTests(PagesCase):
                     break
             self.assertEqual(replies, [reply])
 
+    def test_a_blocked_pop(self) -> None:
+        """It is served when the summary is complete, not with its next try."""
+        self.start(2, page_size=TINY, redis_local=True)
+        self.cluster.advance(2)
+        at = self.names.index(self.node(0).primary_order.queue()[0])
+        worker = self.connect(at)
+        worker.send("BZPOPMIN", "k", 0)
+        self.cluster.advance(0.01)
+        self.connect(1 - at).ask("ZADD", "k", *range(40))
+        self.cluster.advance(0.2)
+        self.assertEqual(worker.received(), [[b"k", b"1", b"0"]])
+
     def test_next_primary_is_prepared(self) -> None:
         """The replica that would take over keeps the order; the third one does not."""
         self.begin(nodes=3)

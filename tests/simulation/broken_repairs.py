@@ -15,6 +15,13 @@ def _undone(rule: str, says: str, old: str, new: str, *, test: str) -> Mutation:
 
 REPAIRS = (
     _undone(
+        "R47",
+        "a blocked pop is not served when its summary is complete",
+        "self._on_ready(key)",
+        "pass",
+        test="resp.test_pages.SummaryTests.test_a_blocked_pop",
+    ),
+    _undone(
         "R6",
         "the seals of a client's command stay counted after their commit",
         "self.waiting += len(sizes) - len(versions)",

@@ -9,6 +9,7 @@ the streams that it meets.
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from contextlib import suppress
 
 from twisted.internet.interfaces import IDelayedCall
@@ -52,7 +53,11 @@ class Summarizer:
         replica: Replica,
         order: PrimaryOrder,
         backlogs: Backlogs,
+        *,
+        on_ready: Callable[[str], None],
     ) -> None:
+        """:param on_ready: gets each key whose wanted summary is complete."""
+        self._on_ready = on_ready
         self._runtime, self._members, self._order = runtime, members, order
         self._antichains, self._backlogs = replica.antichains, backlogs
         self._summaries = replica.antichains.summaries
@@ -97,7 +102,9 @@ class Summarizer:
         if wanted:
             # In turns, so that a small one does not wait for a large one.
             del wanted[key := next(iter(wanted))]
-            if not self._refresh(key, left, is_wanted=True):
+            if self._refresh(key, left, is_wanted=True):
+                self._on_ready(key)
+            else:
                 wanted[key] = None
             self._schedule(_WANTED_PAUSE_S)
             return

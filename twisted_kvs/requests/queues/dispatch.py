@@ -117,6 +117,11 @@ class Dispatcher:
         self.room.written(keys if commit.validate is None else None)
         self._serve_soon()
 
+    def wake(self, key: str) -> None:
+        """Serve the blocked commands of a key that have lacked its summary (R47)."""
+        self.room.written([key])
+        self._serve_soon()
+
     def _serve_soon(self) -> None:
         if self.room.ready and not self._serves:
             self._serves = True
