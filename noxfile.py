@@ -33,6 +33,7 @@ GATE = (
     "tests.process.test_health.StopTests.test_told_twice",
     "tests.process.test_launcher.StopTests.test_lives_and_dies_as_a_whole",
     "tests.process.test_moving",
+    "tests.process.test_one_writer",
     "tests.process.test_pops",
     "tests.process.test_production.ProductionTests.test_page",
     "tests.process.test_redis.RedisCase.test_both_ports",
