@@ -26,6 +26,7 @@ GATE = (
     "tests.process.test_clients.PromiseTests",
     "tests.process.test_cluster.RequestsTests.test_causal_reads",
     "tests.process.test_command",
+    "tests.process.test_copies",
     "tests.process.test_counting.CountingTests.test_some",
     "tests.process.test_failover_order.FailoverOrderTests.test_join_and_removal",
     "tests.process.test_failover_order.FailoverOrderTests.test_rolling_restarts",
