@@ -332,6 +332,8 @@ class StreamTests(SitesCase):
     def test_a_trim_by_id(self) -> None:
         """Up to the last delivered id, it removes only what the group has got."""
         late, last = self.overtake()
+        for name in "az":  # These have passed the late entry.
+            self.ask("XGROUP", "CREATE", "s", name, "$")
         self.assertEqual(self.ask("XTRIM", "s", "MINID", last), 0)
         self.assertEqual(self.deliver(), [late])
         self.assertEqual(self.ask("XTRIM", "s", "MINID", last), 1)

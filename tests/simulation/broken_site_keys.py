@@ -124,7 +124,7 @@ SITE_KEYS = (
     _tested(
         "R49",
         "XTRIM MINID removes entries behind the last delivered id",
-        "if minid <= id_at(group.cursor.last) + 1",
+        "if minid <= id_at(cursor.last) + 1",
         "if False",
         f"{_LATE}.StreamTests.test_a_trim_by_id",
     ),

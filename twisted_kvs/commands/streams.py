@@ -8,8 +8,10 @@ from dataclasses import dataclass
 from itertools import islice
 
 from msgspec.msgpack import decode, encode
+from msgspec.structs import replace
 
 from twisted_kvs.core.cluster.view import ID_STEP
+from twisted_kvs.core.crdt.consumer_groups import Cursor, cursors_of
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.keys import stored_key
 
@@ -127,11 +129,17 @@ def _count_below(stream: SequenceView, minid: int) -> int:
     So it stops at one that a merge has put behind that id (R49).
     """
     count = stream.rank(minid.to_bytes(ID_BYTES))
+    # One cursor with the lowest horizons stands for all that have the same floor.
+    lowest: dict[bytes, Cursor] = {}
+    for cursor in cursors_of(stream.items) if count else ():
+        if minid <= id_at(cursor.last) + 1:
+            known = lowest.get(cursor.floor, cursor).horizons
+            both = {n: min(at, known.get(n, 0)) for n, at in cursor.horizons.items()}
+            lowest[cursor.floor] = replace(cursor, horizons=both)
     late = [
         stream.rank(first.position)
-        for group in (ConsumerGroup.all_of(stream) if count else ())
-        if minid <= id_at(group.cursor.last) + 1
-        for first in islice(group.undelivered(), 1)
+        for cursor in lowest.values()
+        for first in islice(ConsumerGroup(stream, cursor).undelivered(), 1)
     ]
     return min([count, *late])
 
