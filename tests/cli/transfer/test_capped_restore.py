@@ -7,14 +7,17 @@ import json
 import os
 import random
 from collections.abc import Iterable, Iterator
+from io import BytesIO
 from itertools import chain
 from pathlib import Path
 from typing import Any
 
+import apsw
+
 from tests.cli.machines import CommandsCase
 from tests.groups.machines import Machine, key_in
 from twisted_kvs.cli.commands import backup as command
-from twisted_kvs.cli.transfer import backup_index, resumed_loads
+from twisted_kvs.cli.transfer import backup_index, capped_restore, resumed_loads
 from twisted_kvs.cli.transfer.backup_files import increment_head
 from twisted_kvs.client import Client, backup
 from twisted_kvs.client.results import Loaded
@@ -90,6 +93,13 @@ class RestoreTests(CommandsCase):
             KVS_EVICTION_POLICY=policy,
             **more,
         )
+
+    def login(self, *rights: str) -> str:
+        """Give the commands a token; return the file for ``KVS_AUTH_FILE``."""
+        token = AccessToken("ann", frozenset(rights), "", 2**40)
+        given = {"KVS_TOKEN": encode_token(token, SECRET.encode())}
+        self.patch(os, "environ", os.environ | given)
+        return self.file(SECRET.encode())
 
     def file(self, content: bytes) -> str:
         """Write a file; return its path."""
@@ -183,26 +193,89 @@ class RestoreTests(CommandsCase):
         self.assert_has(at, MONDAY, TUESDAY)
 
     def test_other_values_stay(self) -> None:
-        """With room, or with --keep, no value is deleted before its import."""
+        """--keep deletes nothing, and each line counts once."""
         at, lines = self.capped(), [put("a", 1), put("b", 1)]
         self.kvs(at, "import", self.file(saved(0, lines)))
         more = self.file(saved(1, [put("a", 2), delete("b")]))
         self.kvs(at, "import", "--keep", more)
         self.assert_has(at, lines)
         said = self.kvs(at, "import", "--json", more)
-        self.assertNotIn("deleted first", said.stderr)
         self.assertEqual(
             json.loads(said.stdout), {"lines": 4, "written": 2, "skipped": 2}
         )
 
     def test_damaged_line(self) -> None:
         """The error names it; all before it is stored, and nothing after it."""
-        at, lines = self.capped(), [put("a", 1), put("a", 2)]
-        text = saved(0, [*lines, {}, delete("a")]).replace(b"{}", b"{")
-        self.assertIn(
-            "line 4:", self.kvs(at, "import", self.file(text), status=2).output
-        )
-        self.assert_has(at, lines)
+        lines, key = [put("a", 1), put("a", 2)], json.dumps(put("a")["key"]).encode()
+        whole = saved(0, [*lines, {}, *MONDAY, delete("a"), delete("old0")])
+        for end in b"", b',"valuf":1}', b',"kind":"list","length":2000,"value":null}':
+            at = self.capped()
+            self.pipe(at, [saved(0, MONDAY)])
+            path = self.file(whole.replace(b"{}", b'{"key":' + key + end))
+            self.assertIn("line 4:", self.kvs(at, "import", path, status=2).output)
+            self.assert_has(at, MONDAY, lines)
+
+    def test_refused_at_the_cap(self) -> None:
+        """Each key keeps a value, and the error names the first that stays old."""
+        at = self.capped("noeviction")
+        old, new = ([put(f"k{n}", x) for n in range(99)] for x in (9000, PAGE))
+        self.pipe(at, [saved(0, old)])
+        said = self.pipe(at, [saved(0, [delete("k98"), *new, delete("other")])], 3)
+        self.assertIn("import all of them again", said)
+        number = int(said.partition(", line ")[2].partition(":")[0])
+        self.assert_has(at, old, new[: number - 3])
+
+    def test_suspicion(self) -> None:
+        """Without a cap and admin, neither new names nor a client's delete fail."""
+        at = self.machine(1, KVS_AUTH_FILE=self.login("read", "write"))
+        self.pipe(at, [b'{"key":"cart/1","value":1}\n'])
+        carts = self.kvs(at, "export", "cart/").stdout_bytes
+        self.assertNotIn("gone", self.pipe(at, [carts.replace(b'"cart/', b'"basket/')]))
+        load = backup.load
+
+        def busy(client: Client, pieces: Iterable[bytes], **more: Any) -> Loaded:
+            client.delete("basket/1")
+            return load(client, pieces, **more)
+
+        self.patch(backup, "load", busy)
+        self.assertIn("1 keys are gone", self.pipe(at, [saved(1, [put("a", 1)])]))
+
+    def test_temporary_file(self) -> None:
+        """A pipe is restored from disk, and also if that is full or read-only."""
+
+        class Small(BytesIO):
+            def write(self, data: Any) -> int:
+                if self.tell() > 4 * PAGE:
+                    raise OSError("full")
+                return super().write(data[:999])
+
+        def read_only(**_: object) -> None:
+            raise OSError("read-only")
+
+        self.patch(capped_restore, "SECTION_BYTES", 4 * PAGE)
+        for fault in None, read_only, lambda **_: Small():
+            if fault:
+                self.patch(capped_restore, "TemporaryFile", fault)
+            at = self.capped()
+            self.assertEqual("TMPDIR" in self.pipe(at, [saved(0, MONDAY)]), bool(fault))
+            self.assert_has(at, MONDAY)
+
+    def test_no_room_for_the_index(self) -> None:
+        """The lines are then written in their order."""
+
+        def full(*_: object) -> None:
+            raise apsw.FullError
+
+        self.patch(backup_index, "BackupIndex", full)
+        at = self.capped()
+        self.assertIn("TMPDIR", self.pipe(at, [saved(0, MONDAY)]))
+        self.assert_has(at, MONDAY)
+
+    def test_commas_in_strings(self) -> None:
+        """They do not count as items."""
+        line = JOBS | {"value": ['",' * 1000]}
+        with backup_index.indexed([saved(0, [line])]) as index:
+            self.assertApproximates(index.stored_bytes, 2500, 500)
 
     def test_increment_with_all_keys(self) -> None:
         """Alone, it cannot delete what the earlier backups had; the import says so."""
@@ -211,17 +284,14 @@ class RestoreTests(CommandsCase):
 
     def test_too_much(self) -> None:
         """Evictions are noticed, also without admin, and of earlier files' keys."""
-        auth = self.file(SECRET.encode())
         monday, more = saved(0, MONDAY), saved(1, TUESDAY[:3])
-        for rights in {"read", "write", "admin"}, {"read", "write"}:
-            token = AccessToken("ann", frozenset(rights), "", 2**40)
-            given = {"KVS_TOKEN": encode_token(token, SECRET.encode())}
-            self.patch(os, "environ", os.environ | given)
+        for rights, status in (["admin"], 5), ([], 0):
+            auth = self.login("read", "write", *rights)
             for *earlier, last in [monday, more], [monday + more]:
                 at = self.capped(KVS_AUTH_FILE=auth)
                 for text in earlier:
                     self.kvs(at, "import", self.file(text))
-                said = self.kvs(at, "import", self.file(last), status=5).stderr
+                said = self.kvs(at, "import", self.file(last), status=status).stderr
                 self.assertIn("cap has evicted", said)
 
     def test_index_on_disk(self) -> None:
@@ -230,5 +300,6 @@ class RestoreTests(CommandsCase):
         names = random.Random(0).choices(range(3000), k=9000)
         lines = [b'{"key":"%d","value":%d}\n' % (x, n) for n, x in enumerate(names)]
         with backup_index.indexed(lines) as index:
-            kept = {*index.current(lines)} - {backup_index.SKIPPED}
+            kept = {*index.only(backup_index.Stage.MAY_GROW, lines)}
+        kept.remove(backup_index.SKIPPED)
         self.assertEqual(kept, {*dict(zip(names, lines, strict=True)).values()})

@@ -310,7 +310,6 @@ class _Import:
         self._keeps, self._as_json = keeps, as_json
         self._move = Move(progress.warn, names_all=verbose)
         self._status: TargetStatus | None = None
-        self._capped: CappedRestore | None = None
         self._lines = 0
         """How many lines the input has; 0 if that is unknown."""
 
@@ -329,11 +328,11 @@ class _Import:
 
     def _under_cap(self) -> CappedRestore | None:
         status, warn = self._target(), self._progress.warn
-        if status.may_have_cap:
-            self._capped = CappedRestore(
-                self._client, status, self.load, keeps=self._keeps, warn=warn
-            )
-        return self._capped
+        if not status.may_have_cap:
+            return None
+        return CappedRestore(
+            self._client, status, self.load, keeps=self._keeps, warn=warn
+        )
 
     def _target(self) -> TargetStatus:
         self._status = self._status or TargetStatus(self._client, self._progress.warn)
@@ -384,11 +383,6 @@ class _Import:
         flaws = [f"keys left out: {left_out}"] if left_out else []
         if evictions := status and status.evictions():
             flaws.append(evictions)
-        elif missing := self._capped and self._capped.missing:
-            flaws.append(
-                f"{missing} keys are gone: a cap has evicted them, or clients have "
-                "deleted them meanwhile"
-            )
         if flaws or not self._move.complete:
             raise Incomplete("; ".join(["the import is incomplete", *flaws]))
 

@@ -2,39 +2,52 @@
 Finds the last value of each key in the lines of backups, with bounded memory.
 
 A line is *obsolete* if a later one replaces or deletes its key.  The index ends before
-the first line that it cannot read: a node refuses that line, so no later one counts.
+the first invalid line: a node refuses that line, so no later one counts.
 """
 
 from __future__ import annotations
 
 import math
+import re
 from codecs import BOM_UTF8
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
+from enum import IntEnum
 from io import BytesIO
-from itertools import chain, count, islice
-from typing import Literal
+from itertools import chain, repeat
+from os.path import commonprefix
 
 import apsw
 import msgspec
 
 from twisted_kvs.client import KVSError
-from twisted_kvs.core.databases import DATABASES
+from twisted_kvs.core.values import VALUE_BYTES_MAX
+from twisted_kvs.web.bulk_lines import check_line_nesting, parse_line
 
 CACHE_KIB = 32 * 1024
 """A larger index goes to a temporary file."""
 SKIPPED = b'{"type":"checkpoint"}\n'
 """A line that nodes skip.  It keeps the numbers of the other lines, for errors."""
-_ITEM_BYTES = 80
-"""More than a CRDT stores beside the content of an item."""
-_DELETES_AT_ONCE = 1000
+DISK_ERRORS = apsw.FullError, apsw.IOError, apsw.CantOpenError
+"""Any use of an index raises these if its temporary file cannot be written."""
+_KEY_BYTES, _ITEM_BYTES = 200, 80
+"""More than a key, and an item of a CRDT, store beside their content."""
+_STRING = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"')
 
 
-class _IndexedLine(msgspec.Struct, gc=False, omit_defaults=True):
-    type: Literal["", "key", "checkpoint", "reset"] = ""
+class Stage(IntEnum):
+    """What the last lines of a key do to the target, in the order of a restore."""
+
+    DELETES = 0
+    FITS = 1
+    MAY_GROW = 2
+
+
+class _IndexedLine(msgspec.Struct, gc=False):
     db: int = 0
     key: str | None = None
-    key_base64: bytes | None = None
+    key_base64: bytes = b""
+    value: msgspec.Raw = msgspec.Raw()
     kind: str = ""
     offset: int = 0
     expires: str = ""
@@ -47,15 +60,9 @@ _decode = msgspec.json.Decoder(_IndexedLine).decode
 @contextmanager
 def indexed(pieces: Iterable[bytes]) -> Iterator[BackupIndex]:
     """Yield the index of chunks of whole lines."""
-    try:
-        # Without a name, SQLite uses a private file that no crash leaves behind.
-        with closing(apsw.Connection("")) as connection:
-            yield BackupIndex(connection, pieces)
-    except (apsw.FullError, apsw.IOError, apsw.CantOpenError) as error:
-        raise KVSError(
-            f"cannot write the index of the backup: {error}; set TMPDIR to a directory "
-            "with room"
-        ) from None
+    # Without a name, SQLite uses a private file that no crash leaves behind.
+    with closing(apsw.Connection("")) as connection:
+        yield BackupIndex(connection, pieces)
 
 
 class BackupIndex:
@@ -64,47 +71,70 @@ class BackupIndex:
     def __init__(self, connection: apsw.Connection, pieces: Iterable[bytes]) -> None:
         self._execute, self._insert = connection.execute, connection.executemany
         self._execute(
-            f"PRAGMA cache_size = -{CACHE_KIB}; BEGIN; CREATE TABLE found (db, name);"
-            "CREATE TABLE line "
-            "(number INTEGER PRIMARY KEY, first INT, db, name, ends, size)"
+            f"PRAGMA cache_size = -{CACHE_KIB}; BEGIN; CREATE TABLE found (db, name)"
         )
-        self._insert("INSERT INTO line VALUES (?, ?, ?, ?, ?, ?)", _rows(pieces))
-        self._execute(
-            "CREATE TABLE last AS SELECT db, name, CAST(max(first) AS INT) AS first, "
-            "ends FROM line GROUP BY db, name;"
-            "CREATE UNIQUE INDEX names ON last (db, name);"
-            "CREATE INDEX firsts ON last (first)"
-        )
-        self.stored_bytes: float = self._execute(
-            "SELECT total(size) FROM line WHERE first IN (SELECT first FROM last)"
-        ).get
+        self._add("last", pieces)
+        self._execute("CREATE INDEX firsts ON last (first)")
+        self.stored_bytes: float = self._execute("SELECT total(size) FROM last").get
         """A generous estimate of what the last values count for a cap."""
+        self.end: int = self._execute("SELECT max(final) FROM last").get or 0
+        """The number of the last indexed line."""
 
-    def current(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
-        """Yield the indexed chunks with ``SKIPPED`` in place of each obsolete line."""
-        obsolete = self._execute(
-            "SELECT number FROM line WHERE first NOT IN (SELECT first FROM last) "
-            "ORDER BY number"
+    def _add(self, table: str, pieces: Iterable[bytes]) -> None:
+        """Create a table with the lines, expiry and size of each key's last value."""
+        self._execute(
+            f"CREATE TABLE {table} (db, name, first, final, ends, size, "
+            f"stage DEFAULT {Stage.MAY_GROW}, PRIMARY KEY (db, name)) WITHOUT ROWID"
         )
-        numbers, due = count(1), next(obsolete, None)
+        self._insert(
+            f"REPLACE INTO {table} (db, name, first, final, ends, size) "  # noqa: S608 - a constant
+            "VALUES (?, ?, ?, ?, ?, ?)",
+            _rows(pieces),
+        )
+
+    def covering(self, prefix: str) -> str:
+        """Shorten a prefix until all keys have it: a backup may have been edited."""
+        names = self._execute("SELECT min(name), max(name) FROM last").get
+        texts = [one.decode(errors="replace") for one in names if one is not None]
+        return commonprefix([prefix, *texts])  # noqa: RUF071 - keys are no paths
+
+    def compare(self, export: Iterable[bytes]) -> None:
+        """Find the values that are no larger than in this export of the target."""
+        self._add("held", export)
+        self._execute(
+            "UPDATE last SET stage = ? WHERE size <= "
+            "(SELECT size FROM held WHERE db = last.db AND name = last.name)",
+            (Stage.FITS,),
+        )
+
+    def stages(self, now: float) -> list[Stage]:
+        """Return the stages to load.  The last one also has the unindexed lines."""
+        self._execute("UPDATE last SET stage = ? WHERE ends <= ?", (Stage.DELETES, now))
+        used = self._execute("SELECT DISTINCT stage FROM last WHERE first")
+        return sorted({Stage.MAY_GROW, *(Stage(one) for (one,) in used)})
+
+    def only(self, stage: Stage, pieces: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield the chunks with ``SKIPPED`` for obsolete lines and other stages."""
+        flags = self._flags(stage)
         for piece in pieces:
-            lines = BytesIO(piece).readlines()
-            for at in range(len(lines)):
-                if (next(numbers),) == due:
-                    lines[at], due = SKIPPED, next(obsolete, None)
-            yield b"".join(lines)
+            lines = zip(BytesIO(piece), flags, strict=False)
+            yield b"".join(line if is_due else SKIPPED for line, is_due in lines)
 
-    def deletes(self, now: float, *, of_values: bool) -> Iterator[bytes]:
-        """Yield lines that delete the keys that end with a value, or without one."""
-        keys = self._execute(
-            "SELECT db, name FROM last WHERE first AND (ends > ?) = ?", (now, of_values)
-        )
-        while some := [_delete(*key) for key in islice(keys, _DELETES_AT_ONCE)]:
-            yield b"".join(some)
+    def _flags(self, stage: Stage) -> Iterator[bool]:
+        """Yield whether each line is of this stage, up to the last that is."""
+        query = "SELECT first, final FROM last WHERE first AND stage = ? ORDER BY first"
+        done = 0
+        for first, final in self._execute(query, (stage,)):
+            yield from (number >= first for number in range(done + 1, final + 1))
+            done = final
+        if stage is Stage.MAY_GROW:
+            yield from chain(repeat(False, self.end - done), repeat(True))
 
     def expect(self, keys: Iterable[tuple[int, bytes, float]]) -> None:
         """Let ``missing`` count these keys too, each until its expiry."""
-        self._insert("INSERT OR IGNORE INTO last VALUES (?, ?, 0, ?)", keys)
+        self._insert(
+            "INSERT OR IGNORE INTO last (db, name, ends) VALUES (?, ?, ?)", keys
+        )
 
     def find(self, keys: Iterable[tuple[int, bytes, float]]) -> None:
         """Note that these keys have a value after the restore."""
@@ -120,30 +150,25 @@ class BackupIndex:
         return missing
 
 
-def _rows(pieces: Iterable[bytes]) -> Iterator[tuple[int, int, int, bytes, float, int]]:
-    first, key = 0, None
+def _rows(pieces: Iterable[bytes]) -> Iterator[tuple[int, bytes, int, int, float, int]]:
+    first, size, key = 0, 0, None
     for number, text in enumerate(chain.from_iterable(map(BytesIO, pieces)), 1):
         try:
-            line = _decode(text.removeprefix(BOM_UTF8).strip() or SKIPPED)
+            list(check_line_nesting(text))
+            one = parse_line(text, first=number == 1, value_bytes_max=VALUE_BYTES_MAX)
+            if one is None:
+                continue
+            line = _decode(text.removeprefix(BOM_UTF8))
             ends = 0 if line.deleted else float(line.expires or math.inf)
-        except (msgspec.MsgspecError, ValueError, RecursionError):
+        except (KVSError, msgspec.MsgspecError, ValueError):
             return
-        if line.type == "checkpoint" or (line.type, number) == ("reset", 1):
-            continue
         name = line.key_base64 if line.key is None else line.key.encode()
-        if name is None or not 0 <= line.db < DATABASES:
-            return
         if not line.offset:
-            first, key = number, (line.db, name)
+            first, size, key = number, _KEY_BYTES + len(name), (line.db, name)
         elif key != (line.db, name):
             return
-        size = len(text) + (_ITEM_BYTES * text.count(b",") if line.kind else 0)
-        yield number, first, line.db, name, ends, size
-
-
-def _delete(db: int, name: bytes) -> bytes:
-    try:
-        line = _IndexedLine("key", db, key=name.decode(), deleted=True)
-    except UnicodeError:
-        line = _IndexedLine("key", db, key_base64=name, deleted=True)
-    return msgspec.json.encode(line) + b"\n"
+        size += len(one.write.value or b"")
+        size += sum(len(sibling.value or b"") for sibling in one.hidden)
+        if line.kind:
+            size += _ITEM_BYTES * (_STRING.sub(b"", bytes(line.value)).count(b",") + 1)
+        yield line.db, name, first, number, ends, size

@@ -4,9 +4,8 @@ Restores backups into a cluster that may have a cap.
 A backup is a log in the order of the change feed, where a value may precede the deletes
 that made room for it.  To replay it would exceed the cap, and evict other keys.
 
-Invariant: the data first shrinks, and then grows to its final size.  So all deletes
-come first, and each key gets only its last value.  If old and new values may not fit
-together, the old ones are deleted first, too.
+Invariant: only lines of the backups are sent, and of each key only the last value or
+delete.  Their order lets the data first shrink, and then grow to its final size.
 """
 
 from __future__ import annotations
@@ -14,21 +13,21 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
+from io import BytesIO
 from itertools import chain
-from tempfile import SpooledTemporaryFile
+from tempfile import TemporaryFile
 from typing import IO
 
-from twisted_kvs.client import Client, KVSError
+from twisted_kvs.client import Client, KVSError, backup
 from twisted_kvs.client.copying import expiries
 from twisted_kvs.client.results import Loaded
-from twisted_kvs.core.errors import BadRequest, Forbidden
 from twisted_kvs.web.bulk_lines import LINE_BYTES_MAX, LineSplitter
 
 from .backup_files import PIECE_BYTES, BackupChain, is_increment_head, is_reset
-from .backup_index import SKIPPED, indexed
+from .backup_index import DISK_ERRORS, SKIPPED, BackupIndex, indexed
 from .resumed_loads import SECTION_BYTES, Load, continued
 from .target_status import TargetStatus
 
@@ -45,10 +44,8 @@ class CappedRestore:
     load: Load
     _: KW_ONLY
     keeps: bool
-    """Whether ``load`` skips keys that have a value, and so deletes none."""
+    """Whether ``load`` skips keys that have a value."""
     warn: Callable[[str], object]
-    missing: int = 0
-    """How many keys were found to be gone after their restore."""
 
     def backups(
         self, read: Callable[[], Iterable[bytes]], prefix: str, *, is_full: bool
@@ -59,26 +56,26 @@ class CappedRestore:
         :param read: returns their lines from the first, in chunks of whole lines.
         :param is_full: False if they continue what the cluster has under ``prefix``.
         """
-        with indexed(read()) as index:
-            deletes = partial(index.deletes, time.time())
-            deleted = self._delete(deletes(of_values=False))
-            room = self.status.room_for(index.stored_bytes)
-            if room.may_evict and not is_full:
-                with _unless_unreadable():
-                    index.expect(expiries(self.client, prefix))
-            if room.is_taken and not self.keeps:
-                self.warn(
-                    "the cap may have no room for old and new values together: the "
-                    "keys of the backup are deleted first, and return with the import"
-                )
-                self._delete(deletes(of_values=True))
-            lines, written, skipped = self.load(index.current(read()))
-            # The counts of evictions may be hidden, out of reach, or lost in a restart.
-            if room.may_evict:
-                with _unless_unreadable():
-                    index.find(expiries(self.client, prefix))
-                    self.missing += index.missing(time.time() + SKEW_S)
-        return Loaded(lines, written + deleted, max(skipped - deleted, 0))
+        try:
+            with indexed(read()) as index:
+                room = self.status.room_for(index.stored_bytes)
+                prefix = index.covering(prefix)
+                # No failed read stops the restore: a token may only write.
+                if room.is_taken and not self.keeps:
+                    with suppress(KVSError):
+                        index.compare(
+                            backup.export(self.client, prefix, warn=lambda _: None)
+                        )
+                if room.may_evict and not is_full:
+                    with suppress(KVSError):
+                        index.expect(expiries(self.client, prefix))
+                loaded = self._load_stages(index, read)
+                if room.may_evict:
+                    self._warn_of_missing(index, prefix)
+                return loaded
+        except DISK_ERRORS as error:
+            self._warn_of_disk(error)
+            return self.load(read())
 
     def pipe(self, pieces: Iterable[bytes]) -> Loaded:
         """Restore the backups at the start of a pipe, and then lines as they arrive."""
@@ -86,29 +83,56 @@ class CappedRestore:
         while line := pipe.peek(waits=True):
             is_full = is_reset(line) and not total.lines
             if not (is_full or is_increment_head(line)):
-                # A load would accept a reset as its first line.
-                total = Loaded(total.lines - 1, total.written, total.skipped - 1)
-                rest = chain([SKIPPED], pipe.rest())
-                return continued(total, partial(self.load, rest))
-            with SpooledTemporaryFile(SECTION_BYTES) as file:
-                prefix, read = pipe.save_backups(file), partial(_whole_lines, file)
-                restore = partial(self.backups, read, prefix, is_full=is_full)
+                return self._stream(total, pipe.rest())
+            with closing(_Spool()) as spool:
+                prefix = pipe.save_backups(spool)
+                if spool.error:
+                    self._warn_of_disk(spool.error)
+                    return self._stream(total, chain(spool.read(), pipe.rest()))
+                restore = partial(self.backups, spool.read, prefix, is_full=is_full)
                 total = continued(total, restore)
         return total
 
-    def _delete(self, pieces: Iterable[bytes]) -> int:
+    def _stream(self, total: Loaded, rest: Iterable[bytes]) -> Loaded:
+        if total.lines:
+            # A load would accept a reset as its first line.
+            total = Loaded(total.lines - 1, total.written, total.skipped - 1)
+            rest = chain([SKIPPED], rest)
+        return continued(total, partial(self.load, rest))
+
+    def _load_stages(
+        self, index: BackupIndex, read: Callable[[], Iterable[bytes]]
+    ) -> Loaded:
+        stages = index.stages(time.time())
         try:
-            return 0 if self.keeps else self.load(pieces).written
+            *first, last = [self.load(index.only(one, read())) for one in stages]
         except KVSError as error:
-            if error.at is None:
-                raise
-            why = str(error).removeprefix(f"line {error.at}: ")
-            raise type(error)(f"line 1: {why}", at=1) from None
+            if error.at is not None and error.at <= index.end:
+                self.warn(
+                    "lines are not written in their order, so earlier ones may be "
+                    "missing, too; import all of them again"
+                )
+            raise
+        early = sum(one.written for one in first)
+        return Loaded(last.lines, last.written + early, max(last.skipped - early, 0))
 
+    def _warn_of_missing(self, index: BackupIndex, prefix: str) -> None:
+        # The counts of evictions may be hidden, out of reach, or lost in a restart.
+        try:
+            index.find(expiries(self.client, prefix))
+            if missing := index.missing(time.time() + SKEW_S):
+                self.warn(
+                    f"{missing} keys are gone: clients have deleted them meanwhile, "
+                    "or a cap has evicted them"
+                )
+        except (KVSError, *DISK_ERRORS) as error:
+            self.warn(f"cannot check whether all keys are there: {error}")
 
-def _unless_unreadable() -> suppress:
-    # A token may only write.  Nodes before 0.3.0 refuse the query, but have no cap.
-    return suppress(Forbidden, BadRequest)
+    def _warn_of_disk(self, error: Exception) -> None:
+        self.warn(
+            f"cannot write to TMPDIR ({error}); all lines are written in their order, "
+            "which needs more room if the cluster has a cap"
+        )
 
 
 class _Pipe:
@@ -133,20 +157,16 @@ class _Pipe:
                 break
         return self._lines[0] + b"\n" if self._lines else b""
 
-    def save_backups(self, file: IO[bytes]) -> str:
-        """Move backups to a file while they follow at once; return their key prefix."""
+    def save_backups(self, spool: _Spool) -> str:
+        """Spool backups while they follow at once; return their key prefix."""
         backups = BackupChain()
         while line := self.peek(waits=not backups.is_complete):
             if backups.is_complete and line.strip() and not is_increment_head(line):
                 break
-            try:
-                file.write(line)
-            except OSError as error:
-                raise KVSError(
-                    f"cannot keep standard input until its backup ends: {error}; set "
-                    "TMPDIR to a directory with room, or name a file"
-                ) from None
+            spool.write(line)
             backups.take(self._lines.popleft())
+            if spool.error:
+                break
         return backups.prefix
 
     def rest(self) -> Iterator[bytes]:
@@ -154,7 +174,36 @@ class _Pipe:
         yield from self._pieces
 
 
-def _whole_lines(file: IO[bytes]) -> Iterator[bytes]:
-    file.seek(0)
-    while lines := file.readlines(PIECE_BYTES):
-        yield b"".join(lines)
+class _Spool:
+    """Lines in memory, and if they are many in a file.  A full disk loses none."""
+
+    def __init__(self) -> None:
+        self._file: IO[bytes] = BytesIO()
+        self._sizes: list[int] = []
+        """The length of each chunk in the file."""
+        self._chunks = deque([bytearray()])
+        self.error: OSError | None = None
+
+    def write(self, line: bytes) -> None:
+        self._chunks[-1] += line
+        if len(self._chunks[-1]) < PIECE_BYTES:
+            return
+        try:
+            while sum(map(len, self._chunks)) > SECTION_BYTES:
+                if not self._sizes:
+                    self._file = TemporaryFile(buffering=0)  # noqa: SIM115 - see close
+                rest = bytes(self._chunks[0])
+                while rest:
+                    rest = rest[self._file.write(rest) :]
+                self._sizes.append(len(self._chunks.popleft()))
+        except OSError as error:
+            self.error = error
+        self._chunks.append(bytearray())
+
+    def read(self) -> Iterator[bytes]:
+        self._file.seek(0)
+        yield from map(self._file.read, self._sizes)
+        yield from map(bytes, self._chunks)
+
+    def close(self) -> None:
+        self._file.close()
