@@ -114,10 +114,10 @@ def follow(
     """
     Yield a backup as ``export`` does, then each change, for ever and on any node.
 
-    :param everything: False: only the keys that ``Client.watch`` has, without
-        concurrent versions, and of a large value only the length.
+    :param everything: False: one line for each change that ``Client.watch`` has,
+        without concurrent versions.  Large values and consumer groups are only counted.
     """
-    pages = _Pages(client, prefix, warn, has_large=everything, is_patient=True)
+    pages = _Pages(client, prefix, warn, fetches=everything, is_patient=True)
     feed = pages.feed(since, {"all": "true"} if everything else {})
     with closing(WatchStream(client._carry_out, client._open)) as stream:
         while True:
@@ -137,12 +137,12 @@ class _Pages:
         prefix: str,
         warn: Callable[[str], object],
         *,
-        has_large: bool = True,
+        fetches: bool = True,
         is_patient: bool = False,
     ) -> None:
         """:param is_patient: whether to outlast an outage, as the feed does."""
         self._client, self._prefix, self._warn = client, prefix, warn
-        self._has_large, self._is_patient = has_large, is_patient
+        self._fetches, self._is_patient = fetches, is_patient
         self._postponed: dict[tuple[int, str], _KeyLine] = {}
 
     def feed(self, since: str | None, more: dict[str, str]) -> ChangeFeed:
@@ -159,9 +159,8 @@ class _Pages:
                 f"{decode_key(fields)!r}: they are too large together, or too many"
             )
         name = int(fields.get("db", 0)), decode_key(fields)
-        if lacks_elements(fields):
-            return _KeyLine(name, line, self._has_large)
-        return _KeyLine(name, line, "group_count" in fields)
+        is_partial = lacks_elements(fields) or "group_count" in fields
+        return _KeyLine(name, line, is_partial and self._fetches)
 
     def pieces(self, changes: Changes) -> Iterator[bytes]:
         """Yield the lines for one page of the feed, in pieces."""

@@ -15,7 +15,7 @@ from twisted_kvs.cli.commands.watch import is_abandoned
 from twisted_kvs.cli.main import main
 from twisted_kvs.client import backup
 from twisted_kvs.client.sequences import ElementPages
-from twisted_kvs.core.errors import Unanswered
+from twisted_kvs.core.errors import BadRequest, Unanswered
 
 NODE = f"10.0.0.21:{PORT}"
 
@@ -104,15 +104,25 @@ class PipeTests(SynchronousTestCase):
         return result.stdout_bytes
 
     def test_nothing_is_dropped(self) -> None:
-        """``--json`` keeps consumer groups, last ids, and the text of a JSON value."""
+        """Last ids and the text of JSON arrive, and with ``--all`` consumer groups."""
         self.kvs.put("j", {"a": [1, 2]})
         self.kvs.run(["XADD", "s", 1, "f", "v"], ["XSETID", "s", 9])
-        self.kvs.run(["XGROUP", "CREATE", "s", "g", 0])
-        self.kvs.run(["XREADGROUP", "GROUP", "g", "ann", "STREAMS", "s", ">"])
         reads = ["XINFO", "STREAM", "s", "FULL"], ["GET", "j"]
-        before = self.kvs.run(*reads)
-        backup.load(self.kvs, [self.watch("--json")])
-        self.assertEqual(self.kvs.run(*reads), before)
+        for option in "--json", "--all":
+            before = self.kvs.run(*reads)
+            backup.load(self.kvs, [self.watch(option)])
+            self.assertEqual(self.kvs.run(*reads), before)
+            self.kvs.run(["XGROUP", "CREATE", "s", option, 0])
+            self.kvs.run(["XREADGROUP", "GROUP", option, "ann", "STREAMS", "s", ">"])
+
+    def test_stream_with_groups(self) -> None:
+        """``--json`` prints one line, which an import refuses."""
+        self.kvs.run(["XADD", "s", 1, "f", "v"], ["XGROUP", "CREATE", "s", "g", 0])
+        lines = self.watch("--json")
+        [line] = [x for x in map(json.loads, lines.splitlines()) if x["type"] == "key"]
+        self.assertEqual((len(line["value"]), line["length"]), (1, 1))
+        error = self.assertRaises(BadRequest, backup.load, self.kvs, [lines])
+        self.assertIn("--all", str(error))
 
     def test_long_list(self) -> None:
         """``--json`` prints its length; ``--all`` its elements, despite a failure."""

@@ -40,7 +40,7 @@ _members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
     "everything",
     is_flag=True,
     help="Print the lines of a backup, for kvs import: with all databases, large "
-    "values and concurrent versions.",
+    "values, consumer groups and concurrent versions.",
 )
 @db_option
 @asks
