@@ -12,9 +12,11 @@ import os
 import secrets
 import signal
 import sys
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
+from itertools import cycle
 from pathlib import Path
 from subprocess import PIPE, Popen, run
 from typing import Any
@@ -30,6 +32,8 @@ from .test_following import READY, FollowingCase, url
 SEARCH = int(os.environ.get("KVS_COPIES_SEARCH", "0"))
 SEED = int(os.environ.get("KVS_COPIES_SEED", secrets.randbits(32) if SEARCH else 0))
 COMMAND_S = 300.0
+BUSY = b"busy:"
+"""Begins the keys that change under a copy that does not follow; these may differ."""
 PRIMARY, REPLICA, PROXY = range(3)
 roles = st.sampled_from([PROXY, REPLICA, PRIMARY])
 damages = st.none() | st.sampled_from(
@@ -92,6 +96,18 @@ class CopyTests(FollowingCase):
             ending = f"status {command.status()}, expected {status}"
             self.flaws.append(f"{command.words}: {ending}: {command.said()[-1500:]}")
 
+    def disturb(self, source: Server, command: Command) -> None:
+        """Change twins of the drawn keys until a command ends, and expect success."""
+        until = time.monotonic() + COMMAND_S
+        while not command.has_ended() and time.monotonic() < until:
+            key = next(self.turns)
+            twin = key._replace(name=BUSY + key.name, word=BUSY + key.word)
+            source.run(twin.db, [["DEL", twin.name]])
+            for moment in BEFORE, DURING, AFTER:
+                source.change([twin], moment)
+            time.sleep(0.02)
+        self.expect(command)
+
     def settle(self) -> None:
         """Wait until all replicas have all writes."""
         for node in self.old[:2] + self.new[:2]:
@@ -111,6 +127,7 @@ class CopyTests(FollowingCase):
     def compare(self, way: str, copy: Server, *, is_backup: bool = False) -> None:
         """Note how a copy differs from its source, and delete it."""
         found = differences(self.wanted, self.read(copy), is_backup=is_backup)
+        found = {key: x for key, x in found.items() if not key[1].startswith(BUSY)}
         for (db, name), how in list(found.items())[:5]:
             drawn = [key[2:] for key in self.keys if name in (key.name, key.word)]
             self.flaws.append(f"{way}: {name!r:.40} in {db}: {how}; {drawn!r:.900}")
@@ -183,14 +200,18 @@ class CopyTests(FollowingCase):
             first = self.start(old, "export", "--output", "first")
             with self.following("export", old, writer):
                 self.expect(first)
-        self.expect(self.start(writer, "export", "--since", "first", "-o", "second"))
+        self.disturb(
+            writer, self.start(writer, "export", "--since", "first", "-o", "second")
+        )
         self.expect(self.start(new, "import", "first", "second"))
         self.compare("incremental backup", new, is_backup=True)
         self.expect(self.start(old, "export", "--output", "full"))
         self.expect(self.start(new, "import", "full"))
         self.compare("full backup", new, is_backup=True)
         with (self.directory / "commands").open("w+b") as file:
-            self.expect(self.start(old, "export", "--format", "resp", stdout=file))
+            self.disturb(
+                writer, self.start(old, "export", "--format", "resp", stdout=file)
+            )
             file.seek(0)
             words = "redis-cli", "-u", self.url, "--pipe"
             piped = run(words, stdin=file, capture_output=True, check=False)
@@ -203,7 +224,7 @@ class CopyTests(FollowingCase):
         self.other.change(self.keys, BEFORE)
         with self.following("import", new, self.other):
             pass
-        self.expect(self.start(new, "import", self.url))
+        self.disturb(self.other, self.start(new, "import", self.url))
         self.compare("import", new)
         self.empty(self.other)
 
@@ -231,7 +252,7 @@ class CopyTests(FollowingCase):
             assume(len({key.templates[0] for key in keys}) > len(keys) // 3)
             # Hypothesis runs a failed example again, but a race may not recur.
             if not self.flaws:
-                self.keys, self.damage = keys, damage
+                self.keys, self.damage, self.turns = keys, damage, cycle(keys)
                 self.copy_cluster(self.old[at[0]], self.old[at[1]], self.new[at[2]])
                 self.copy_redis(self.new[at[2]])
             self.assertFalse(bool(self.flaws), "\n".join(self.flaws))
