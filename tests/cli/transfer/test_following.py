@@ -196,6 +196,41 @@ class FollowTests(SynchronousTestCase):
         self.assertIn("'order' in database 0: only the copy has it", self.said.text)
         self.assertEqual(self.target.run("GET order"), [b"1"])
 
+    def follow_jobs(self) -> None:
+        """Copy a stream with a pending entry and a new one."""
+        self.source.run("XADD s 1-1 a 1", "XADD s 2-1 a 2", "XGROUP CREATE s g 0")
+        self.source.run("XREADGROUP GROUP g ann COUNT 1 STREAMS s >")
+        self.follow()
+        self.target.written.clear()
+
+    def test_worker_switches_early(self) -> None:
+        """Its change of a stream is named and stays, even if no store reports it."""
+        read = "XREADGROUP GROUP g ann STREAMS s >"
+        for command in "XADD s 3-1 a 3", "XACK s g 1-1", read, "DEL s":
+            self.setUp()
+            self.patch(self.target, "news", News)
+            self.follow_jobs()
+            self.target.run(command)
+            self.assertIn("1 keys differ", self.flaws())
+            self.assertEqual(self.target.written, [])
+
+    def test_both_change_groups(self) -> None:
+        """The source wins, even if it does not name the stream."""
+        self.follow_jobs()
+        self.patch(self.source, "news", News)
+        self.source.run("XREADGROUP GROUP g bob STREAMS s >")
+        self.target.run("XACK s g 1-1")
+        self.finish("XPENDING s g")
+
+    def test_new_orphan(self) -> None:
+        """A pending entry that has come and gone is copied without the older ones."""
+        self.follow_jobs()
+        self.source.run("XADD s 3-1 a 3", "XADD s 4-1 a 4")
+        self.source.run("XREADGROUP GROUP g ann STREAMS s >", "XDEL s 3-1")
+        self.finish("XPENDING s g", "XRANGE s - +")
+        added = [one[2] for one in self.target.written if one[0] == b"XADD"]
+        self.assertEqual(added, [b"3-1", b"4-1"])
+
     def test_very_many_keys_differ(self) -> None:
         """Beyond the memory for them, the copy ends at once."""
         self.patch(audit, "KEPT_MAX", 1)

@@ -28,7 +28,13 @@ from .redis_collections import SourceCollection, items_of
 from .redis_connection import Refusal, Words
 from .redis_source import TYPES
 from .stores import Key, Store
-from .stream_repairs import group_repairs, last_id, stream_repairs, stream_state
+from .stream_repairs import (
+    group_repairs,
+    group_state,
+    last_id,
+    stream_repairs,
+    stream_state,
+)
 
 BATCH_KEYS = 500
 SMALL_ITEMS, SMALL_BYTES = 200, 32 * 1024
@@ -53,6 +59,8 @@ class Large(NamedTuple):
     """The verdict on a key that ``Comparison.large`` must compare."""
 
     is_stream: bool = False
+    only_groups: bool = False
+    """Whether ``Comparison.groups`` is enough."""
 
 
 Verdict: TypeAlias = list[Words] | Large | KeyChanged | KeyRefused
@@ -75,6 +83,19 @@ class Fingerprint(NamedTuple):
 def rest_s(taken_s: float) -> float:
     """Return how long a large value waits after a comparison that took this long."""
     return min(REST * taken_s, REST_MAX_S)
+
+
+def groups_hash(store: Store, key: Key, hear: Callable[[], None]) -> int:
+    """Hash what ``Comparison.groups`` compares, but for idle times; 0: unreadable."""
+    total = 0
+    try:
+        for part in group_state(KeyReader(store, key)):
+            # Sums of the hashes of tuples often collide if two swap a member.
+            total += hash(str(hash(part)))
+            hear()
+    except (KeyChanged, KeyRefused):
+        return 0
+    return total
 
 
 class Comparison:
@@ -203,10 +224,12 @@ class Comparison:
                 raise verdict
             if isinstance(verdict, list) and verdict:
                 raise KeyChanged
-            for commands in self.large(key) if isinstance(verdict, Large) else ():
-                if commands:
-                    raise KeyChanged
-                hear()
+            if isinstance(verdict, Large):
+                compare = self.groups if verdict.only_groups else self.large
+                for commands in compare(key):
+                    if commands:
+                        raise KeyChanged
+                    hear()
         except KeyRefused as error:
             return str(error)
         except KeyChanged:

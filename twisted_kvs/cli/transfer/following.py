@@ -15,13 +15,23 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain, islice
+from typing import Any
 
 from twisted_kvs import clock
 from twisted_kvs.core.databases import DATABASES
 from twisted_kvs.core.errors import BadRequest, KVSError
 
 from .audit import Audit
-from .comparison import BATCH_KEYS, ROUGH_MS, SLICE_S, Comparison, Large, Walk, rest_s
+from .comparison import (
+    BATCH_KEYS,
+    ROUGH_MS,
+    SLICE_S,
+    Comparison,
+    Large,
+    Walk,
+    groups_hash,
+    rest_s,
+)
 from .key_reader import KeyChanged, KeyRefused, Repairs, checked
 from .migration import NAMED_MAX, LeftOut, Move
 from .progress import Progress
@@ -95,7 +105,8 @@ class Follower:
         self._large: dict[Key, tuple[float, bool]] = {}
         """The same for large values; True if only consumer groups may differ."""
         self._rests: dict[Key, float] = {}
-        self._streams: dict[Key, None] = {}
+        self._streams: dict[Key, int | None] = {}
+        """Each with the ``groups_hash`` of the target after its last copy."""
         self._heard_at, self._has_heard_all = now(), False
         self._groups_due_at = 0.0
         self._is_ready = self._was_ready = self._is_ending = False
@@ -384,14 +395,15 @@ class Follower:
             except KeyChanged:
                 self._enqueue([key])
             except KVSError:
-                self._enqueue([key])
+                # Groups are compared again anyway.
+                self._enqueue([] if only_groups else [key])
                 raise
             rests[key] = self._now() + rest_s(self._now() - at)
         return False
 
     def _copy_one(self, key: Key, *, only_groups: bool) -> None:
         comparison = self._comparison
-        if only_groups and key in self.left_out:
+        if only_groups and (key in self.left_out or not self._groups_lag(key)):
             return
         try:
             self._repair(
@@ -406,6 +418,21 @@ class Follower:
                 self._leave_out(key, str(error))
                 return
         self.left_out.pop(key, None)
+        if key in self._streams:
+            self._streams[key] = groups_hash(self._target, key, self._keep_hearing)
+
+    def _groups_lag(self, key: Key) -> bool:
+        """Whether groups differ; if only the target has changed, audit them instead."""
+        hear, copied = self._keep_hearing, self._streams.get(key)
+        if not self._comparison.difference(key, Large(only_groups=True), hear):
+            return False
+        if (
+            groups_hash(self._source, key, hear) == copied
+            and groups_hash(self._target, key, hear) != copied
+        ):
+            self._note([key])
+            return False
+        return True
 
     def _repair(self, key: Key, repairs: Repairs) -> None:
         is_first = True
@@ -428,7 +455,7 @@ class Follower:
             self._move.leave_out(LeftOut.key(*key, why))
             self._track(self.left_out, key, "keys that cannot be copied")
 
-    def _track(self, keys: dict[Key, None], key: Key, what: str) -> None:
+    def _track(self, keys: dict[Key, Any], key: Key, what: str) -> None:
         keys[key] = None
         if len(keys) > TRACKED_MAX:
             raise BadRequest(f"{self._source} has more than {TRACKED_MAX} {what}")

@@ -2,7 +2,8 @@
 Compares a stream and its consumer groups in two stores, and writes only what differs.
 
 An *orphan* is a pending entry that the stream no longer has.  Only an entry that exists
-can be claimed, so the stream is written anew, with a placeholder that is then deleted.
+can be claimed, so a placeholder is appended, claimed and deleted.  If the target is
+past its id, the stream is written anew for that.
 
 The times of consumers are not compared, since no command sets them.  Nor is the idle
 time of an orphan: any claim drops it.
@@ -76,20 +77,33 @@ def creation(name: bytes) -> list[Words]:
 def stream_repairs(source: KeyReader, target: KeyReader) -> Repairs:
     """Yield the repairs of a stream; the target has a stream, or no value."""
     name = source.name
-    new = _facts(source.ask(b"XINFO", b"STREAM", name))
-    end = parse_id(new[b"last-generated-id"])
-    if (
-        target.ask(b"EXISTS", name)
-        and (yield from _entries(_range(source, end), target, new))
-        and (yield from group_repairs(source, target))
-    ):
+    if target.ask(b"EXISTS", name) and (yield from _edits(source, target)):
         return
     yield [[b"DEL", name], *creation(name)]
-    yield from _entries(_with_placeholders(source, end), target, new)
-    # If either fails, the source has changed, and names the stream again.
-    yield from group_repairs(source, target)
-    if target.ask(b"XLEN", name) != new[b"length"]:
-        yield from _entries(_range(source, end), target, new)
+    # If this fails, the source has changed, and names the stream again.
+    yield from _edits(source, target)
+
+
+def _edits(source: KeyReader, target: KeyReader) -> _Attempt:
+    """Yield the repairs of a stream that both stores have."""
+    new = _facts(source.ask(b"XINFO", b"STREAM", source.name))
+    end, last = parse_id(new[b"last-generated-id"]), last_id(target)
+    if not (yield from _entries(_with_placeholders(source, end, last), target, new)):
+        return False
+    is_done = yield from group_repairs(source, target)
+    if last < end and target.ask(b"XLEN", target.name) != new[b"length"]:
+        yield from _entries(_range(source, end, last), target, new, last)
+    return is_done
+
+
+def group_state(reader: KeyReader) -> Iterator[object]:
+    """Yield the last id and the groups, with hashes that are equal in an exact copy."""
+    yield id_text(end := last_id(reader))
+    for group, last in _groups(reader).items():
+        place = reader.store.delivered(reader.key, group, last)
+        yield group, id_text(place), frozenset(_consumers(reader, group))
+        pending = _pending(reader, group)
+        yield from ((group, id_text(at), one) for at, one in pending if at <= end)
 
 
 def stream_state(reader: KeyReader) -> Iterator[object]:
@@ -106,9 +120,10 @@ def stream_state(reader: KeyReader) -> Iterator[object]:
     yield newest
 
 
-def _with_placeholders(source: KeyReader, end: int) -> _Rows:
-    """Yield the entries up to an id, and a placeholder for each orphan."""
-    pending = [_pending(source, group) for group in _groups(source)]
+def _with_placeholders(source: KeyReader, end: int, after: int) -> _Rows:
+    """Yield the entries up to an id, and a placeholder for each orphan after one."""
+    groups = _groups(source) if after < end else {}
+    pending = [_pending(source, group, id_text(after + 1)) for group in groups]
     # Of equal ids, the entry comes first.
     merged = heapq.merge(_range(source, end), *pending, key=lambda row: row[0])
     for at, rows in groupby(merged, key=lambda row: row[0]):
@@ -118,8 +133,10 @@ def _with_placeholders(source: KeyReader, end: int) -> _Rows:
         yield at, PLACEHOLDER if isinstance(row, _Delivery) else row
 
 
-def _entries(rows: _Rows, target: KeyReader, new: dict[bytes, Any]) -> _Attempt:
-    """Yield the repairs of the entries, and of the last id."""
+def _entries(
+    rows: _Rows, target: KeyReader, new: dict[bytes, Any], after: int = 0
+) -> _Attempt:
+    """Yield the repairs of the entries after an id, and of the last id."""
     name, end = target.name, parse_id(new[b"last-generated-id"])
     old = _facts(target.ask(b"XINFO", b"STREAM", name))
     if (last := parse_id(old[b"last-generated-id"])) > end:
@@ -130,7 +147,7 @@ def _entries(rows: _Rows, target: KeyReader, new: dict[bytes, Any]) -> _Attempt:
         first = new[b"first-entry"][0]
         if parse_id(old[b"first-entry"][0]) < parse_id(first):
             yield [[b"XTRIM", name, b"MINID", first]]
-    for page in _joined(rows, _range(target, last)):
+    for page in _joined(rows, _range(target, last, after)):
         if any(fields and at <= last for at, fields in page):
             return False
         yield [
@@ -226,9 +243,9 @@ def _joined(new: _Rows, old: _Rows) -> Iterator[list[tuple[int, Any]]]:
     yield page
 
 
-def _range(reader: KeyReader, end: int) -> _Rows:
-    """Yield the entries up to an id."""
-    pager, last = Pager(reader), 0
+def _range(reader: KeyReader, end: int, after: int = 0) -> _Rows:
+    """Yield the entries after one id, up to another."""
+    pager, last = Pager(reader), after
 
     def command(count: int) -> Words:
         span = id_text(last), id_text(end)
@@ -249,9 +266,8 @@ def _range(reader: KeyReader, end: int) -> _Rows:
             return
 
 
-def _pending(reader: KeyReader, group: bytes) -> _Rows:
-    """Yield the pending entries of a group."""
-    first = b"-"
+def _pending(reader: KeyReader, group: bytes, first: bytes = b"-") -> _Rows:
+    """Yield the pending entries of a group, from an id on."""
     while True:
         count, asked_at = b"%d" % PAGE_ITEMS, clock.seconds()
         page = reader.ask(b"XPENDING", reader.name, group, first, b"+", count)
