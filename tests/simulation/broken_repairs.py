@@ -322,7 +322,7 @@ REPAIRS = (
     ),
     _undone(
         "R49",
-        "a replica that lacks what was read trims while it believes all members alive",
+        "a lagging replica trims while it believes all members alive",
         "partial(self._has_received, past)",
         "lambda dots: self._members.peers <= self._members.alive()"
         " or self._has_received(past, dots)",
