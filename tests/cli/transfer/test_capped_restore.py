@@ -285,12 +285,14 @@ class RestoreTests(CommandsCase):
     def test_too_much(self) -> None:
         """Evictions are noticed, also without admin, and of earlier files' keys."""
         monday, more = saved(0, MONDAY), saved(1, TUESDAY[:3])
-        for rights, status in (["admin"], 5), ([], 0):
+        for rights in ["admin"], []:
             auth = self.login("read", "write", *rights)
             for *earlier, last in [monday, more], [monday + more]:
                 at = self.capped(KVS_AUTH_FILE=auth)
                 for text in earlier:
                     self.kvs(at, "import", self.file(text))
+                # Only the count of evictions tells why the keys of others are gone.
+                status = 0 if earlier and not rights else 5
                 said = self.kvs(at, "import", self.file(last), status=status).stderr
                 self.assertIn("cap has evicted", said)
 

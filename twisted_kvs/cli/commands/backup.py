@@ -36,7 +36,7 @@ from twisted_kvs.cli.transfer.backup_files import (
     read_backup,
 )
 from twisted_kvs.cli.transfer.backup_output import replace_file
-from twisted_kvs.cli.transfer.capped_restore import CappedRestore
+from twisted_kvs.cli.transfer.capped_restore import GONE, CappedRestore
 from twisted_kvs.cli.transfer.earlier_releases import RELEASES, Downgrade
 from twisted_kvs.cli.transfer.foreign_exports import read_export
 from twisted_kvs.cli.transfer.foreign_files import (
@@ -310,6 +310,7 @@ class _Import:
         self._keeps, self._as_json = keeps, as_json
         self._move = Move(progress.warn, names_all=verbose)
         self._status: TargetStatus | None = None
+        self._capped: CappedRestore | None = None
         self._lines = 0
         """How many lines the input has; 0 if that is unknown."""
 
@@ -328,11 +329,11 @@ class _Import:
 
     def _under_cap(self) -> CappedRestore | None:
         status, warn = self._target(), self._progress.warn
-        if not status.may_have_cap:
-            return None
-        return CappedRestore(
-            self._client, status, self.load, keeps=self._keeps, warn=warn
-        )
+        if status.may_have_cap:
+            self._capped = CappedRestore(
+                self._client, status, self.load, keeps=self._keeps, warn=warn
+            )
+        return self._capped
 
     def _target(self) -> TargetStatus:
         self._status = self._status or TargetStatus(self._client, self._progress.warn)
@@ -383,6 +384,8 @@ class _Import:
         flaws = [f"keys left out: {left_out}"] if left_out else []
         if evictions := status and status.evictions():
             flaws.append(evictions)
+        elif self._capped and self._capped.missing:
+            flaws.append(f"{self._capped.missing} {GONE}")
         if flaws or not self._move.complete:
             raise Incomplete("; ".join(["the import is incomplete", *flaws]))
 

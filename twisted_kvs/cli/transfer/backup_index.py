@@ -140,12 +140,12 @@ class BackupIndex:
         """Note that these keys have a value after the restore."""
         self._insert("INSERT INTO found VALUES (?, ?)", (key[:2] for key in keys))
 
-    def missing(self, now: float) -> int:
-        """Return how many keys should have a value, and were not found."""
+    def missing(self, now: float, *, restored: bool) -> int:
+        """Return how many restored keys, or else expected ones, were not found."""
         missing: int = self._execute(
             "SELECT count(*) FROM (SELECT db, name FROM last WHERE ends > ? "
-            "EXCEPT SELECT db, name FROM found)",
-            (now,),
+            "AND (first IS NOT NULL) = ? EXCEPT SELECT db, name FROM found)",
+            (now, restored),
         ).get
         return missing
 

@@ -31,6 +31,7 @@ from .backup_index import DISK_ERRORS, SKIPPED, BackupIndex, indexed
 from .resumed_loads import SECTION_BYTES, Load, continued
 from .target_status import TargetStatus
 
+GONE = "keys are gone: clients have deleted them meanwhile, or a cap has evicted them"
 SKEW_S = 5.0
 """A value that expires this soon is not missed: a node's clock may be ahead."""
 
@@ -46,6 +47,8 @@ class CappedRestore:
     keeps: bool
     """Whether ``load`` skips keys that have a value."""
     warn: Callable[[str], object]
+    missing: int = 0
+    """How many keys of the backups the cluster has lacked after their restore."""
 
     def backups(
         self, read: Callable[[], Iterable[bytes]], prefix: str, *, is_full: bool
@@ -71,7 +74,7 @@ class CappedRestore:
                         index.expect(expiries(self.client, prefix))
                 loaded = self._load_stages(index, read)
                 if room.may_evict:
-                    self._warn_of_missing(index, prefix)
+                    self._count_missing(index, prefix)
                 return loaded
         except DISK_ERRORS as error:
             self._warn_of_disk(error)
@@ -116,15 +119,14 @@ class CappedRestore:
         early = sum(one.written for one in first)
         return Loaded(last.lines, last.written + early, max(last.skipped - early, 0))
 
-    def _warn_of_missing(self, index: BackupIndex, prefix: str) -> None:
+    def _count_missing(self, index: BackupIndex, prefix: str) -> None:
         # The counts of evictions may be hidden, out of reach, or lost in a restart.
         try:
             index.find(expiries(self.client, prefix))
-            if missing := index.missing(time.time() + SKEW_S):
-                self.warn(
-                    f"{missing} keys are gone: clients have deleted them meanwhile, "
-                    "or a cap has evicted them"
-                )
+            now = time.time() + SKEW_S
+            self.missing += index.missing(now, restored=True)
+            if others := index.missing(now, restored=False):
+                self.warn(f"{others} {GONE}")
         except (KVSError, *DISK_ERRORS) as error:
             self.warn(f"cannot check whether all keys are there: {error}")
 
