@@ -8,7 +8,7 @@ import rq
 from common import SIZE, URL
 from redis import Redis
 
-BULK = 100
+BULK = 20
 
 
 def _contents(redis):
