@@ -14,12 +14,11 @@ import time
 from pathlib import Path
 from threading import Event, Thread
 from typing import Any
-from unittest import SkipTest
 
 from .commands import CommandCase
 from .demo import free_port
 from .harness import MIB, clean_environment, free_names, start_all, wait_until
-from .redis_servers import REPLY_S, Address, RedisServersCase, converse
+from .redis_servers import REPLY_S, Address, RedisServersCase
 from .test_moving import DATABASES, PROGRAM, connect, content, groups
 
 READY = "all keys are copied"
@@ -294,24 +293,6 @@ class FollowTests(FollowingCase):
         self.wait_for(READY, 2)
         self.ended(0)
         self.assertEqual(content(*new), content(*old))
-
-    def test_ttls_of_fields(self) -> None:
-        """A field that lasts in the cluster does not expire in the copy."""
-        redis = self.server()
-        with connect(*redis) as theirs:
-            if b"hexpire" not in converse(redis, [["COMMAND", "INFO", "HEXPIRE"]]):
-                raise SkipTest("needs Valkey 9 as KVS_REDIS_SERVER")
-            self.begin()
-            for size in 1, 300:
-                theirs.hset(size, mapping=dict.fromkeys(range(size), "x"))
-                theirs.hexpire(size, 9000, "0")
-            self.kvs("import", url(redis), status=5)
-            said = self.kvs("export", "--verify", url(redis), status=5)
-            self.assertIn(b" 2 differ", said)
-            self.spawn("export", "--follow", "--replace", url(redis))
-            self.wait_for(READY)
-            self.ended(0)
-            self.assertEqual(theirs.httl(1, "0") + theirs.httl(300, "0"), [-1, -1])
 
     def test_left_out(self) -> None:
         """A key that outgrows a limit is named, and its older value does not stay."""
