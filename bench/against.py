@@ -39,7 +39,7 @@ class Plan:
     """A directory, or the wheel of the last release."""
     turns: int = 7
     seconds: float = 2.0
-    jobs: int = 1000
+    jobs: int = 500
 
 
 QUICK = Plan(turns=1, seconds=0.5, jobs=50)
