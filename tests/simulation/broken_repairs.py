@@ -242,8 +242,8 @@ REPAIRS = (
     _undone(
         "R33",
         "a write that may have run is refused as if it had not",
-        "if request.options.tried and not request.operation.reads:",
-        "if False:",
+        "if self.unanswered_at is None and not was_sent:",
+        "if self.unanswered_at is None:",
         test="protocol.test_retries.SilentReplicaTests"
         ".test_write_that_waits_for_the_data_in_vain",
     ),

@@ -30,7 +30,6 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import ANSWER_TRIPS
 from twisted_kvs.core.causality import Name, join
 from twisted_kvs.core.errors import (
-    MAYBE_EXECUTED,
     KVSError,
     NotPrimary,
     NotServing,
@@ -412,8 +411,6 @@ class RoutingPolicy:
                     deadline=now + RETRY_S + self.runtime.settings.request_s,
                 )
                 return RETRY_S
-            if request.options.tried and not request.operation.reads:
-                raise Unanswered(MAYBE_EXECUTED) from None
         elif isinstance(error, ValueDamaged) and request.operation.reads:
             if route.damage is None:
                 route.damage = error
