@@ -27,8 +27,8 @@ from twisted_kvs.core.replica.state import CommitResult
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.versions import Version
 from twisted_kvs.storage.api import START
-from twisted_kvs.storage.sqlite import SqliteStorage
-from twisted_kvs.storage.thread import CallersThread
+from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.storage.sqlite.thread import CallersThread
 
 from .load import key_name, value_text
 from .wire import Address

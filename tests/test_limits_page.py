@@ -7,14 +7,8 @@ import re
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs import slots
-from twisted_kvs.commands import (
-    channel_names,
-    consumer_groups,
-    excerpts,
-    globs,
-    meter,
-    script_limits,
-)
+from twisted_kvs.commands import channel_names, excerpts, globs, meter, script_limits
+from twisted_kvs.commands.families import consumer_groups
 from twisted_kvs.commands.scripts import clearing, source
 from twisted_kvs.commands.sequences import consumer_group, sequence
 from twisted_kvs.core import databases, keys, values
@@ -38,7 +32,8 @@ from twisted_kvs.resp import (
 from twisted_kvs.resp import connection as redis_connection
 from twisted_kvs.resp.commands import listings, multi, sessions, tracking
 from twisted_kvs.resp.tracking import TRACKED_BYTES_MAX
-from twisted_kvs.web import batches, bulk_lines, client_api, commands, parsing
+from twisted_kvs.web import batches, client_api, commands, parsing
+from twisted_kvs.web.bulk import lines as bulk_lines
 from twisted_kvs.web.port import connection as http_connection
 from twisted_kvs.web.port import readers
 

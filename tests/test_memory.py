@@ -26,8 +26,8 @@ from twisted_kvs.simulation.world.redis_client import (
     RefusedCommand,
     SimulatedRedisClient,
 )
-from twisted_kvs.storage.sqlite import SqliteStorage
-from twisted_kvs.storage.thread import CallersThread
+from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.storage.sqlite.thread import CallersThread
 
 NAMES = [Name(f"10.0.0.{number}:8080") for number in (1, 2, 3)]
 COMMANDS = (

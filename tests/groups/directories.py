@@ -15,8 +15,8 @@ from twisted_kvs.core.replica.state import ReplicaState
 from twisted_kvs.core.versions import Version
 from twisted_kvs.groups.splitting import directory_of, prepare
 from twisted_kvs.slots import WHOLE, SlotRange
-from twisted_kvs.storage.sqlite import SqliteStorage
-from twisted_kvs.storage.thread import CallersThread
+from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.storage.sqlite.thread import CallersThread
 
 SECRETS = Secrets([DEFAULT_SECRET])
 

@@ -19,7 +19,7 @@ from tests import releases
 from tests.pages import PROJECT
 from tests.releases.make_store import NAMES
 from tests.storage.commits import NAME, B, Commits, fields, version
-from tests.storage.test_narrowing import run_sql
+from tests.storage.sqlite.test_narrowing import run_sql
 from twisted_kvs import clock
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
@@ -28,8 +28,8 @@ from twisted_kvs.groups.splitting import directory_of, prepare
 from twisted_kvs.service.open_cluster import OPEN_FILE
 from twisted_kvs.service.options import directory_name
 from twisted_kvs.slots import SlotRange
-from twisted_kvs.storage import narrowing
-from twisted_kvs.storage.schema import FORMAT_KEPT
+from twisted_kvs.storage.sqlite import narrowing
+from twisted_kvs.storage.sqlite.schema import FORMAT_KEPT
 
 from .directories import SECRETS, Held, StoppedMachine
 

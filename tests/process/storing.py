@@ -23,8 +23,8 @@ from tests.storage.commits import NAME, Commits, dots, fence_of, tombstone, vers
 from twisted_kvs.core.causality import Actor, Name, make_actor
 from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.core.versions import Version
-from twisted_kvs.storage.sqlite import SqliteStorage
-from twisted_kvs.storage.thread import StoreThread
+from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.storage.sqlite.thread import StoreThread
 
 FINGERPRINTS = ("f1",)
 LIVE = 20

@@ -16,9 +16,9 @@ from tests.storage.commits import NAME, Commits, dots, hash_of, listed
 from twisted_kvs.core.causality import VersionVector
 from twisted_kvs.core.replica.state import ReplicaState
 from twisted_kvs.core.versions import SEAL_TS, Version
-from twisted_kvs.storage.directory import check_directory
-from twisted_kvs.storage.sqlite import SqliteStorage
-from twisted_kvs.storage.thread import CallersThread
+from twisted_kvs.storage.sqlite.directory import check_directory
+from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.storage.sqlite.thread import CallersThread
 
 from .storing import (
     DELTA,

@@ -11,7 +11,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.storage.commits import listed
-from tests.storage.test_narrowing import run_sql
+from tests.storage.sqlite.test_narrowing import run_sql
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name, covers
 from twisted_kvs.core.messages.requests import NO_OPTIONS, Operation
@@ -25,9 +25,9 @@ from twisted_kvs.service.options import directory_name
 from twisted_kvs.simulation.world.cluster import EPOCH_US, SimulatedCluster
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 from twisted_kvs.storage.api import STORE_FORMAT
-from twisted_kvs.storage.schema import FORMAT_KEPT
-from twisted_kvs.storage.sqlite import SqliteStorage
-from twisted_kvs.storage.thread import CallersThread
+from twisted_kvs.storage.sqlite.schema import FORMAT_KEPT
+from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.storage.sqlite.thread import CallersThread
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.bodies import stamp
 

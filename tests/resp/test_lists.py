@@ -8,7 +8,8 @@ from itertools import takewhile
 
 from tests.resp.redis_case import OneNodeCase
 from tests.resp.test_failover import FailoverCase
-from twisted_kvs.commands import lists, meter
+from twisted_kvs.commands import meter
+from twisted_kvs.commands.families import lists
 from twisted_kvs.commands.sequences import row_buffer, sequence
 from twisted_kvs.core.rows import ROWS, is_internal
 from twisted_kvs.node import Node

@@ -7,7 +7,8 @@ from collections import Counter
 from typing import Any, TypeAlias
 
 from tests.resp.redis_case import RedisCase
-from twisted_kvs.commands import items, keyspace, meter, ranges
+from twisted_kvs.commands import keyspace, meter
+from twisted_kvs.commands.families import items, ranges
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.pages import summaries

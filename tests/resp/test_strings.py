@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from twisted_kvs.commands.expiry import EXPIRES_MAX_US
+from twisted_kvs.commands.families.expiry import EXPIRES_MAX_US
 
 from .redis_case import OneNodeCase
 

@@ -10,7 +10,7 @@ from twisted_kvs.core.auth.secrets import Secrets
 from twisted_kvs.core.causality import Name
 from twisted_kvs.groups.splitting import prepare
 from twisted_kvs.service.options import Configuration, Options
-from twisted_kvs.storage.directory import StoreDirectory
+from twisted_kvs.storage.sqlite.directory import StoreDirectory
 
 ME = Name("127.0.0.1:8080")
 

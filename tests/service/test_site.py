@@ -12,8 +12,8 @@ from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.groups.directory import MachineDirectory
 from twisted_kvs.groups.layout import lay_out
 from twisted_kvs.service.site_names import similar_sites
-from twisted_kvs.storage.sqlite import SqliteStorage
-from twisted_kvs.storage.thread import CallersThread
+from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.storage.sqlite.thread import CallersThread
 
 
 class Names(SynchronousTestCase):

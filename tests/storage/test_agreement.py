@@ -33,11 +33,11 @@ from twisted_kvs.core.gc.usage import readable_bytes, usage_of
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.versions import Version, insert, maximal, visible
-from twisted_kvs.storage import fresh, schema
 from twisted_kvs.storage.api import Snapshot, Storage
 from twisted_kvs.storage.memory import MemoryStorage
-from twisted_kvs.storage.sqlite import SqliteStorage
-from twisted_kvs.storage.thread import CallersThread
+from twisted_kvs.storage.sqlite import fresh, schema
+from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.storage.sqlite.thread import CallersThread
 
 from .commits import (
     NAME,

@@ -13,10 +13,11 @@ from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.versions import Version
 from twisted_kvs.requests.summarizer import Summarizer
 from twisted_kvs.simulation.checks import monitor
-from twisted_kvs.storage import readable, tally
+from twisted_kvs.storage import tally
+from twisted_kvs.storage.sqlite import key_counts as readable
 
 from .commits import A, B
-from .test_sqlite import SqliteCase
+from .sqlite.test_store import SqliteCase
 
 ODD_KEYS = [
     *["k" * length for length in range(1, 300)],

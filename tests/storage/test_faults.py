@@ -12,13 +12,13 @@ import apsw
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import DiskFull, StoreLocked, StoreRefused
-from twisted_kvs.storage.directory import check_directory
 from twisted_kvs.storage.faults import explain
-from twisted_kvs.storage.sqlite import IDLE_SNAPSHOTS_MAX
-from twisted_kvs.storage.thread import CallersThread
+from twisted_kvs.storage.sqlite.directory import check_directory
+from twisted_kvs.storage.sqlite.store import IDLE_SNAPSHOTS_MAX
+from twisted_kvs.storage.sqlite.thread import CallersThread
 
 from .commits import A, B, listed, run_of, version
-from .test_sqlite import SqliteCase
+from .sqlite.test_store import SqliteCase
 
 INDEX_BYTES = 32 * 1024
 """Size of the file in which SQLite keeps the index of its log."""

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from tests.simulation.cluster_case import ClusterCase
 from tests.web.fakes import RawClient, Received, match_of
-from twisted_kvs.web.bulk_lines import BulkLine
+from twisted_kvs.web.bulk.lines import BulkLine
 
 # Each is valid for some field.
 RIGHT = [

@@ -12,7 +12,7 @@ from twisted_kvs.core.errors import BadConfiguration, KVSError, StoreRefused
 from twisted_kvs.service.lifecycle import StartFailed, not_usable, one_line
 from twisted_kvs.service.options import Configuration
 from twisted_kvs.service.variables import OLD_SITE, SITE
-from twisted_kvs.storage.directory import StoreDirectory
+from twisted_kvs.storage.sqlite.directory import StoreDirectory
 
 from .splitting import check, prepare
 

@@ -26,7 +26,7 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.queries.listing import PAGE_BYTES_MAX
 from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.slots import SlotRange, slot_of_key
-from twisted_kvs.web.load_target import BatchResult, NodeTarget
+from twisted_kvs.web.bulk.target import BatchResult, NodeTarget
 
 from .links import Links, Procedure, gather
 from .parts import GroupParts

@@ -35,7 +35,8 @@ from twisted_kvs.core.settings import MIB
 from twisted_kvs.service.open_cluster import FORMAT_WITHOUT_TOKENS, OPEN_FILE, remember
 from twisted_kvs.service.variables import GROUPS
 from twisted_kvs.slots import COUNTS, WHOLE, SlotRange, slot_of_key
-from twisted_kvs.storage.directory import (
+from twisted_kvs.storage.faults import database_files
+from twisted_kvs.storage.sqlite.directory import (
     DATABASE_FILE,
     IDENTITY_FILE,
     LOCK_FILE,
@@ -43,10 +44,9 @@ from twisted_kvs.storage.directory import (
     StoreDirectory,
     sync_directory,
 )
-from twisted_kvs.storage.faults import database_files
-from twisted_kvs.storage.heap import trim_heap
-from twisted_kvs.storage.narrowing import narrow_database
-from twisted_kvs.storage.schema import FORMAT_MIN, look_over
+from twisted_kvs.storage.sqlite.heap import trim_heap
+from twisted_kvs.storage.sqlite.narrowing import narrow_database
+from twisted_kvs.storage.sqlite.schema import FORMAT_MIN, look_over
 
 GROWTH = 1.25
 """Free space that a split needs, as a multiple of a store's size.  Copies take about

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.names import split_name
-from twisted_kvs.storage.directory import sync_directory
+from twisted_kvs.storage.sqlite.directory import sync_directory
 
 from .options import Configuration
 

@@ -26,7 +26,7 @@ from twisted_kvs.core.auth.secrets import (
 )
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.slots import COUNTS, SlotRange
-from twisted_kvs.storage.directory import IDENTITY_FILE, Identity
+from twisted_kvs.storage.sqlite.directory import IDENTITY_FILE, Identity
 from twisted_kvs.text import decode
 
 from .text_files import read_bytes

@@ -6,9 +6,8 @@ Every answer about a key is made here, whichever node has found its result.
 
 from __future__ import annotations
 
-import json
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 
 import msgspec
@@ -19,9 +18,7 @@ from twisted_kvs.core.databases import in_words, is_marked
 from twisted_kvs.core.errors import (
     ConditionFailed,
     KVSError,
-    MethodNotAllowed,
     NotFound,
-    Unauthorized,
 )
 from twisted_kvs.core.messages.requests import (
     NO_OPTIONS,
@@ -46,13 +43,13 @@ from twisted_kvs.core.values import from_stored, media_type_of, unpack
 from twisted_kvs.core.versions import etag_of_name
 from twisted_kvs.requests.api import NodeApi
 
-from .api import Answer, Stream
+from .api import Answer, Stream, error_answer
 from .bodies import Ran, listing_of, stamp, to_json, versions_of
+from .bulk.target import LoadTarget
 from .commands import Planned, results_of
 from .database_lists import list_database
 from .feed import LINES, FeedLines
 from .kinds import show
-from .load_target import LoadTarget
 
 INERT = (
     ("Content-Security-Policy", "default-src 'none'; sandbox"),
@@ -60,40 +57,9 @@ INERT = (
 )
 """Headers that keep a browser from running a stored HTML file as the node's page."""
 EXPIRES = "KVS-Expires"
-RETRY_AFTER_S = 1
-"""How long a client should wait after a 503, in whole seconds."""
-UNAVAILABLE = 503
-NO_FIELDS: Mapping[str, object] = {}
 _OF_ONE_KEY = frozenset({Operation.GET, Operation.PUT, Operation.DELETE})
 # Attributes of an enum are slow before Python 3.12.
 _PUT, _BATCH = Operation.PUT, Operation.BATCH
-
-
-def error_answer(
-    error: KVSError, *, detailed: bool = False, more: Mapping[str, object] = NO_FIELDS
-) -> Answer:
-    """
-    Return the answer for an error.
-
-    :param detailed: whether to add the error's code, as paths under ``/v1/`` do.
-    :param more: fields to add.
-    """
-    fields: dict[str, object] = {"result": "error", "msg": str(error)}
-    if detailed:
-        fields["code"] = error.code
-        if error.at is not None:
-            fields["at"] = error.at
-    fields.update(more)
-    headers = []
-    if isinstance(error, Unauthorized):
-        headers.append(("WWW-Authenticate", "Bearer"))
-    if error.status == UNAVAILABLE:
-        headers.append(("Retry-After", str(RETRY_AFTER_S)))
-    if isinstance(error, MethodNotAllowed):
-        headers.append(("Allow", error.allow))
-    # ASCII escapes lone surrogates, which UTF-8 cannot encode.
-    body = f"{json.dumps(fields)}\n".encode("ascii")
-    return Answer(error.status, body, tuple(headers))
 
 
 class Answers:

@@ -1,10 +1,18 @@
-"""The answers that HTTP operations return: complete, or as a stream."""
+"""The answers that HTTP operations return: complete, as a stream, or an error."""
 
 from __future__ import annotations
 
+import json
+from collections.abc import Mapping
 from typing import NamedTuple, Protocol
 
+from twisted_kvs.core.errors import KVSError, MethodNotAllowed, Unauthorized
 from twisted_kvs.core.values import JSON
+
+RETRY_AFTER_S = 1
+"""How long a client should wait after a 503, in whole seconds."""
+UNAVAILABLE = 503
+NO_FIELDS: Mapping[str, object] = {}
 
 
 class Answer(NamedTuple):
@@ -16,6 +24,33 @@ class Answer(NamedTuple):
     """Further headers: ``KVS-*``, ``ETag``, ``Allow``, ``Retry-After``,
     ``WWW-Authenticate``, and for browsers those of ``INERT``."""
     content_type: str = JSON
+
+
+def error_answer(
+    error: KVSError, *, detailed: bool = False, more: Mapping[str, object] = NO_FIELDS
+) -> Answer:
+    """
+    Return the answer for an error.
+
+    :param detailed: whether to add the error's code, as paths under ``/v1/`` do.
+    :param more: fields to add.
+    """
+    fields: dict[str, object] = {"result": "error", "msg": str(error)}
+    if detailed:
+        fields["code"] = error.code
+        if error.at is not None:
+            fields["at"] = error.at
+    fields.update(more)
+    headers = []
+    if isinstance(error, Unauthorized):
+        headers.append(("WWW-Authenticate", "Bearer"))
+    if error.status == UNAVAILABLE:
+        headers.append(("Retry-After", str(RETRY_AFTER_S)))
+    if isinstance(error, MethodNotAllowed):
+        headers.append(("Allow", error.allow))
+    # ASCII escapes lone surrogates, which UTF-8 cannot encode.
+    body = f"{json.dumps(fields)}\n".encode("ascii")
+    return Answer(error.status, body, tuple(headers))
 
 
 class Chunks(Protocol):

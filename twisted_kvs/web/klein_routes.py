@@ -21,8 +21,7 @@ from werkzeug.routing import PathConverter
 from twisted_kvs.core.errors import InternalError
 from twisted_kvs.metrics import Kind
 
-from .answers import error_answer
-from .api import Stream
+from .api import Stream, error_answer
 from .names import database_of, key_in
 from .port.answering import respond
 from .port.request import HttpRequest, Reply, Right, Route

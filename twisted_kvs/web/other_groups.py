@@ -11,7 +11,7 @@ from twisted_kvs.core.messages.requests import WatchOptions
 from twisted_kvs.core.payload import Payload
 
 from .api import Answer, Stream
-from .load_target import LoadTarget
+from .bulk.target import LoadTarget
 from .port.request import HttpRequest
 
 

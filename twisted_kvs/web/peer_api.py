@@ -25,8 +25,7 @@ from twisted_kvs.peers.envelope import Envelope, peer_path
 from twisted_kvs.peers.gate import PeerGate
 from twisted_kvs.requests.api import NodeApi
 
-from .answers import error_answer
-from .api import Answer
+from .api import Answer, error_answer
 from .port.answering import signed_answer
 from .port.request import HttpRequest
 

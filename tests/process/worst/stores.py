@@ -16,9 +16,9 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.values import from_stored
 from twisted_kvs.core.versions import winner
 from twisted_kvs.service.options import directory_name
-from twisted_kvs.storage.directory import check_directory
-from twisted_kvs.storage.sqlite import SqliteStorage
-from twisted_kvs.storage.thread import CallersThread
+from twisted_kvs.storage.sqlite.directory import check_directory
+from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.storage.sqlite.thread import CallersThread
 
 from .registers import number_of
 

@@ -22,7 +22,7 @@ import msgspec
 
 from twisted_kvs.client import KVSError
 from twisted_kvs.core.values import VALUE_BYTES_MAX
-from twisted_kvs.web.bulk_lines import check_line_nesting, parse_line
+from twisted_kvs.web.bulk.lines import check_line_nesting, parse_line
 
 CACHE_KIB = 32 * 1024
 """A larger index goes to a temporary file."""

@@ -24,7 +24,7 @@ from typing import IO
 from twisted_kvs.client import Client, KVSError, backup
 from twisted_kvs.client.copying import expiries
 from twisted_kvs.client.results import Loaded
-from twisted_kvs.web.bulk_lines import LINE_BYTES_MAX, LineSplitter
+from twisted_kvs.web.bulk.lines import LINE_BYTES_MAX, LineSplitter
 
 from .backup_files import PIECE_BYTES, BackupChain, is_increment_head, is_reset
 from .backup_index import DISK_ERRORS, SKIPPED, BackupIndex, indexed

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any, NamedTuple, TypeAlias
 
-from twisted_kvs.commands.expiry import EXPIRES_MAX_US
+from twisted_kvs.commands.families.expiry import EXPIRES_MAX_US
 from twisted_kvs.core.crdt.contents import Items, ValueKind
 from twisted_kvs.core.databases import DATABASES
 from twisted_kvs.core.errors import TooLarge

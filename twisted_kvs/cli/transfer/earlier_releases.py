@@ -17,7 +17,7 @@ from twisted_kvs.core.databases import is_marked
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.values import OCTETS
-from twisted_kvs.web.bulk_lines import LINE_BYTES_MAX, LineSplitter
+from twisted_kvs.web.bulk.lines import LINE_BYTES_MAX, LineSplitter
 
 from .migration import LeftOut
 

@@ -19,7 +19,7 @@ from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.messages.results import Entry
 from twisted_kvs.web.bodies import KeyLine, state_of, to_json
-from twisted_kvs.web.group_lines import GroupPart
+from twisted_kvs.web.bulk.group_lines import GroupPart
 
 from .backup_files import PIECE_BYTES
 

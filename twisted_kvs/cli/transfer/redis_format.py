@@ -17,7 +17,7 @@ from twisted_kvs.core.databases import database_and_name
 from twisted_kvs.core.errors import Unanswered
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.values import VALUE_BYTES_MAX, from_stored
-from twisted_kvs.web.bulk_lines import parse_line
+from twisted_kvs.web.bulk.lines import parse_line
 
 from .backup_files import PIECE_BYTES
 from .list_repairs import MEMORY_BYTES

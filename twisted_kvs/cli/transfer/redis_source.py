@@ -18,14 +18,14 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from twisted_kvs.commands.excerpts import Excerpt
-from twisted_kvs.commands.expiry import EXPIRES_MAX_US
+from twisted_kvs.commands.families.expiry import EXPIRES_MAX_US
 from twisted_kvs.core.crdt.contents import Content, ValueKind, pack_content
 from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX
 from twisted_kvs.core.databases import DATABASES
 from twisted_kvs.core.errors import BadRequest, TooLarge, Unanswered
 from twisted_kvs.core.values import VALUE_BYTES_MAX, to_stored
 from twisted_kvs.slots import SLOTS
-from twisted_kvs.web.group_lines import GroupPart
+from twisted_kvs.web.bulk.group_lines import GroupPart
 
 from .migration import LeftOut, Moved, Outcome
 from .redis_collections import SourceCollection, items_of

@@ -18,7 +18,7 @@ from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.slots import WHOLE, SlotRange
 from twisted_kvs.storage.memory import MemoryStorage
-from twisted_kvs.storage.narrowing import narrow_memory
+from twisted_kvs.storage.sqlite.narrowing import narrow_memory
 
 SLOW_S = 0.02
 """A commit that takes at least this long is counted as slow."""

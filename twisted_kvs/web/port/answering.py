@@ -20,8 +20,7 @@ from twisted.web.http_headers import Headers
 from twisted_kvs.core.errors import InternalError, KVSError, Overloaded
 from twisted_kvs.core.messages.peer import PeerAnswer, Refused
 from twisted_kvs.peers.envelope import PEER_HEADER
-from twisted_kvs.web.answers import error_answer
-from twisted_kvs.web.api import Answer, Stream
+from twisted_kvs.web.api import Answer, Stream, error_answer
 
 from .request import HttpRequest, Reply, Right
 

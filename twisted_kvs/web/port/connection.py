@@ -37,8 +37,7 @@ from twisted_kvs.limits.outbox import BYTES_PER_S_MIN, CLOSE_S, Outbox
 from twisted_kvs.limits.refused_writes import CAUSES
 from twisted_kvs.metrics import Kind
 from twisted_kvs.peers.tls import HANDSHAKE
-from twisted_kvs.web.answers import UNAVAILABLE
-from twisted_kvs.web.api import Answer, Stream
+from twisted_kvs.web.api import UNAVAILABLE, Answer, Stream
 
 from .answering import error_text, head_of, refusal, respond
 from .connections import Connections

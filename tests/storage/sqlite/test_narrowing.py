@@ -1,0 +1,189 @@
+"""A copy with some of the keys is a store like any other, on disk and in memory."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
+
+import apsw
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.storage.commits import (
+    NAME,
+    A,
+    Commits,
+    fields,
+    hash_of,
+    listed,
+    unsettled,
+    version,
+)
+from tests.storage.test_agreement import (
+    KEYS,
+    REINDEXING,
+    SMALL_STEPS,
+    TwoStores,
+    drawn_steps,
+)
+from twisted_kvs.core.errors import StoreRefused
+from twisted_kvs.core.replica.state import GraveyardChanges
+from twisted_kvs.core.values import DAMAGED
+from twisted_kvs.storage.api import Storage
+from twisted_kvs.storage.sqlite import narrowing, schema
+from twisted_kvs.storage.sqlite.directory import DATABASE_FILE
+from twisted_kvs.storage.sqlite.narrowing import narrow_database, narrow_memory
+from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.storage.sqlite.thread import CallersThread
+
+
+def store_in(directory: Path) -> SqliteStorage:
+    """Return the store in a directory, not open yet."""
+    return SqliteStorage(
+        directory, name=NAME, fingerprints=("f1",), thread=CallersThread()
+    )
+
+
+def narrowed(
+    whole: Path, places: list[Path], second: frozenset[str]
+) -> list[SqliteStorage]:
+    """Copy a closed store to two new directories; some keys go to the second."""
+    stores = [store_in(place) for place in places]
+    for store in stores:
+        store.open()
+        store.close()
+    narrow_database(
+        whole / DATABASE_FILE,
+        [place / DATABASE_FILE for place in places],
+        place_of=second.__contains__,
+        on_progress=lambda versions: None,
+    )
+    return stores
+
+
+def run_sql(directory: Path, statement: str) -> list[tuple[object, ...]]:
+    """Run one statement on the closed store in a directory."""
+    with closing(apsw.Connection(str(directory / DATABASE_FILE))) as database:
+        return list(database.execute(statement))
+
+
+def shown(store: Storage, keys: frozenset[str]) -> list[object]:
+    """Return all that a store shows of some keys."""
+    with closing(store.snapshot()) as snapshot:
+        vv = snapshot.state.vv
+        versions = sorted(listed(snapshot), key=lambda one: one.dot)
+    changes, _ = store.changed({}, vv, examined_max=10_000)
+    (waiting,) = unsettled(store, vv)
+    return [
+        [fields(one) for one in versions if one.key in keys],
+        [(dot, key) for dot, key in changes if key in keys],
+        keys.intersection(waiting),
+        {
+            key: {one.dot for one in siblings}
+            for key in keys
+            if (siblings := store.versions(key))
+        },
+    ]
+
+
+class HalvesTests(SynchronousTestCase):
+    """Cuts both stores in two, wherever a drawn history has left them."""
+
+    @settings(max_examples=settings().max_examples // 3)
+    @given(
+        steps=drawn_steps() | drawn_steps(SMALL_STEPS),
+        some=st.frozensets(st.sampled_from(KEYS)),
+        reindex=REINDEXING,
+    )
+    def test_halves_have_exactly_what_the_whole_has(
+        self,
+        steps: list[tuple[str, str, int, bool]],
+        some: frozenset[str],
+        reindex: object,
+    ) -> None:
+        """Each half shows its keys as before, also after folding, and no others."""
+        self.patch(narrowing, "SLICE_ROWS", 3)
+        self.patch(schema, "_index_by_liveness", reindex)
+        stores = TwoStores()
+        try:
+            for what, key, number, flag in steps:
+                stores.step(what, key, number=number, flag=flag)
+            stores.compare_snapshots()
+            self.cut(stores, [some, frozenset(KEYS) - some])
+        finally:
+            stores.end()
+
+    def cut(self, stores: TwoStores, halves: list[frozenset[str]]) -> None:
+        graves = [
+            (stores.near.mint(stores.actor, k, knowing=True).dot, k) for k in KEYS
+        ]
+        stores.commits.vv = {**stores.commits.vv, stores.actor: graves[-1][0][1]}
+        burials = GraveyardChanges(emptied=False, graves=tuple(graves))
+        stores.finish(replace(stores.commits.of(), burials=burials))
+        stores.sqlite.close()
+        places = [stores.directory / name for name in ("left", "right")]
+        on_disk = narrowed(stores.path, places, halves[1])
+        for place in places:
+            query = "PRAGMA user_version"
+            self.assertEqual(run_sql(place, query), run_sql(stores.path, query))
+        in_memory = [narrow_memory(stores.memory, k.__contains__) for k in halves]
+        stores.start()
+        for whole, parts in ((stores.sqlite, on_disk), (stores.memory, in_memory)):
+            self.assertEqual([part.open() for part in parts], [stores.stored] * 2)
+            self.compare(whole, dict(zip(parts, halves, strict=True)))
+            for store in (whole, *parts):
+                while store.result.unfolded:
+                    self.successResultOf(store.commit(stores.commits.of(fold=2)))
+            self.compare(whole, dict(zip(parts, halves, strict=True)))
+            for part in parts:
+                with closing(part.snapshot()) as snapshot:
+                    versions = listed(snapshot)
+                self.assertEqual(part.count(), len(versions))
+                self.assertEqual(part.result.live_hash, hash_of(versions))
+                part.close()
+
+    def compare(self, whole: Storage, parts: dict[Storage, frozenset[str]]) -> None:
+        for part, keys in parts.items():
+            self.assertEqual(shown(part, frozenset(KEYS)), shown(whole, keys))
+        left, right = parts
+        self.assertEqual(left.count() + right.count(), whole.count())
+        self.assertEqual(
+            left.result.live_hash ^ right.result.live_hash, whole.result.live_hash
+        )
+
+
+class DamagedOriginalTests(SynchronousTestCase):
+    """A new checksum must not make damage look right."""
+
+    def setUp(self) -> None:
+        self.whole = Path(self.mktemp())
+        store = store_in(self.whole)
+        store.open()
+        store.commit(Commits().of(insert=[version(A, 1, "a"), version(A, 2, "b")]))
+        store.close()
+
+    def narrow(self, damage: str) -> SqliteStorage:
+        run_sql(self.whole, damage)
+        places = [Path(self.mktemp()), Path(self.mktemp())]
+        return narrowed(self.whole, places, frozenset("b"))[0]
+
+    def test_damaged_value_stays_damaged(self) -> None:
+        """The copy notices it as the original does, so its node asks other replicas."""
+        store = self.narrow("UPDATE version SET value = x'31' WHERE key = 'a'")
+        store.open()
+        self.addCleanup(store.close)
+        self.assertEqual([one.value for one in store.versions("a")], [DAMAGED])
+
+    def test_damaged_key_is_refused(self) -> None:
+        """No copy can be the right one for its version."""
+        damage = "UPDATE version SET key = CAST(x'ff' AS TEXT) WHERE key = 'b'"
+        error = self.assertRaises(StoreRefused, self.narrow, damage)
+        self.assertIn("kvs.sqlite: damaged: a key does not match", str(error))
+
+    def test_missing_row_is_refused(self) -> None:
+        """The checksum of the original is compared with its rows."""
+        damage = "DELETE FROM version WHERE key = 'a'"
+        error = self.assertRaises(StoreRefused, self.narrow, damage)
+        self.assertIn("kvs.sqlite: damaged: the versions do not match", str(error))

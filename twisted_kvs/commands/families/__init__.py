@@ -1,0 +1,1 @@
+"""The Redis commands, a module for each family; ``commands/table.py`` lists them."""

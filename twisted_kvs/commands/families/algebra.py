@@ -1,0 +1,217 @@
+"""The Redis commands for unions, intersections and differences of (sorted) sets."""
+
+from __future__ import annotations
+
+import enum
+import math
+import operator
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from typing import TypeAlias, cast
+
+from twisted_kvs.commands.args import NO_INTEGER, SYNTAX, Args, integer
+from twisted_kvs.commands.floats import score
+from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.meter import ITEM_US
+from twisted_kvs.commands.pages import PagedItems
+from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped
+from twisted_kvs.core.crdt.contents import Content, Items
+from twisted_kvs.core.crdt.numbers import doubles
+from twisted_kvs.core.crdt.ranking import by_score
+
+from .items import listed
+from .sets import SET, members
+from .zsets import ZSET, spelled
+
+_AGGREGATES: dict[bytes, Callable[[float, float], float]] = {
+    b"SUM": operator.add,
+    # Twice as fast as ``min`` and ``max``.
+    b"MIN": lambda old, new: new if new < old else old,
+    b"MAX": lambda old, new: new if new > old else old,
+}
+_NEGATIVE_LIMIT = "ERR LIMIT can't be negative"
+_LOOKUP_SHARE = 10
+"""To look up one name in pages costs as much as to read this many."""
+_Source: TypeAlias = Mapping[bytes, bytes]
+
+
+class Combination(enum.Enum):
+    """The set operation of a command."""
+
+    UNION = enum.auto()
+    INTER = enum.auto()
+    DIFF = enum.auto()
+
+
+def _whole(source: _Source) -> Items:
+    return source.read_all() if isinstance(source, PagedItems) else cast(Items, source)
+
+
+def _among(args: Args, source: _Source, names: Collection[bytes]) -> Items:
+    """Return at least those items of a source that have one of some names."""
+    if not isinstance(source, PagedItems) or _LOOKUP_SHARE * len(names) > len(source):
+        return _whole(source)
+    args.meter.charge(ITEM_US * len(names))
+    return {name: source[name] for name in names if name in source}
+
+
+def _combine(args: Args, how: Combination, sources: Sequence[_Source]) -> list[bytes]:
+    if how is Combination.UNION:
+        united: Items = {}
+        for items in map(_whole, sources):
+            args.meter.charge(len(items) // 8)
+            united.update(items)
+        return list(united)
+    wanted = how is Combination.INTER
+    first, *others = sorted(sources, key=len) if wanted else sources
+    names = list(_whole(first))
+    for source in others:
+        items = _among(args, source, names)
+        args.meter.charge(len(names) // 8)
+        names = [name for name in names if (name in items) is wanted]
+    return names
+
+
+def _sets(keyspace: Keyspace, keys: list[str]) -> list[_Source]:
+    return [keyspace.items(key, SET) for key in keys]
+
+
+def combine_sets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
+    """SUNION, SINTER, SDIFF: return the union, intersection or difference of sets."""
+    return members(args, _combine(args, how, _sets(keyspace, args.keys())))
+
+
+def store_sets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
+    """SUNIONSTORE, SINTERSTORE, SDIFFSTORE: store the result of a set operation."""
+    target, sources = args.key(), _sets(keyspace, args.keys())
+    names = _combine(args, how, sources)
+    keyspace.replace(target, Content(SET, dict.fromkeys(names, b"")))
+    return len(names)
+
+
+def _limit(args: Args) -> float:
+    options = args.options({b"LIMIT": 1}, checks={b"LIMIT": _limit_of})
+    return _limit_of(*options.get(b"LIMIT", [b"0"]))
+
+
+def _limit_of(raw: bytes) -> float:
+    if (limit := integer(raw, _NEGATIVE_LIMIT)) < 0:
+        raise RedisError(_NEGATIVE_LIMIT)
+    return limit or math.inf
+
+
+def sintercard(keyspace: Keyspace, args: Args) -> Reply:
+    """SINTERCARD: return the size of the intersection of sets."""
+    keys = args.counted_keys(
+        few="ERR numkeys should be greater than 0",
+        many="ERR Number of keys can't be greater than number of args",
+    )
+    limit, sources = _limit(args), _sets(keyspace, keys)
+    return int(min(len(_combine(args, Combination.INTER, sources)), limit))
+
+
+def _sources(keyspace: Keyspace, args: Args) -> list[_Source]:
+    """Return the inputs of ZUNION, ZINTER or ZDIFF; a set's scores are empty."""
+    few = f"ERR at least 1 input key is needed for '{args.name}' command"
+    return [
+        keyspace.items(key, SET if keyspace.kind(key) is SET else ZSET)
+        for key in args.counted_keys(few=few, many=SYNTAX, other=NO_INTEGER)
+    ]
+
+
+def zintercard(keyspace: Keyspace, args: Args) -> Reply:
+    """ZINTERCARD: return the size of the intersection of sorted sets."""
+    sources = _sources(keyspace, args)
+    limit = _limit(args)
+    return int(min(len(_combine(args, Combination.INTER, sources)), limit))
+
+
+def _scored(
+    keyspace: Keyspace, args: Args, how: Combination, *, stores: bool
+) -> tuple[dict[bytes, float], bool]:
+    """Compute ZUNION, ZINTER or ZDIFF; also return whether WITHSCORES was given."""
+    sources, weighs = _sources(keyspace, args), how is not Combination.DIFF
+    weights, aggregate, scored = [1.0] * len(sources), _AGGREGATES[b"SUM"], False
+    while args:
+        word = args.take().upper()
+        if word == b"WEIGHTS" and weighs and len(args) >= len(sources):
+            error = "ERR weight value is not a float"
+            weights = [score(args.take(), error) for _ in sources]
+        elif word == b"AGGREGATE" and weighs and args:
+            if (name := args.take().upper()) not in _AGGREGATES:
+                raise RedisError(SYNTAX)
+            aggregate = _AGGREGATES[name]
+        elif word == b"WITHSCORES" and not stores:
+            scored = True
+        else:
+            raise RedisError(SYNTAX)
+    if not weighs:
+        names = _combine(args, how, sources)
+        args.meter.charge(len(names) // 4)
+        left = {name: sources[0][name] for name in names}
+        return dict(_weighed(left, 1.0, nan=0.0)), scored
+    # The smallest first, as Redis does: the order changes the last digits of a sum.
+    weighted = sorted(zip(sources, weights, strict=True), key=lambda one: len(one[0]))
+    first, weight = weighted[0]
+    args.meter.charge(len(first) * 2 // 3)
+    scores = dict(_weighed(_whole(first), weight, nan=0.0))
+    for other, weight in weighted[1:]:
+        unites = how is Combination.UNION
+        source = _whole(other) if unites else _among(args, other, scores)
+        args.meter.charge(len(source) * 2 // 3)
+        if unites:
+            for name, new in _weighed(source, weight, nan=0.0):
+                old = scores.get(name)
+                scores[name] = new if old is None else aggregate(old, new)
+        else:
+            scores = {
+                name: aggregate(old, new)
+                for name, new in _weighed(source, weight, nan=math.nan)
+                if (old := scores.get(name)) is not None
+            }
+        scores = _without_nan(scores)
+    return scores, scored
+
+
+def _weighed(
+    source: Items, weight: float, *, nan: float
+) -> Iterator[tuple[bytes, float]]:
+    """
+    Return the members of a sorted set or a set, with their scores times a weight.
+
+    :param nan: the score that replaces NaN, which is infinity times 0.
+    """
+    numbers = doubles([text or b"1" for text in source.values()])
+    if weight != 1:
+        numbers = [number * weight for number in numbers]
+    if not weight or math.isinf(weight):
+        numbers = [nan if math.isnan(number) else number for number in numbers]
+    return zip(source, numbers, strict=True)
+
+
+def _without_nan(scores: dict[bytes, float]) -> dict[bytes, float]:
+    """Replace NaN scores, such as infinity minus infinity, by 0, as Redis does."""
+    if not math.isnan(sum(scores.values())):
+        return scores
+    return {name: 0.0 if math.isnan(one) else one for name, one in scores.items()}
+
+
+def combine_zsets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
+    """ZUNION, ZINTER, ZDIFF: return the result of a set operation on sorted sets."""
+    scores, scored = _scored(keyspace, args, how, stores=False)
+    args.meter.charge(ITEM_US * len(scores) * (1 + scored))
+    names = by_score(scores, scores.values())
+    flat = listed(args, names)
+    if not scored:
+        return flat
+    flat *= 2
+    flat[::2], flat[1::2] = names, map(scores.__getitem__, names)
+    return Shaped(Shape.PAIRS, flat)
+
+
+def store_zsets(keyspace: Keyspace, args: Args, *, how: Combination) -> Reply:
+    """ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE: store the resulting sorted set."""
+    target = args.key()
+    scores, _ = _scored(keyspace, args, how, stores=True)
+    args.meter.charge(ITEM_US * len(scores))
+    keyspace.replace(target, Content(ZSET, spelled(scores)))
+    return len(scores)

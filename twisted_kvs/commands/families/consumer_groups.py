@@ -1,0 +1,290 @@
+"""
+The Redis commands that make consumer groups and read through them: XGROUP, XREADGROUP
+and XACK (R50).
+
+Whatever decides who gets an entry counts as a pop, so only the primary of the cluster
+does it (R43).  A command that finds nothing to do stays in its site.
+"""
+
+from __future__ import annotations
+
+from itertools import chain, islice
+
+from twisted_kvs.commands.args import Args, integer, quoted, wrong_count
+from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.receipts import Receipt
+from twisted_kvs.commands.replies import OK, RedisError, Reply, Shape, Shaped, Status
+from twisted_kvs.commands.sequences.consumer_group import (
+    Consumer,
+    ConsumerGroup,
+    Pending,
+)
+from twisted_kvs.commands.sequences.stream_ids import (
+    ID_MAX,
+    Removals,
+    id_at,
+    id_text,
+    last_id,
+    parse_id,
+)
+from twisted_kvs.commands.waiting import WouldBlock
+from twisted_kvs.core.keys import stored_key
+
+from .pops import NO_ARRAY
+from .streams import STREAM, entries_of, entry_with_id, read_options
+
+UNCOUNTED_MAX, COUNT_MAX, REPLY_BYTES_MAX = 1000, 5000, 8 * 2**20
+"""A read or claim returns at most so many entries of a stream: without COUNT, and with
+it.  It ends with the entry that reaches this size."""
+ACTIVE_MS, SEEN_MS = 1000, 10_000
+"""The times of a consumer are written at most this often: when it gets entries, and
+when it gets none."""
+_ARITIES = {
+    b"CREATE": range(3, 7),
+    b"SETID": range(3, 6),
+    b"DESTROY": range(2, 3),
+    b"CREATECONSUMER": range(3, 4),
+    b"DELCONSUMER": range(3, 4),
+    b"HELP": range(1),
+}
+_HELP = (
+    "XGROUP <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "CREATE <key> <groupname> <id|$> [MKSTREAM] [ENTRIESREAD <n>]",
+    "CREATECONSUMER <key> <groupname> <consumer>",
+    "DELCONSUMER <key> <groupname> <consumer>",
+    "DESTROY <key> <groupname>",
+    "SETID <key> <groupname> <id|$> [ENTRIESREAD <n>]",
+)
+
+
+def no_group(key: bytes, name: bytes, where: str = "") -> RedisError:
+    """Return the error for a missing stream or group."""
+    return RedisError(
+        f"NOGROUP No such key '{quoted(key)}' or consumer group '{quoted(name)}'{where}"
+    )
+
+
+def no_group_in(key: bytes, name: bytes) -> RedisError:
+    """Return the error for a missing group of a stream that exists."""
+    return RedisError(
+        f"NOGROUP No such consumer group '{quoted(name)}' for key name '{quoted(key)}'"
+    )
+
+
+def note_consumer(
+    keyspace: Keyspace, group: ConsumerGroup, name: bytes, *, is_active: bool
+) -> None:
+    """Create a consumer if it is new, and record that it has asked for entries."""
+    found, now_ms = group.find_consumer(name), keyspace.wall_us // 1000
+    if found is None:
+        keyspace.pops.check_may_pop()
+        group.add_consumer(Consumer(name, now_ms, now_ms if is_active else -1))
+    elif (
+        abs(now_ms - found.active_ms) >= ACTIVE_MS
+        if is_active
+        else abs(now_ms - found.seen_ms) >= SEEN_MS
+    ):
+        keyspace.pops.check_may_pop()
+        found.seen_ms, found.active_ms = (
+            now_ms,
+            now_ms if is_active else found.active_ms,
+        )
+        group.put_consumer(found)
+
+
+def xgroup(keyspace: Keyspace, args: Args) -> Reply:
+    """XGROUP: create, move or remove a consumer group, or one of its consumers."""
+    word = args.take()
+    action, words = word.upper(), args.rest()
+    if action not in _ARITIES:
+        raise RedisError(f"ERR unknown subcommand '{quoted(word)}'. Try XGROUP HELP.")
+    arity = _ARITIES[action]
+    if len(words) < arity.start or (len(arity) == 1 and len(words) not in arity):
+        raise wrong_count(f"xgroup|{action.decode().lower()}")
+    if action == b"HELP":
+        return [Status(line) for line in _HELP]
+    key, name, *rest = words
+    creates, read = _options(word, rest[1:]) if len(arity) > 1 else (False, None)
+    stream = keyspace.changing(stored_key(args.database, key), STREAM)
+    if not (stream.items or creates):
+        raise RedisError(
+            "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE "
+            "you may want to use the MKSTREAM option to create an empty stream "
+            "automatically."
+        )
+    group = ConsumerGroup.find(stream, name)
+    if action == b"CREATE":
+        last = last_id(stream) if rest[0] == b"$" else parse_id(rest[0])
+        if group is not None:
+            raise RedisError("BUSYGROUP Consumer Group name already exists")
+        keyspace.pops.check_may_pop()
+        if not stream.items:
+            Removals().store(stream, 0)
+        ConsumerGroup.create(stream, name, last, read)
+        return OK
+    if group is None:
+        if action == b"DESTROY":
+            return 0
+        raise no_group_in(key, name)
+    keyspace.pops.check_may_pop()
+    return _change(keyspace, group, action, rest, read)
+
+
+def _options(word: bytes, words: list[bytes]) -> tuple[bool, int | None]:
+    """Parse MKSTREAM and ENTRIESREAD."""
+    creates, read, left = False, -1, words[::-1]
+    while left:
+        name = left.pop().upper()
+        if name == b"MKSTREAM" and word.upper() == b"CREATE":
+            creates = True
+        elif name == b"ENTRIESREAD" and left:
+            if (read := integer(left.pop())) < -1:
+                raise RedisError("ERR value for ENTRIESREAD must be positive or -1")
+        else:
+            raise RedisError(
+                "ERR unknown subcommand or wrong number of arguments for "
+                f"'{quoted(word)}'. Try XGROUP HELP."
+            )
+    return creates, None if read < 0 else read
+
+
+def _change(
+    keyspace: Keyspace,
+    group: ConsumerGroup,
+    action: bytes,
+    rest: list[bytes],
+    read: int | None,
+) -> Reply:
+    if action == b"SETID":
+        named = {b"$": last_id(group.stream), b"-": 0, b"+": ID_MAX}
+        group.move(named[rest[0]] if rest[0] in named else parse_id(rest[0]), read)
+        return OK
+    if action == b"DESTROY":
+        group.destroy()
+        return 1
+    if action == b"DELCONSUMER":
+        return group.drop_consumer(rest[0])
+    if group.find_consumer(rest[0]) is not None:
+        return 0
+    note_consumer(keyspace, group, rest[0], is_active=False)
+    return 1
+
+
+def xreadgroup_timeout(words: list[bytes]) -> float | None:
+    """Return how many seconds XREADGROUP may wait; None without its option BLOCK."""
+    return read_options(words, grouped=True).timeout_s
+
+
+def xreadgroup(keyspace: Keyspace, args: Args) -> Reply:
+    """XREADGROUP: give a consumer new entries, or those that are pending for it."""
+    words = args.rest()
+    options = read_options(words, grouped=True)
+    assert options.group is not None
+    (name, consumer), keys = options.group, options.keys(words)
+    groups, starts = [], []
+    for key, raw in zip(keys, words[-len(keys) :], strict=True):
+        stream = keyspace.changing(stored_key(args.database, key), STREAM)
+        if (group := ConsumerGroup.find(stream, name)) is None:
+            raise no_group(key, name, " in XREADGROUP with GROUP option")
+        groups.append(stream.key)
+        starts.append(_start(raw))
+    found: list[Reply] = []
+    count = min(options.count or UNCOUNTED_MAX, COUNT_MAX)
+    for key, stored, start in zip(keys, groups, starts, strict=True):
+        if len(keys) > 1:
+            # A stream may be named twice.
+            group = ConsumerGroup.find(keyspace.changing(stored, STREAM), name)
+        assert group is not None
+        if start is not None:
+            found += (
+                key,
+                _deliver_again(keyspace, args, group, consumer, (start, count)),
+            )
+        elif entries := _deliver(
+            keyspace, args, group, consumer, (options.acks, count)
+        ):
+            found += key, entries
+    if not found and keyspace.wait is not None:
+        raise WouldBlock(groups, group=name)
+    return Shaped(Shape.STREAMS, found) if found else NO_ARRAY
+
+
+def _start(raw: bytes) -> int | None:
+    """Parse the id after which pending entries are read; None stands for new ones."""
+    if raw == b"$":
+        raise RedisError(
+            "ERR The $ ID is meaningless in the context of XREADGROUP: you want to "
+            "read the history of this consumer by specifying a proper ID, or use the > "
+            "ID to get new messages. The $ ID would just return an empty result set."
+        )
+    return None if raw == b">" else parse_id(raw)
+
+
+def _deliver(
+    keyspace: Keyspace,
+    args: Args,
+    group: ConsumerGroup,
+    consumer: bytes,
+    wanted: tuple[bool, int],
+) -> list[Reply]:
+    """:param wanted: whether the entries become pending, and how many at most."""
+    (acks, count), entries, size = wanted, [], 0
+    returned = list(islice(group.returned(), count))
+    for one in islice(chain(returned, group.undelivered()), count):
+        entries.append(one)
+        if (size := size + len(one.content)) >= REPLY_BYTES_MAX:
+            break
+    note_consumer(keyspace, group, consumer, is_active=bool(entries))
+    if not entries:
+        return []
+    keyspace.pops.check_may_pop()
+    if new := entries[len(returned) :]:
+        group.advance(new)
+    ids = [id_at(one.position) for one in entries]
+    if acks:
+        for entry_id in ids:
+            group.put_pending(entry_id, Pending(consumer, keyspace.wall_us // 1000, 1))
+        key, names = group.stream.key, (group.cursor.name, consumer)
+        receipt = Receipt([*map(id_text, ids)], group=names)
+        keyspace.pops.keep_receipt(key, keyspace.draft(key, STREAM), receipt)
+    else:
+        for entry_id in ids[: len(returned)]:
+            group.drop_pending(entry_id)
+    return entries_of(args, entries)
+
+
+def _deliver_again(
+    keyspace: Keyspace,
+    args: Args,
+    group: ConsumerGroup,
+    consumer: bytes,
+    wanted: tuple[int, int],
+) -> list[Reply]:
+    """:param wanted: the id after which to begin, and how many at most."""
+    (start, count), replies = wanted, list[Reply]()
+    note_consumer(keyspace, group, consumer, is_active=False)
+    own = group.pending(start + 1, consumer) if start < ID_MAX else ()
+    for entry_id, pending in list(islice(own, count)):
+        if args.meter.copied_bytes >= REPLY_BYTES_MAX and replies:
+            break
+        if (entry := entry_with_id(args, group.stream, entry_id)) is None:
+            # Clients acknowledge an entry that is shown as deleted.
+            if not group.may_come(entry_id):
+                replies.append([id_text(entry_id), NO_ARRAY])
+            continue
+        keyspace.pops.check_may_pop()
+        again = Pending(consumer, keyspace.wall_us // 1000, pending.deliveries + 1)
+        group.put_pending(entry_id, again)
+        replies += entries_of(args, [entry])
+    return replies
+
+
+def xack(keyspace: Keyspace, args: Args) -> Reply:
+    """XACK: end the pending state of entries, and return how many had one."""
+    group = ConsumerGroup.find(keyspace.changing(args.key(), STREAM), args.take())
+    if group is None:
+        return 0
+    ids = list(map(parse_id, args.rest()))
+    if any(map(group.is_in_row, ids)):
+        keyspace.pops.check_may_pop()  # The row of a consumer counts them.
+    return sum(map(group.drop_pending, ids))

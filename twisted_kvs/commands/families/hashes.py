@@ -1,0 +1,74 @@
+"""The Redis commands for hashes; ``items.py`` has those shared with sets."""
+
+from __future__ import annotations
+
+from twisted_kvs.commands.args import Args, wrong_count
+from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.meter import ITEM_US
+from twisted_kvs.commands.replies import OK, Reply
+from twisted_kvs.core.crdt.contents import ValueKind
+
+from .items import listed, read_on
+
+HASH = ValueKind.HASH
+
+
+def hset(keyspace: Keyspace, args: Args) -> Reply:
+    """HSET: write fields of a hash, and return how many are new."""
+    key, words = args.key(), args.rest()
+    if len(words) % 2:
+        raise wrong_count(args.name)
+    fields = dict(zip(words[::2], words[1::2], strict=True))
+    return keyspace.fill(key, HASH, fields, args.value_bytes_max)
+
+
+def hmset(keyspace: Keyspace, args: Args) -> Reply:
+    """HMSET: write fields of a hash, and return OK."""
+    hset(keyspace, args)
+    return OK
+
+
+def hsetnx(keyspace: Keyspace, args: Args) -> Reply:
+    """HSETNX: write a hash field unless it exists."""
+    key, name = args.key(), args.take()
+    if name in keyspace.items(key, HASH):
+        return 0
+    return keyspace.fill(key, HASH, {name: args.take()}, args.value_bytes_max)
+
+
+def hget(keyspace: Keyspace, args: Args) -> Reply:
+    """HGET: return the value of a hash field."""
+    content = keyspace.items(args.key(), HASH).get(args.take())
+    args.meter.charge_bytes(len(content or b""))
+    return content
+
+
+def hmget(keyspace: Keyspace, args: Args) -> Reply:
+    """HMGET: return the values of several hash fields."""
+    items = keyspace.items(args.key(), HASH)
+    args.meter.charge(ITEM_US * len(args))
+    contents = [items.get(name) for name in args.rest()]
+    args.meter.charge_bytes(sum(map(len, filter(None, contents))))
+    return [*contents]
+
+
+def hstrlen(keyspace: Keyspace, args: Args) -> Reply:
+    """HSTRLEN: return the length of a hash field's value."""
+    return len(keyspace.items(args.key(), HASH).get(args.take(), b""))
+
+
+def hgetall(keyspace: Keyspace, args: Args) -> Reply:
+    """HGETALL: return all fields of a hash with their values."""
+    items = read_on(keyspace, args.key(), HASH)
+    listed(args, items)
+    return dict(zip(items, listed(args, items.values()), strict=True))
+
+
+def hkeys(keyspace: Keyspace, args: Args) -> Reply:
+    """HKEYS: return the names of all fields of a hash."""
+    return listed(args, read_on(keyspace, args.key(), HASH))
+
+
+def hvals(keyspace: Keyspace, args: Args) -> Reply:
+    """HVALS: return the values of all fields of a hash."""
+    return listed(args, read_on(keyspace, args.key(), HASH).values())

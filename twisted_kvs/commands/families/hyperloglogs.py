@@ -1,0 +1,60 @@
+"""The Redis commands for HyperLogLogs: strings whose concurrent changes merge (R32)."""
+
+from __future__ import annotations
+
+from twisted_kvs.commands.args import Args
+from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.meter import ITEM_US
+from twisted_kvs.commands.replies import OK, RedisError, Reply
+from twisted_kvs.core.crdt import hyperloglog
+from twisted_kvs.core.crdt.contents import ONLY, ValueKind
+from twisted_kvs.core.values import from_stored
+
+_EMPTY = bytes(hyperloglog.REGISTERS)
+_HASHED_BYTES_PER_US = 128
+
+
+def _registers(keyspace: Keyspace, key: str) -> bytes | None:
+    held = keyspace.get(key)
+    if held is None:
+        return None
+    keyspace.meter.charge_bytes(max(len(held.value), hyperloglog.REGISTERS))
+    content = from_stored(held.value)
+    if not hyperloglog.has_header(content):
+        raise RedisError("WRONGTYPE Key is not a valid HyperLogLog string value.")
+    if (registers := hyperloglog.decode(content)) is None:
+        raise RedisError("INVALIDOBJ Corrupted HLL object detected")
+    return registers
+
+
+def _union(keyspace: Keyspace, keys: list[str]) -> bytes:
+    return hyperloglog.union(filter(None, (_registers(keyspace, key) for key in keys)))
+
+
+def _store(keyspace: Keyspace, key: str, registers: bytes) -> None:
+    draft = keyspace.draft(key, ValueKind.STRING)
+    draft.put({ONLY: hyperloglog.to_value(registers)})
+
+
+def pfadd(keyspace: Keyspace, args: Args) -> Reply:
+    """PFADD: add elements to a HyperLogLog; return whether that has changed it."""
+    key, elements = args.key(), args.rest()
+    args.meter.charge(ITEM_US * len(elements))
+    args.meter.charge(sum(map(len, elements)) // _HASHED_BYTES_PER_US)
+    before = _registers(keyspace, key)
+    after = hyperloglog.add(before or _EMPTY, elements)
+    if after != before:
+        _store(keyspace, key, after)
+    return int(after != before)
+
+
+def pfcount(keyspace: Keyspace, args: Args) -> Reply:
+    """PFCOUNT: estimate the number of different elements in some HyperLogLogs."""
+    return hyperloglog.estimate(_union(keyspace, args.keys()))
+
+
+def pfmerge(keyspace: Keyspace, args: Args) -> Reply:
+    """PFMERGE: add the elements of other HyperLogLogs to the first one."""
+    keys = args.keys()
+    _store(keyspace, keys[0], _union(keyspace, keys))
+    return OK

@@ -1,0 +1,169 @@
+"""The Redis commands that hashes, sets and sorted sets have in common."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from itertools import filterfalse
+from typing import cast
+
+from twisted_kvs.commands.args import INTEGERS, SYNTAX, Args, cursor_of, scan_count
+from twisted_kvs.commands.globs import PATTERN_BYTES_MAX, matcher
+from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.meter import ITEM_US, RunInParts
+from twisted_kvs.commands.pages import PagedItems
+from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped, score_text
+from twisted_kvs.core.crdt.contents import Items, ValueKind
+from twisted_kvs.core.crdt.draft import ITEMS_MAX
+from twisted_kvs.core.crdt.numbers import doubles
+from twisted_kvs.core.pages.paths import from_cursor, to_cursor
+
+_OUT_OF_RANGE = "ERR value is out of range"
+_COMPARED_PER_US = 400
+"""Comparisons of bytes in a microsecond.  At worst, each byte of a pattern is compared
+with each byte of a name."""
+_COMPILED_US = 10
+"""The cost of compiling one byte of a pattern."""
+PART_ITEMS, PART_BYTES, PART_LEAVES = 5000, 2**20, 500
+"""A scan, or a part of a command, ends with the page that reaches one of these."""
+
+
+def listed(args: Args, texts: Collection[bytes]) -> list[Reply]:
+    """Return byte strings as an array reply, and charge them to the meter."""
+    args.meter.charge(ITEM_US * len(texts))
+    args.meter.charge_bytes(sum(map(len, texts)))
+    return list(texts)
+
+
+def with_contents(
+    args: Args, items: Mapping[bytes, bytes], names: list[bytes], kind: ValueKind
+) -> Shaped:
+    """Return a reply that pairs hash fields with values, or members with scores."""
+    flat = listed(args, names) * 2
+    contents = [items[name] for name in names]
+    flat[::2] = names
+    if kind is ValueKind.ZSET:
+        args.meter.charge(ITEM_US * len(names))
+        flat[1::2] = doubles(contents)
+    else:
+        flat[1::2] = listed(args, contents)
+    return Shaped(Shape.PAIRS, flat)
+
+
+def read_on(keyspace: Keyspace, key: str, kind: ValueKind) -> Items:
+    """Return all items of a collection; for a command in parts, the next ones."""
+    items, first = keyspace.items(key, kind), keyspace.cursor
+    if isinstance(items, PagedItems) and keyspace.meter.divisible:
+        raise RunInParts
+    if first is None or not isinstance(items, PagedItems):
+        # A value that is whole again has replaced that of the earlier parts.
+        keyspace.cursor = None
+        return {} if first else keyspace.all_items(key, kind)
+    found, rest = items.scan(first.decode(), PART_ITEMS, PART_BYTES, PART_LEAVES)
+    keyspace.cursor = rest.encode()
+    return found
+
+
+def size(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
+    """HLEN, SCARD, ZCARD: return the number of fields or members."""
+    return len(keyspace.items(args.key(), kind))
+
+
+def contains(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
+    """HEXISTS, SISMEMBER: return whether a field or member exists."""
+    items = keyspace.items(args.key(), kind)
+    return int(args.take() in items)
+
+
+def remove(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
+    """HDEL, SREM, ZREM: remove fields or members, and return how many existed."""
+    items = keyspace.editing(key := args.key(), kind).shown
+    args.meter.charge(ITEM_US * len(args))
+    names = [name for name in dict.fromkeys(args.rest()) if name in items]
+    keyspace.remove(key, kind, names)
+    return len(names)
+
+
+def scan(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
+    """
+    HSCAN, SSCAN, ZSCAN: return a cursor, and the matches in the next pages.
+
+    The cursor is a place among the hashes of the names, so no change makes a scan miss
+    or repeat a name that stays.  A whole value comes at once, as in Redis.
+    """
+    key, cursor = args.key(), cursor_of(args.take())
+    items = keyspace.items(key, kind)
+    if not items:
+        return [b"0", []]
+    options = args.options({b"MATCH": 1}, {b"COUNT": 1}, checks={b"COUNT": scan_count})
+    rest = ""
+    if isinstance(items, PagedItems):
+        count = min(scan_count(*options.get(b"COUNT", [b"10"])), PART_ITEMS)
+        items, rest = items.scan(from_cursor(cursor), count, PART_BYTES, PART_LEAVES)
+    names, following = list(items), b"%d" % to_cursor(rest)
+    if b"MATCH" in options:
+        (pattern,) = options[b"MATCH"]
+        args.meter.charge(_COMPILED_US * min(len(pattern), PATTERN_BYTES_MAX))
+        matches, tried = matcher(pattern), pattern.rstrip(b"*").partition(b"*")[2]
+        args.meter.charge(sum(map(len, names)) * len(tried) // _COMPARED_PER_US)
+        args.meter.charge(len(names) // 4)
+        names = list(filter(matches, names))
+    if kind is ValueKind.SET:
+        return [following, listed(args, names)]
+    flat = with_contents(args, items, names, kind).items
+    if kind is ValueKind.ZSET:
+        flat[1::2] = map(score_text, cast("list[float]", flat[1::2]))
+    return [following, flat]
+
+
+def sample(
+    keyspace: Keyspace, args: Args, items: Mapping[bytes, bytes], count: int
+) -> list[bytes]:
+    """
+    Return ``count`` different random names, or all if there are fewer.  A negative
+    count allows repetitions.
+    """
+    if isinstance(items, PagedItems) and 2 * abs(count) < items.summary().leaves:
+        if count < 0:
+            return [items.draw() for _ in range(-count)]
+        different: dict[bytes, None] = {}
+        while len(different) < count:
+            different[items.draw()] = None
+        return list(different)
+    names = list(items.read_all() if isinstance(items, PagedItems) else items)
+    args.meter.charge(len(names) // 32)
+    if count < 0:
+        args.meter.charge(-count // 4)
+        return keyspace.rng.choices(names, k=-count) if names else []
+    drawn = max(min(count, len(names) - count), 0)
+    args.meter.charge(2 * ITEM_US * drawn)
+    chosen = keyspace.rng.sample(names, drawn)
+    return chosen if drawn == count else [*filterfalse(set(chosen).__contains__, names)]
+
+
+def pick(keyspace: Keyspace, args: Args, *, kind: ValueKind, option: bytes) -> Reply:
+    """
+    HRANDFIELD, SRANDMEMBER, ZRANDMEMBER: return random fields or members.
+
+    A negative count allows repetitions.
+
+    :param option: WITHVALUES or WITHSCORES; empty if the command has no such option.
+    """
+    key = args.key()
+    if not args:
+        names = sample(keyspace, args, keyspace.items(key, kind), -1)
+        return listed(args, names)[0] if names else None
+    if not option and len(args) > 1:
+        raise RedisError(SYNTAX)
+    count, rest = args.integer(), [word.upper() for word in args.rest()]
+    if count == INTEGERS.start:
+        most = INTEGERS[-1]
+        raise RedisError(f"{_OUT_OF_RANGE}, value must between {-most} and {most}")
+    if rest not in ([], [option]):
+        raise RedisError(SYNTAX)
+    if rest and count >= 2**62:
+        raise RedisError(_OUT_OF_RANGE)
+    if count < -ITEMS_MAX:
+        raise RedisError(f"{_OUT_OF_RANGE}; the least count is {-ITEMS_MAX}")
+    items = keyspace.items(key, kind)
+    names = sample(keyspace, args, items, count)
+    return with_contents(args, items, names, kind) if rest else listed(args, names)

@@ -1,0 +1,81 @@
+"""The Redis commands for keys of any type: EXISTS, TYPE, DEL, RENAME, COPY, MOVE."""
+
+from __future__ import annotations
+
+from twisted_kvs.commands.args import Args, database_of
+from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.replies import OK, RedisError, Reply, Status
+from twisted_kvs.core.databases import database_and_name
+from twisted_kvs.core.keys import stored_key
+
+_SAME = "ERR source and destination objects are the same"
+
+
+def exists(keyspace: Keyspace, args: Args) -> Reply:
+    """EXISTS, TOUCH: return how many of the named keys exist."""
+    return sum(map(keyspace.has, args.keys()))
+
+
+def used(keyspace: Keyspace, args: Args) -> Reply:
+    """KVS.USED: return the names of the keys that the step has used so far (R51)."""
+    return [database_and_name(key)[1] for key in keyspace.loaded()]
+
+
+def type_(keyspace: Keyspace, args: Args) -> Reply:
+    """TYPE: return the Redis type of a key's value, or ``none``."""
+    kind = keyspace.kind(args.key())
+    return Status("none" if kind is None else kind.type)
+
+
+def delete(keyspace: Keyspace, args: Args) -> Reply:
+    """DEL, UNLINK: delete keys, and return how many existed."""
+    return sum(map(keyspace.delete, args.keys()))
+
+
+def marks(keyspace: Keyspace, args: Args) -> Reply:
+    """WATCH: return a fingerprint of each key, by which EXEC detects a change."""
+    return [Status(mark) for mark in map(keyspace.mark, args.keys())]
+
+
+def rename(keyspace: Keyspace, args: Args, *, replaces: bool) -> Reply:
+    """RENAME, RENAMENX: move a value and its TTL to another key."""
+    old, new = args.key(), args.key()
+    held = keyspace.whole(old)
+    if held is None:
+        raise RedisError("ERR no such key")
+    if not replaces and keyspace.has(new):
+        return 0
+    if old != new:
+        keyspace.put(new, *held)
+        keyspace.delete(old)
+    return OK if replaces else 1
+
+
+def copy(keyspace: Keyspace, args: Args) -> Reply:
+    """COPY: copy a value and its TTL to another key."""
+    old, name = args.key(), args.take()
+    options = args.options({b"REPLACE": 0}, {b"DB": 1})
+    database = database_of(*options[b"DB"]) if b"DB" in options else args.database
+    new = stored_key(database, name)
+    if old == new:
+        raise RedisError(_SAME)
+    held = keyspace.whole(old)
+    if held is None or (b"REPLACE" not in options and keyspace.has(new)):
+        return 0
+    args.meter.charge_bytes(len(held.value))
+    keyspace.put(new, *held)
+    return 1
+
+
+def move(keyspace: Keyspace, args: Args) -> Reply:
+    """MOVE: move a key to another database, unless it exists there."""
+    name, database = args.take(), database_of(args.take())
+    old, new = stored_key(args.database, name), stored_key(database, name)
+    if old == new:
+        raise RedisError(_SAME)
+    held = keyspace.whole(old)
+    if held is None or keyspace.has(new):
+        return 0
+    keyspace.put(new, *held)
+    keyspace.delete(old)
+    return 1

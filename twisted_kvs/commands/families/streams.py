@@ -1,0 +1,338 @@
+"""The Redis commands for streams as logs; a stream is stored like a list (R42)."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from dataclasses import dataclass
+from itertools import islice
+
+from msgspec.msgpack import decode, encode
+from msgspec.structs import replace
+
+from twisted_kvs.commands.args import SYNTAX, Args, integer, wrong_count
+from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped
+from twisted_kvs.commands.sequences.consumer_group import ConsumerGroup
+from twisted_kvs.commands.sequences.sequence import SequenceDraft, SequenceView
+from twisted_kvs.commands.sequences.stream_ids import (
+    ID_BYTES,
+    ID_MAX,
+    PART_MAX,
+    Removals,
+    between,
+    id_at,
+    id_text,
+    last_id,
+    parse_bound,
+    parse_id,
+)
+from twisted_kvs.commands.sequences.tracks import Element
+from twisted_kvs.commands.waiting import WouldBlock
+from twisted_kvs.core.cluster.view import ID_STEP
+from twisted_kvs.core.crdt.consumer_groups import Cursor, cursors_of
+from twisted_kvs.core.crdt.contents import ValueKind
+from twisted_kvs.core.keys import stored_key
+
+from .lists import checked, grown
+from .pops import NO_ARRAY, offers
+
+STREAM = ValueKind.STREAM
+_ENTRY_US, _FIND_US = 2, 50
+"""The cost of returning an entry, and of finding one by its id."""
+
+
+@dataclass
+class _Options:
+    """The options of XADD and XTRIM."""
+
+    maxlen: int | None = None
+    minid: int | None = None
+    limit: int | None = None
+    approximate: bool = False
+    creates: bool = True
+    entry_id: bytes = b""
+
+    @property
+    def trims(self) -> bool:
+        return self.maxlen is not None or self.minid is not None
+
+    def read_threshold(self, name: bytes, args: Args) -> None:
+        if self.trims:
+            raise RedisError(
+                f"{SYNTAX}, MAXLEN and MINID options at the same time are not "
+                "compatible"
+            )
+        raw = args.take()
+        if raw in {b"~", b"="} and args:
+            self.approximate, raw = raw == b"~", args.take()
+        if name == b"MINID":
+            self.minid = parse_id(raw)
+        else:
+            self.maxlen = _not_negative(name, raw)
+
+    def check(self, *, adds: bool) -> None:
+        if self.limit and not self.trims:
+            why = "LIMIT cannot be used without specifying a trimming strategy"
+        elif not (adds or self.trims):
+            why = "XTRIM must be called with a trimming strategy"
+        elif self.limit is not None and not self.approximate:
+            why = "LIMIT cannot be used without the special ~ option"
+        else:
+            return
+        raise RedisError(f"{SYNTAX}, {why}")
+
+
+def _not_negative(name: bytes, raw: bytes) -> int:
+    if (number := integer(raw)) < 0:
+        raise RedisError(f"ERR The {name.decode()} argument must be >= 0.")
+    return number
+
+
+def _options(args: Args, *, adds: bool) -> _Options:
+    options = _Options()
+    while args and not options.entry_id:
+        name = args.take().upper()
+        if name in {b"MAXLEN", b"MINID"} and args:
+            options.read_threshold(name, args)
+        elif name == b"LIMIT" and args:
+            options.limit = _not_negative(name, args.take())
+        elif not adds:
+            raise RedisError(SYNTAX)
+        elif name == b"NOMKSTREAM":
+            options.creates = False
+        else:
+            if name != b"*":
+                parse_id(name[:-1] + b"0" if name.endswith(b"-*") else name)
+            options.entry_id = name
+    options.check(adds=adds)
+    return options
+
+
+def _trim(stream: SequenceDraft, options: _Options) -> int:
+    size, count = len(stream), 0
+    if options.maxlen is not None:
+        count = max(size - options.maxlen, 0)
+    elif options.minid is not None:
+        count = _count_below(stream, options.minid)
+    if count := min(count, options.limit or count):
+        _note_removal(stream, count)
+        stream.trim(count, size)
+    return count
+
+
+def _count_below(stream: SequenceView, minid: int) -> int:
+    """
+    Return how many entries a trim by id removes.
+
+    In Redis, a trim up to a group's last delivered id takes no entry from that group.
+    So it stops at one that a merge has put behind that id (R49).
+    """
+    count = stream.rank(minid.to_bytes(ID_BYTES))
+    # One cursor with the lowest horizons stands for all that have the same floor.
+    lowest: dict[bytes, Cursor] = {}
+    for cursor in cursors_of(stream.items) if count else ():
+        if minid <= id_at(cursor.last) + 1:
+            known = lowest.get(cursor.floor, cursor).horizons
+            both = {n: min(at, known.get(n, 0)) for n, at in cursor.horizons.items()}
+            lowest[cursor.floor] = replace(cursor, horizons=both)
+    late = [
+        stream.rank(first.position)
+        for cursor in lowest.values()
+        for first in islice(ConsumerGroup(stream, cursor).undelivered(), 1)
+    ]
+    return min([count, *late])
+
+
+def _note_removal(stream: SequenceDraft, count: int, greatest_id: int = 0) -> None:
+    total, before = Removals.of(stream)
+    Removals(total + count, max(before, greatest_id)).store(stream, last_id(stream))
+
+
+def xadd(keyspace: Keyspace, args: Args) -> Reply:
+    """XADD: append an entry to a stream, and return its id."""
+    key, options, fields = args.key(), _options(args, adds=True), args.rest()
+    if not fields or len(fields) % 2:
+        raise wrong_count(args.name)
+    if not options.entry_id.endswith(b"*") and not parse_id(options.entry_id):
+        raise RedisError("ERR The ID specified in XADD must be greater than 0-0")
+    stream = keyspace.changing(key, STREAM)
+    if not (options.creates or stream.items):
+        return None
+    entry_id = _next_id(options.entry_id, last_id(stream), keyspace.wall_us // 1000)
+    if options.entry_id != b"*":
+        # Run at the cluster's primary: two replicas could both accept this id.
+        keyspace.pops.check_may_pop()
+    elif (offset := keyspace.rows.store_view.entry_offset()) is not None:
+        entry_id = min(entry_id + (offset - (entry_id & PART_MAX)) % ID_STEP, ID_MAX)
+    grown(stream, 1)
+    Removals.of(stream).store(stream, entry_id)
+    stream.extend([(entry_id.to_bytes(ID_BYTES), checked(args, encode(fields)))])
+    if options.trims:
+        _trim(stream, options)
+    return id_text(entry_id)
+
+
+def _next_id(raw: bytes, last: int, now_ms: int) -> int:
+    if last == ID_MAX:
+        raise RedisError(
+            "ERR The stream has exhausted the last possible ID, unable to add "
+            "more items"
+        )
+    if raw == b"*":
+        return max(now_ms << 64, last + 1)
+    entry_id = parse_id(raw.removesuffix(b"-*"))
+    if raw.endswith(b"*") and entry_id >> 64 == (last + 1) >> 64:
+        entry_id = last + 1
+    if entry_id <= last:
+        raise RedisError(
+            "ERR The ID specified in XADD is equal or smaller than the target stream "
+            "top item"
+        )
+    return entry_id
+
+
+def xtrim(keyspace: Keyspace, args: Args) -> Reply:
+    """XTRIM: remove the oldest entries of a stream, and return how many."""
+    key, options = args.key(), _options(args, adds=False)
+    return _trim(keyspace.changing(key, STREAM), options)
+
+
+def xdel(keyspace: Keyspace, args: Args) -> Reply:
+    """XDEL: remove entries of a stream by their ids, and return how many."""
+    stream = keyspace.changing(args.key(), STREAM)
+    ids = dict.fromkeys(map(parse_id, args.rest() if stream.items else ()))
+    args.meter.charge(_FIND_US * len(ids))
+    found = stream.collect(entry for one in ids for entry in between(stream, one, one))
+    if found:
+        _note_removal(stream, len(found), max([id_at(one.position) for one in found]))
+    stream.remove(found)
+    return len(found)
+
+
+def entry_with_id(args: Args, stream: SequenceView, entry_id: int) -> Element | None:
+    """Return the entry with an id, if the stream has it."""
+    args.meter.charge(_FIND_US)
+    return next(between(stream, entry_id, entry_id), None)
+
+
+def entries_of(args: Args, found: Iterable[Element]) -> list[Reply]:
+    """Return entries as replies have them: each with its id, fields and values."""
+    entries: list[Reply] = []
+    for one in found:
+        fields = decode(one.content)
+        args.meter.charge_bytes(len(one.content))
+        args.meter.charge(_ENTRY_US + len(fields) // 4)
+        entries.append([id_text(id_at(one.position)), fields])
+    return entries
+
+
+def xrange(keyspace: Keyspace, args: Args, *, reverse: bool) -> Reply:
+    """XRANGE, XREVRANGE: return the entries of a stream between two ids."""
+    key, bounds = args.key(), [args.take(), args.take()]
+    low, high = (
+        parse_bound(bounds[reverse], is_end=False),
+        parse_bound(bounds[not reverse], is_end=True),
+    )
+    given = args.options({b"COUNT": 1}, checks={b"COUNT": integer})
+    count = max(integer(given[b"COUNT"][0]), 0) if given else None
+    stream = keyspace.sequence(key, STREAM)
+    if count == 0 and stream.items:
+        return NO_ARRAY
+    return entries_of(args, islice(between(stream, low, high, reverse=reverse), count))
+
+
+@dataclass
+class ReadOptions:
+    """The options of XREAD and XREADGROUP."""
+
+    count: int | None = None
+    timeout_s: float | None = None
+    group: tuple[bytes, bytes] | None = None
+    """The names of the group and the consumer."""
+    acks: bool = True
+    first: int = 0
+    """The index of the first key among the arguments."""
+
+    def keys(self, words: list[bytes]) -> list[bytes]:
+        return words[self.first : (self.first + len(words)) // 2]
+
+
+def read_options(words: list[bytes], *, grouped: bool) -> ReadOptions:
+    """Parse the options of XREAD, or with ``grouped`` those of XREADGROUP."""
+    options, at = ReadOptions(), 0
+    while at < len(words) and not options.first:
+        name, more = words[at].upper(), len(words) - at - 1
+        if name == b"NOACK" or (name == b"GROUP" and more >= 2):
+            if not grouped:
+                raise RedisError(
+                    f"ERR The {name.decode()} option is only supported by XREADGROUP. "
+                    "You called XREAD instead."
+                )
+            if name == b"GROUP":
+                options.group = words[at + 1], words[at + 2]
+            options.acks &= name == b"GROUP"
+            at += 3 if name == b"GROUP" else 1
+        elif more:
+            _read_option(options, words, at)
+            at += 2
+        else:
+            break
+    if not options.first:
+        raise RedisError(SYNTAX)
+    if (len(words) - options.first) % 2:
+        command, symbol = ("xreadgroup", ">") if grouped else ("xread", "$")
+        raise RedisError(
+            f"ERR Unbalanced '{command}' list of streams: for each stream key an ID "
+            f"or '{symbol}' must be specified."
+        )
+    if grouped and options.group is None:
+        raise RedisError("ERR Missing GROUP option for XREADGROUP")
+    return options
+
+
+def _read_option(options: ReadOptions, words: list[bytes], at: int) -> None:
+    match words[at].upper():
+        case b"COUNT":
+            options.count = max(integer(words[at + 1]), 0) or None
+        case b"BLOCK":
+            error = "ERR timeout is not an integer or out of range"
+            options.timeout_s = integer(words[at + 1], error) / 1000 or math.inf
+            if options.timeout_s < 0:
+                raise RedisError("ERR timeout is negative")
+        case b"STREAMS":
+            options.first = at + 1
+        case _:
+            raise RedisError(SYNTAX)
+
+
+def xread_timeout(words: list[bytes]) -> float | None:
+    """Return how many seconds XREAD may wait; None without its option BLOCK."""
+    return read_options(words, grouped=False).timeout_s
+
+
+def xread(keyspace: Keyspace, args: Args) -> Reply:
+    """XREAD: return the entries of streams that follow the given ids."""
+    words = args.rest()
+    options = read_options(words, grouped=False)
+    names = options.keys(words)
+    keys = [stored_key(args.database, name) for name in names]
+    found: list[Reply] = []
+    for at, (name, key) in enumerate(zip(names, keys, strict=True), -len(keys)):
+        stream = (
+            keyspace.sequence(key, STREAM) if offers(keyspace, key, STREAM) else None
+        )
+        if words[at] == b">":
+            raise RedisError(
+                "ERR The > ID can be specified only when calling XREADGROUP using the "
+                "GROUP <group> <consumer> option."
+            )
+        if words[at] == b"$":
+            words[at] = id_text(0 if stream is None else last_id(stream))
+        low = parse_id(words[at]) + 1
+        later = islice(between(stream, low, ID_MAX), options.count) if stream else ()
+        if entries := entries_of(args, later):
+            found += name, entries
+    if not found and keyspace.wait is not None:
+        raise WouldBlock(keys, words)
+    return Shaped(Shape.STREAMS, found) if found else NO_ARRAY

@@ -1,0 +1,123 @@
+"""The Redis commands that read and write strings."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from twisted_kvs.commands.args import Args, wrong_count
+from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.replies import OK, Reply
+from twisted_kvs.commands.store_view import Held
+from twisted_kvs.core.messages.requests import Needs
+from twisted_kvs.core.values import from_stored
+
+from .expiry import TIME_OPTIONS, TimeUnit, due, due_of, renew
+
+_OF_SET = {b"NX": 0, b"XX": 0}, {b"GET": 0}, {**TIME_OPTIONS, b"KEEPTTL": 0}
+_DEPENDENT = frozenset({b"NX", b"XX", b"GET", b"KEEPTTL"})
+_OF_GETEX = {**TIME_OPTIONS, b"PERSIST": 0}
+
+
+def _shown(args: Args, held: Held | None) -> bytes | None:
+    if held is None:
+        return None
+    args.meter.charge_bytes(len(held.value))
+    return from_stored(held.value)
+
+
+def get(keyspace: Keyspace, args: Args) -> Reply:
+    """GET: return the string value of a key."""
+    return _shown(args, keyspace.get(args.key()))
+
+
+def mget(keyspace: Keyspace, args: Args) -> Reply:
+    """MGET: return the string values of several keys; nil for other types."""
+    keys = args.keys()
+    return [_shown(args, _string(keyspace, key)) for key in keys]
+
+
+def _string(keyspace: Keyspace, key: str) -> Held | None:
+    kind = keyspace.kind(key)
+    return keyspace.get(key) if kind is not None and kind.is_string else None
+
+
+def set_(keyspace: Keyspace, args: Args) -> Reply:
+    """SET: write a string, with the options NX, XX, GET, KEEPTTL and a TTL."""
+    key, value = args.key(), args.value(keyspace.converted)
+    options = args.options(*_OF_SET)
+    expires = due_of(keyspace, args, options)
+    gets, keeps = b"GET" in options, b"KEEPTTL" in options
+    before = keyspace.get(key) if gets else None
+    if b"NX" in options or b"XX" in options:
+        wanted = b"XX" in options
+        if keyspace.has(key) != wanted:
+            return _shown(args, before) if gets else None
+    if 0 < expires <= keyspace.wall_us:
+        keyspace.delete(key)
+    else:
+        keyspace.put(key, value, (keyspace.expiry(key) or 0) if keeps else expires)
+    return _shown(args, before) if gets else OK
+
+
+def needs_of_set(words: Sequence[bytes]) -> Needs:
+    """Return whether a SET is a blind write, or a conditional one for the primary."""
+    blind = _DEPENDENT.isdisjoint(map(bytes.upper, words[2:]))
+    return Needs.WRITES if blind else Needs.DECISION
+
+
+def setex(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
+    """SETEX, PSETEX: write a string with a TTL."""
+    key, expires = args.key(), due(keyspace, args, args.take(), unit)
+    keyspace.put(key, args.value(keyspace.converted), expires)
+    return OK
+
+
+def getset(keyspace: Keyspace, args: Args) -> Reply:
+    """GETSET: write a string, and return the previous value."""
+    key, value = args.key(), args.value(keyspace.converted)
+    before = keyspace.get(key)
+    keyspace.put(key, value)
+    return _shown(args, before)
+
+
+def getdel(keyspace: Keyspace, args: Args) -> Reply:
+    """GETDEL: delete a key, and return its string value."""
+    key = args.key()
+    held = keyspace.get(key)
+    if held is not None:
+        keyspace.delete(key)
+    return _shown(args, held)
+
+
+def getex(keyspace: Keyspace, args: Args) -> Reply:
+    """GETEX: return a string value, and set or remove its TTL."""
+    key, options = args.key(), args.options(_OF_GETEX)
+    held = keyspace.get(key)
+    if held is not None and options:
+        expires = due_of(keyspace, args, options)
+        if expires or held.expires:
+            renew(keyspace, key, expires or None)
+    return _shown(args, held)
+
+
+def _pairs(keyspace: Keyspace, args: Args) -> dict[str, bytes]:
+    if len(args) % 2:
+        raise wrong_count(args.name)
+    return {args.key(): args.value(keyspace.converted) for _ in range(len(args) // 2)}
+
+
+def mset(keyspace: Keyspace, args: Args) -> Reply:
+    """MSET: write the string values of several keys."""
+    for key, value in _pairs(keyspace, args).items():
+        keyspace.put(key, value)
+    return OK
+
+
+def msetnx(keyspace: Keyspace, args: Args) -> Reply:
+    """MSETNX, SETNX: write string values only if none of the keys exists."""
+    pairs = _pairs(keyspace, args)
+    if any(keyspace.has(key) for key in pairs):
+        return 0
+    for key, value in pairs.items():
+        keyspace.put(key, value)
+    return 1

@@ -1,0 +1,97 @@
+"""
+The Redis commands that read or change a part of a string.
+
+A change writes the whole value, so concurrent changes do not merge: one of them wins.
+"""
+
+from __future__ import annotations
+
+from twisted_kvs.commands.args import Args
+from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.replies import RedisError, Reply
+from twisted_kvs.commands.store_view import Held
+from twisted_kvs.core.values import check_size, content_view, is_binary, to_stored
+
+_COPIED_PER_US, _CONVERTED_PER_US = 16_384, 2048
+"""The bytes of a string that are copied in a microsecond, and those that are converted
+from or to JSON text."""
+_EMPTY = Held(b'""')
+
+
+class StringParts:
+    """The string of a key, opened to read parts of it, or to change it once."""
+
+    def __init__(self, keyspace: Keyspace, key: str) -> None:
+        """:raises RedisError: if the key has a value of another type."""
+        held = keyspace.get(key)
+        self._keyspace, self._key, self._held = keyspace, key, held or _EMPTY
+        self.exists = held is not None
+        if not is_binary(self._held.value):
+            keyspace.meter.charge(len(self._held.value) // _CONVERTED_PER_US)
+        self.content = content_view(self._held.value)
+        """The bytes of the string; empty if the key has no value."""
+
+    def write(self, offset: int, part: bytes | bytearray, bytes_max: int) -> int:
+        """
+        Overwrite or extend the string, with zeros up to ``offset``; return its length.
+
+        The key keeps its TTL, and a binary value its media type.
+
+        :raises TooLarge: if the string would grow beyond ``bytes_max``.
+        """
+        old, (value, expires), end = self.content, self._held, offset + len(part)
+        check_size(end, max(bytes_max, len(old)))
+        length = max(end, len(old))
+        self._keyspace.meter.charge(length // _COPIED_PER_US)
+        self._keyspace.meter.charge_bytes(length - len(old))
+        parts = old[:offset], bytes(max(offset - len(old), 0)), part, old[end:]
+        if is_binary(value):
+            value = b"".join([value[: len(value) - len(old)], *parts])
+        else:
+            value = to_stored(b"".join(parts), length)
+        self._keyspace.put(self._key, value, expires)
+        return length
+
+
+def span(first: int, last: int, length: int) -> range:
+    """
+    Return the offsets from ``first`` to ``last``; negative ones count from the end.
+    """
+    first, last = (max(at + length, 0) if at < 0 else at for at in (first, last))
+    return range(first, min(last + 1, length))
+
+
+def strlen(keyspace: Keyspace, args: Args) -> Reply:
+    """STRLEN: return the length of a string value."""
+    return len(StringParts(keyspace, args.key()).content)
+
+
+def getrange(keyspace: Keyspace, args: Args) -> Reply:
+    """GETRANGE, SUBSTR: return a substring; negative offsets count from the end."""
+    key, first, last = args.key(), args.integer(), args.integer()
+    content = StringParts(keyspace, key).content
+    if last < first < 0:
+        return b""
+    wanted = span(first, last, len(content))
+    args.meter.charge_bytes(len(wanted))
+    return bytes(content[wanted.start : wanted.stop])
+
+
+def append(keyspace: Keyspace, args: Args) -> Reply:
+    """APPEND: add bytes to the end of a string, and return its length."""
+    string, part = StringParts(keyspace, args.key()), args.take()
+    if string.exists and not part:
+        # Spring Session sends this.  A write could undo a concurrent logout.
+        return len(string.content)
+    return string.write(len(string.content), part, args.value_bytes_max)
+
+
+def setrange(keyspace: Keyspace, args: Args) -> Reply:
+    """SETRANGE: overwrite a string from an offset on, and return its length."""
+    key, offset, part = args.key(), args.integer(), args.take()
+    if offset < 0:
+        raise RedisError("ERR offset is out of range")
+    string = StringParts(keyspace, key)
+    if not part:
+        return len(string.content)
+    return string.write(offset, part, args.value_bytes_max)

@@ -1,0 +1,146 @@
+"""The Redis commands for single members of a sorted set, such as ZADD and ZSCORE."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping
+from decimal import Decimal
+
+from twisted_kvs.commands.args import SYNTAX, Args, wrong_count
+from twisted_kvs.commands.floats import score, scores, texts_of
+from twisted_kvs.commands.keyspace import ItemsDraft, Keyspace
+from twisted_kvs.commands.meter import ITEM_US
+from twisted_kvs.commands.pages import PagedItems
+from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped
+from twisted_kvs.core.crdt.contents import Items, ValueKind
+from twisted_kvs.core.crdt.numbers import spell_score
+from twisted_kvs.core.crdt.ranking import entry_of, scores_in
+
+ZSET = ValueKind.ZSET
+_FLAGS = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
+
+
+def zadd(keyspace: Keyspace, args: Args) -> Reply:
+    """ZADD: add members to a sorted set or change their scores, with all options."""
+    key, words = args.key(), args.rest()
+    at = count_flags(words)
+    flags, words = {word.upper() for word in words[:at]}, words[at:]
+    _check(flags, words)
+    if b"INCR" in flags:
+        amount = score(words[0])
+        keyspace.access.check_first_run()
+        return _increment(keyspace.editing(key, ZSET), words[1], amount, flags)
+    given = zip(words[1::2], scores(words[::2]), strict=True)
+    items = keyspace.editing(key, ZSET).shown
+    args.meter.charge(ITEM_US * (len(words) // 2) * (2 if flags else 1))
+    written, changed = _allowed(items, given, flags) if flags else (dict(given), 0)
+    limit = args.value_bytes_max
+    added = keyspace.fill(key, ZSET, spelled(written), limit) if written else 0
+    return changed if b"CH" in flags else added
+
+
+def count_flags(words: list[bytes]) -> int:
+    """Return how many of the arguments of ZADD after its key are options."""
+    return next((n for n, w in enumerate(words) if w.upper() not in _FLAGS), len(words))
+
+
+def _allowed(
+    items: Mapping[bytes, bytes],
+    given: Iterable[tuple[bytes, float]],
+    flags: set[bytes],
+) -> tuple[dict[bytes, float], int]:
+    """Apply NX, XX, GT and LT of ZADD; return the scores to write, and the CH count."""
+    written: dict[bytes, float] = {}
+    changed = 0
+    for name, new in given:
+        old = written.get(name)
+        if old is None and name in items:
+            old = float(items[name])
+        if _allows(flags, old, new):
+            written[name] = new
+            changed += new != old
+    return written, changed
+
+
+def spelled(members: dict[bytes, float]) -> Items:
+    """Convert the scores of sorted-set members from floats to their stored text."""
+    return dict(zip(members, texts_of(list(members.values())), strict=True))
+
+
+def _check(flags: set[bytes], words: list[bytes]) -> None:
+    if len(words) % 2 or not words:
+        raise RedisError(SYNTAX)
+    if {b"NX", b"XX"} <= flags:
+        raise RedisError("ERR XX and NX options at the same time are not compatible")
+    if len(flags & {b"NX", b"GT", b"LT"}) > 1:
+        raise RedisError(
+            "ERR GT, LT, and/or NX options at the same time are not compatible"
+        )
+    if b"INCR" in flags and len(words) > 2:
+        raise RedisError("ERR INCR option supports a single increment-element pair")
+
+
+def _allows(flags: set[bytes], old: float | None, new: float) -> bool:
+    if old is None:
+        return b"XX" not in flags
+    return not (
+        b"NX" in flags
+        or (b"GT" in flags and new <= old)
+        or (b"LT" in flags and new >= old)
+    )
+
+
+def _increment(
+    draft: ItemsDraft, name: bytes, amount: float, flags: set[bytes]
+) -> Reply:
+    found = draft.shown.get(name)
+    old = None if found is None else float(found)
+    new = amount if old is None else old + amount
+    if not _allows(flags, old, new):
+        return None
+    if math.isnan(new):
+        raise RedisError("ERR resulting score is not a number (NaN)")
+    if math.isinf(new):
+        draft.put({name: spell_score(new)})
+    else:
+        is_whole = new.is_integer() and abs(new) < 2**53
+        draft.count(name, int(new) if is_whole else Decimal(repr(new)))
+    return new
+
+
+def zincrby(keyspace: Keyspace, args: Args) -> Reply:
+    """ZINCRBY: add to the score of a sorted-set member, and return the new score."""
+    key, amount, name = args.key(), score(args.take()), args.take()
+    return _increment(keyspace.editing(key, ZSET), name, amount, set())
+
+
+def zmscore(keyspace: Keyspace, args: Args) -> list[Reply]:
+    """ZMSCORE: return the scores of several members of a sorted set."""
+    items = keyspace.items(args.key(), ZSET)
+    args.meter.charge(ITEM_US * len(args))
+    return [text and float(text) for text in map(items.get, args.rest())]
+
+
+def zscore(keyspace: Keyspace, args: Args) -> Reply:
+    """ZSCORE: return the score of a member of a sorted set."""
+    return zmscore(keyspace, args)[0]
+
+
+def zrank(keyspace: Keyspace, args: Args, *, reverse: bool) -> Reply:
+    """ZRANK, ZREVRANK: return the rank of a member in a sorted set."""
+    key, name = args.key(), args.take()
+    if len(args) > 1:
+        raise wrong_count(args.name)
+    scored = bool(args.options({b"WITHSCORE": 0}))
+    items = keyspace.items(key, ZSET)
+    if isinstance(items, PagedItems):
+        # The order is in memory, and the member's page most likely is not.
+        entry = items.summary(ranked=True).entry(name)
+    else:
+        entry = entry_of(name, float(items[name])) if name in items else None
+    if entry is None:
+        return Shaped(Shape.MISSING, []) if scored else None
+    ranking = keyspace.ranking(key)
+    place = ranking.rank(entry)
+    rank = len(ranking) - 1 - place if reverse else place
+    return [rank, *scores_in([entry])] if scored else rank

@@ -1,0 +1,392 @@
+"""
+The data directory of a node: ownership and locking.
+
+It holds three files, and those that SQLite makes beside its database:
+
+* ``kvs.lock``: a process locks it with ``flock`` while it uses the directory.  The
+  kernel releases the lock when the process ends.  A pid file could not replace it: in a
+  container the pid is always 1.
+* ``kvs.identity``: the node, the cluster and the site that the store belongs to.
+* ``kvs.sqlite``: the database.
+
+``service/open_cluster.py`` may add a fourth one, which the store ignores.
+
+Invariant: before anything is stored in the database, ``kvs.identity`` records that it
+exists.  So if one of the two files is missing, the store is known to be incomplete, and
+is not mistaken for a new one.  Both files contain the store's id.  A store that was
+*divided* (split into one store per group) keeps its identity file, so that no program
+uses it or makes a new one.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import secrets
+from pathlib import Path
+
+import apsw
+import msgspec
+
+from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import StoreRefused
+from twisted_kvs.storage.api import STORE_FORMAT
+from twisted_kvs.storage.faults import FULL
+
+from .schema import FORMAT_KEPT, create_database, look_over
+
+LOCK_FILE = "kvs.lock"
+FORMAT_OF_PARTS = 5
+"""The format in the identity file of a store that was split into groups.  Releases that
+do not know its field ``parts`` refuse this format."""
+IDENTITY_FILE = "kvs.identity"
+DATABASE_FILE = "kvs.sqlite"
+DIRECTORY_MODE = 0o700
+
+
+class Identity(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The owner of a store; the content of ``kvs.identity``, as JSON."""
+
+    format: int
+    store: str
+    """The store's random id; the database has it, too, so a swapped file is noticed."""
+    node: Name
+    secret: str
+    """Fingerprint of the secret that the node signed with at its last start."""
+    made: bool
+    """Whether the database exists; if not, nothing was stored yet."""
+    parts: int = 1
+    """Into how many stores this one was split.  Above 1, those have the data, and this
+    database must not be used."""
+    site: str = ""
+    """The node's site at its last start; empty: none."""
+
+
+class _Format(msgspec.Struct):
+    format: int
+
+
+class StoreDirectory:
+    """A node's data directory: locks it, creates it, and checks whose it is."""
+
+    def __init__(
+        self,
+        path: Path,
+        *,
+        name: Name,
+        fingerprints: tuple[str, ...],
+        may_be_divided: bool = False,
+        site: str = "",
+    ) -> None:
+        """
+        Remember the path; the directory is not accessed yet.
+
+        :param name: the name of the node that wants to use the directory.
+        :param fingerprints: identify the node's secrets, the signing one first.
+        :param may_be_divided: whether a store that was split into groups is accepted.
+        :param site: the site that ``adopt`` and ``divide`` record.
+        """
+        assert fingerprints
+        # Absolute, because twistd changes its working directory later.
+        path = path.absolute()
+        self.path = path
+        self.database = path / DATABASE_FILE
+        self._lock_path = path / LOCK_FILE
+        self._identity_path = path / IDENTITY_FILE
+        self._name = name
+        self._fingerprints = fingerprints
+        self._may_be_divided = may_be_divided
+        self._site = site
+        self._lock: int | None = None
+        self._found: tuple[int, int] | None = None
+        """Device and inode of the database; known after the first commit."""
+        self._outdated: Identity | None = None
+        """The identity that a full disk kept from being rewritten with the current
+        secret's fingerprint and site; None if no rewrite is due."""
+
+    def inspect(self) -> Identity | None:
+        """
+        Return the identity of the store without locking or changing anything.
+
+        :returns: None if there is no store yet.
+        :raises StoreRefused: if the store belongs to another node or cluster, is
+            incomplete, or has a newer format, or if the directory cannot be used.
+        """
+        try:
+            self._check_usable()
+            identity = self._read_identity()
+            database = self.database.exists()
+        except OSError as error:
+            raise self._refused(error) from error
+        if identity is not None and identity.parts > 1:
+            if self._may_be_divided:
+                return identity
+            raise StoreRefused(
+                f"{self._identity_path}: was divided into {identity.parts} stores"
+            )
+        made = identity is not None and identity.made
+        if database and identity is None:
+            raise StoreRefused(
+                f"{self._identity_path}: missing, but {DATABASE_FILE} is there"
+            )
+        if made and not database:
+            raise StoreRefused(
+                f"{self.database}: missing, but {IDENTITY_FILE} is there"
+            )
+        # If the identity does not record a database, a start was interrupted before the
+        # database was used: it is made again.
+        return identity if made else None
+
+    def acquire(self) -> Identity:
+        """
+        Lock the directory for this process; create it and the database if needed.
+
+        :raises StoreRefused: as ``inspect``, and if another process uses the directory
+            or it cannot be written.  An existing store was not changed.
+        """
+        self.inspect()
+        try:
+            self._make_directory()
+            self._take_lock()
+            # Inspect it again: until we had the lock another process could change it.
+            identity = self.inspect() or self._make_database()
+        except OSError as error:
+            self.release()
+            raise self._refused(error) from error
+        except apsw.Error as error:
+            self.release()
+            raise StoreRefused(f"{self.database}: cannot create it: {error}") from error
+        except BaseException:
+            self.release()
+            raise
+        return identity
+
+    def adopt(self, identity: Identity) -> None:
+        """
+        Record the node's site and the fingerprint of its secret in the identity file.
+
+        On a full disk they are recorded after the next commit.
+
+        :raises StoreRefused: if the identity cannot be written.
+        """
+        self._outdated = None
+        changed = msgspec.structs.replace(
+            identity, secret=self._fingerprints[0], site=self._site
+        )
+        if changed != identity:
+            try:
+                self._write_identity(changed)
+            except OSError as error:
+                if error.errno not in FULL:
+                    raise self._refused(error) from error
+                self._outdated = identity
+
+    def divide(self, identity: Identity, parts: int) -> None:
+        """
+        Mark the store as split into ``parts`` stores, atomically and durably.
+
+        From then on those have the data, and a node refuses to open this one.
+
+        :raises OSError: if that fails; it may still have been recorded.
+        """
+        assert self._lock is not None
+        self._write_identity(
+            msgspec.structs.replace(
+                identity,
+                format=FORMAT_OF_PARTS,
+                secret=self._fingerprints[0],
+                parts=parts,
+                site=self._site,
+            )
+        )
+
+    def hold(self) -> Identity | None:
+        """
+        Lock the directory without creating anything; call ``release`` afterwards.
+
+        :returns: the store's identity; None if there is no store yet.
+        :raises StoreRefused: as ``acquire``.
+        """
+        identity = self.inspect()
+        try:
+            if self._lock_path.exists():
+                self._take_lock()
+        except OSError as error:
+            raise self._refused(error) from error
+        return identity
+
+    def check_in_place(self) -> None:
+        """
+        Check that the store's files were not removed or replaced while in use.
+
+        Call it after a commit: before the first one SQLite's log may not exist.
+
+        :raises StoreRefused: if a file was removed or replaced.
+        """
+        assert self._lock is not None
+        try:
+            here = os.stat(self.database)
+            os.stat(f"{self.database}-wal")
+        except FileNotFoundError:
+            raise StoreRefused(f"{self.database}: was removed while in use") from None
+        except OSError as error:
+            raise self._refused(error) from error
+        if not os.fstat(self._lock).st_nlink:
+            raise StoreRefused(f"{self._lock_path}: was removed while in use")
+        found = here.st_dev, here.st_ino
+        if self._found not in (None, found):
+            raise StoreRefused(f"{self.database}: was replaced while in use")
+        self._found = found
+        if self._outdated is not None:
+            self.adopt(self._outdated)
+
+    def release(self) -> None:
+        self._found = None
+        if self._lock is not None:
+            os.close(self._lock)
+            self._lock = None
+
+    def _take_lock(self) -> None:
+        # flock belongs to the open file, not to the process, so this also excludes
+        # other stores in the same process.
+        flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
+        descriptor = os.open(self._lock_path, flags, 0o600)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            os.close(descriptor)
+            raise StoreRefused(
+                f"{self._lock_path}: in use by another process"
+            ) from None
+        except BaseException:
+            os.close(descriptor)
+            raise
+        self._lock = descriptor
+
+    def _check_usable(self) -> None:
+        # If the directory does not exist yet, check where it will be made.
+        place = self.path
+        while not place.exists() and place != place.parent:
+            place = place.parent
+        if not place.is_dir():
+            raise StoreRefused(f"{place}: not a directory")
+        if os.statvfs(place).f_flag & os.ST_RDONLY:
+            raise StoreRefused(f"{place}: on a read-only file system")
+        if not os.access(place, os.R_OK | os.W_OK | os.X_OK):
+            raise StoreRefused(f"{place}: not writable for user {os.geteuid()}")
+
+    def _read_identity(self) -> Identity | None:
+        path = self._identity_path
+        try:
+            content = path.read_bytes()
+            # Decode the format alone first: a newer one may have other fields.
+            format_ = msgspec.json.decode(content, type=_Format).format
+            if format_ > STORE_FORMAT:
+                raise StoreRefused(
+                    f"{path}: has format {format_}, this version reads formats up to "
+                    f"{STORE_FORMAT}"
+                )
+            identity = msgspec.json.decode(content, type=Identity)
+        except FileNotFoundError:
+            return None
+        except msgspec.MsgspecError as error:
+            raise StoreRefused(f"{path}: damaged: {error}") from error
+        if identity.node != self._name:
+            raise StoreRefused(
+                f"{path}: belongs to node {identity.node}, this node is {self._name}"
+            )
+        if identity.secret not in self._fingerprints:
+            raise StoreRefused(f"{path}: {self._other_secret(identity.secret)}")
+        return identity
+
+    def _other_secret(self, stored: str) -> str:
+        """Return the error text, with advice, for a store that has another secret."""
+        default = Secrets([DEFAULT_SECRET]).fingerprints
+        if stored in default:
+            return (
+                "was created without a secret; to keep its data, set KVS_SECRET_FILE, "
+                "not KVS_SECRET, to a file with two lines: the word 'default', then "
+                "the new secret; restart all nodes with it, again with the lines "
+                "swapped, and again without 'default'"
+            )
+        advice = "to change a secret, list both in KVS_SECRET_FILE"
+        if self._fingerprints == default:
+            advice = "this node has none: set KVS_SECRET_FILE or KVS_SECRET"
+        return (
+            f"belongs to a cluster with another secret (fingerprint {stored}); {advice}"
+        )
+
+    def _make_directory(self) -> None:
+        missing = []
+        place = self.path
+        while not place.exists():
+            missing.append(place)
+            place = place.parent
+        for path in reversed(missing):
+            path.mkdir(DIRECTORY_MODE, exist_ok=True)
+            sync_directory(path.parent)
+
+    def _make_database(self) -> Identity:
+        identity = Identity(
+            format=FORMAT_KEPT,
+            store=secrets.token_hex(16),
+            node=self._name,
+            secret=self._fingerprints[0],
+            made=False,
+        )
+        self._write_identity(identity)
+        create_database(self.database, identity.store)
+        sync_directory(self.path)
+        identity = msgspec.structs.replace(identity, made=True)
+        self._write_identity(identity)
+        return identity
+
+    def _write_identity(self, identity: Identity) -> None:
+        unfinished = self.path / (IDENTITY_FILE + ".new")
+        descriptor = os.open(
+            unfinished, os.O_CREAT | os.O_TRUNC | os.O_WRONLY | os.O_CLOEXEC, 0o600
+        )
+        with open(descriptor, "wb") as file:
+            file.write(msgspec.json.format(msgspec.json.encode(identity)) + b"\n")
+            file.flush()
+            os.fsync(file.fileno())
+        unfinished.rename(self._identity_path)
+        sync_directory(self.path)
+
+    def _refused(self, error: OSError) -> StoreRefused:
+        return StoreRefused(f"{error.filename or self.path}: {error.strerror}")
+
+
+def sync_directory(path: Path) -> None:
+    """Fsync a directory, so that a power cut cannot undo a creation or renaming."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def check_directory(
+    directory: str | os.PathLike[str], *, name: Name, fingerprints: tuple[str, ...]
+) -> int | None:
+    """
+    Check whether a store can be opened, without changing anything.
+
+    This is for use before a daemon forks: afterwards everything is closed again, and no
+    thread was started.
+
+    :param name: the name of the node that wants to use the directory.
+    :param fingerprints: identify the node's secrets, the signing one first.
+    :returns: the format of the store; None if there is none yet.
+    :raises StoreRefused: if the store cannot be opened; one line that names the file.
+    """
+    store = StoreDirectory(Path(directory), name=name, fingerprints=fingerprints)
+    try:
+        identity = store.hold()
+        if identity is None:
+            return None
+        format_, _ = look_over(store.database, identity.store)
+        return format_
+    finally:
+        store.release()

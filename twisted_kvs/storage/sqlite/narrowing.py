@@ -1,0 +1,242 @@
+"""
+Copy a store with only some of its keys, to split it into groups.
+
+The copy has the whole state record: all version vectors, the view, retired actors and
+cuts.  Of its own keys it has the versions and the graves.  It keeps the valid stages
+and their fences.  To its replica the writes of other keys look like writes that were
+overwritten.
+
+Invariants: checksum and counts of the copy match its rows (R17).  Damage is never
+hidden: a row keeps its hash, and a database whose keys or checksum are wrong is not
+copied.  The copy of a database has the format of the original (R29).
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+
+import apsw
+import msgspec
+
+from twisted_kvs.core.errors import StoreRefused
+from twisted_kvs.core.gc.fence import Fence
+from twisted_kvs.core.replica.state import ReplicaState
+from twisted_kvs.core.versions import key_hash
+from twisted_kvs.storage.faults import explain
+from twisted_kvs.storage.memory import MemoryStorage
+from twisted_kvs.storage.memory_records import Durable
+from twisted_kvs.storage.tally import ActiveFence, Tally
+
+from .columns import HASH_MASK
+from .fresh import select_stored
+from .pieces import copy_pieces
+from .schema import (
+    START_BUSY_MS,
+    Record,
+    bring_up_to_date,
+    connect,
+    decode_record,
+    make_record,
+    read_meta,
+)
+
+SLICE_ROWS = 2000
+"""Rows copied per SQL statement when a store is split; progress is reported after
+each."""
+CACHE_KIB = 64 * 1024
+"""SQLite's page cache for all target databases of a split together.  It is large
+because keys reach their index in random order."""
+
+_COLUMNS = "dot, CAST(key AS BLOB), key_hash, stage, hash"
+_SLICE = select_stored(_COLUMNS, "dot > ?1") + " ORDER BY dot LIMIT ?2"
+_AMONG = "IN (SELECT value FROM json_each(?1))"
+_ROWS = " UNION ALL ".join(
+    f"SELECT * FROM whole.{table} WHERE dot {_AMONG}"  # noqa: S608  # constants
+    for table in ("version", "fresh")
+)
+_LISTS = f"SELECT * FROM whole.listed WHERE stage {_AMONG}"  # noqa: S608  # constant
+
+
+class _Count:
+    """Accumulates the checksum and counts of a subset of a store's versions."""
+
+    def __init__(self) -> None:
+        self._versions: Counter[int] = Counter()
+        self._hash = 0
+
+    def add(self, stage: int, version_hash: int) -> None:
+        self._versions[stage] += 1
+        self._hash ^= version_hash & HASH_MASK
+
+    def tally(self, whole: Tally) -> Tally:
+        """Return checksum and counts for a store with these versions of ``whole``."""
+        fenced = whole.active_fences
+        return Tally(
+            serial=whole.serial,
+            live_hash=self._hash,
+            visible=self._versions.total(),
+            # A stage ends with its last version, unless its fence is active.
+            valid={
+                stage: self._versions[stage]
+                for stage in whole.valid
+                if self._versions[stage] or stage in fenced
+            },
+            # The cleanup after a full join starts again: its position is valid only in
+            # the original store.
+            active_fences={stage: ActiveFence(x.fence) for stage, x in fenced.items()},
+        )
+
+
+def narrow_memory(
+    whole: MemoryStorage, keeps: Callable[[str], bool], *, manual: bool = False
+) -> MemoryStorage:
+    """
+    Return a copy of an in-memory store's committed data with only some keys.
+
+    Call the copy's ``open`` next.
+
+    :param keeps: whether the copy gets a stored key.
+    :param manual: as for ``MemoryStorage``.
+    """
+    state, tally, records, graves = whole.content
+    records = [r for r in records if tally.shows(r.stage) and keeps(r.version.key)]
+    count = _Count()
+    for one in records:
+        count.add(one.stage, one.hash)
+    graves = {dot: key for dot, key in graves.items() if keeps(key)}
+    content = Durable(state, count.tally(tally), records, graves)
+    return MemoryStorage(manual=manual, content=content)
+
+
+def narrow_database(
+    whole: Path,
+    copies: Sequence[Path],
+    *,
+    place_of: Callable[[str], int],
+    on_progress: Callable[[int], None],
+) -> None:
+    """
+    Split one SQLite database into several new ones by key, reading it once.
+
+    No store may have any of them open.
+
+    The copies are on disk when this returns.  After a failure or a crash they are
+    useless, and nothing shows that: give them their final names afterwards.
+
+    :param whole: the source, which has passed ``look_over``.  It is upgraded as when a
+        store opens it.
+    :param copies: the empty targets, made by ``create_database``.
+    :param place_of: returns the index of the copy that gets a stored key.
+    :param on_progress: gets the number of versions copied since its last call.
+    :raises DiskFull: if the disk is full.
+    :raises StoreRefused: if ``whole`` is damaged, or the disk fails.
+    """
+    try:
+        with ExitStack() as opened:
+            source = connect(whole, busy_ms=START_BUSY_MS)
+            opened.callback(source.close)
+            bring_up_to_date(source)
+            parts = []
+            for path in copies:
+                connection = apsw.Connection(str(path))
+                opened.callback(connection.close)
+                parts.append(_Copy(connection, whole, CACHE_KIB // len(copies)))
+            if stored := read_meta(source, "record"):
+                record = decode_record(stored)
+                for copied in _fill(source, record, parts, place_of):
+                    on_progress(copied)
+            for part in parts:
+                part.commit()
+    except UnicodeDecodeError as error:
+        raise StoreRefused(f"{whole}: damaged: {error}") from error
+    except apsw.Error as error:
+        unknown = StoreRefused(f"{whole}: cannot be copied: {error}")
+        raise explain(error, whole) or unknown from error
+
+
+class _Copy:
+    """One target database of a split, filled in a single transaction."""
+
+    def __init__(
+        self, connection: apsw.Connection, whole: Path, cache_kib: int
+    ) -> None:
+        self._execute = execute = connection.execute
+        self._connection, self._count = connection, _Count()
+        self._dots: list[int] = []
+        # A journal would only take space: a failed copy is thrown away.
+        connection.pragma("journal_mode", "OFF")
+        execute("PRAGMA synchronous = FULL")
+        execute("PRAGMA fullfsync = 1")
+        execute("PRAGMA temp_store = MEMORY")
+        execute(f"PRAGMA cache_size = -{cache_kib}")
+        execute("ATTACH ? AS whole", (str(whole),))
+        execute("BEGIN")
+        [(format_,)] = execute("PRAGMA whole.user_version")
+        execute(f"PRAGMA main.user_version = {format_}")
+        execute("INSERT INTO main.meta SELECT * FROM whole.meta WHERE name != 'store'")
+        execute("INSERT INTO main.actor SELECT * FROM whole.actor")
+
+    def add_grave(self, dot: int, key: str) -> None:
+        self._execute("INSERT INTO main.gone VALUES (?, ?)", (dot, key))
+
+    def add_row(self, dot: int, stage: int, version_hash: int) -> None:
+        """Select a row of the source database for the next ``copy_rows``."""
+        self._dots.append(dot)
+        self._count.add(stage, version_hash)
+
+    def copy_rows(self) -> None:
+        self._execute(f"INSERT INTO main.version {_ROWS}", (json.dumps(self._dots),))
+        self._dots.clear()
+
+    def store_record(self, state: ReplicaState, whole: Tally) -> None:
+        fenced = json.dumps(list(whole.active_fences))
+        self._execute(f"INSERT INTO main.listed {_LISTS}", (fenced,))
+        counted = make_record(state, self._count.tally(whole))
+        unmeasured = msgspec.structs.replace(counted, usage=None, readable=None)
+        record = msgspec.msgpack.encode(unmeasured)
+        self._execute("UPDATE main.meta SET value = ? WHERE name = 'record'", (record,))
+
+    def commit(self) -> None:
+        copy_pieces(self._connection)
+        self._execute("COMMIT")
+        # Otherwise the store would switch to WAL when it opens the copy, with a
+        # rollback journal that a power cut can leave behind.
+        self._connection.pragma("journal_mode", "WAL", schema="main")
+
+
+def _fill(
+    source: apsw.Connection,
+    record: Record,
+    copies: Sequence[_Copy],
+    place_of: Callable[[str], int],
+) -> Iterator[int]:
+    """
+    Copy each visible row to the target for its key; yield the count of each batch.
+    """
+    # A record has only the version vector (claim) of a full join's fence.  Its list of
+    # live dots is in the table "listed", and is not needed here.
+    tally = record.tally({stage: Fence(claim) for stage, _, claim in record.fences})
+    for dot, key in source.execute("SELECT dot, key FROM gone"):
+        copies[place_of(key)].add_grave(dot, key)
+    count, last = _Count(), 0
+    while rows := list(source.execute(_SLICE, (last, SLICE_ROWS))):
+        last = rows[-1][0]
+        visible = [row for row in rows if tally.shows(row[3])]
+        for dot, encoded, checksum, stage, hash_ in visible:
+            key = encoded.decode(errors="replace")
+            if key_hash(key) != checksum:
+                raise apsw.CorruptError("a key does not match its checksum")
+            count.add(stage, hash_)
+            copies[place_of(key)].add_row(dot, stage, hash_)
+        for copy in copies:
+            copy.copy_rows()
+        yield len(visible)
+    found = count.tally(tally)
+    if (found.result, found.visible) != (tally.result, tally.visible):
+        raise apsw.CorruptError("the versions do not match the checksum of the store")
+    for copy in copies:
+        copy.store_record(record.state, tally)

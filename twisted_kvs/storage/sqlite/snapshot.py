@@ -1,0 +1,206 @@
+"""
+Read-only snapshots of the SQLite store, from which peers get missing writes.
+
+A delta that is sent in parts is read from one snapshot, so that all parts show the same
+commit (R7).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Protocol
+
+import apsw
+import msgspec
+
+from twisted_kvs.core.causality import EMPTY, Dot, VersionVector
+from twisted_kvs.core.errors import ValueDamaged
+from twisted_kvs.core.gc.fence import LiveDots
+from twisted_kvs.core.replica.state import CommitResult, ReplicaState
+from twisted_kvs.core.settings import LARGE_BYTES
+from twisted_kvs.core.values import DAMAGED
+from twisted_kvs.core.versions import Version, key_hash
+from twisted_kvs.storage.api import (
+    EXAMINED_PER_LISTED,
+    START,
+    STORED_COUNTER_MAX,
+    Cursor,
+    Snapshot,
+    SnapshotLost,
+    part_bytes,
+)
+from twisted_kvs.storage.tally import Tally
+
+from .columns import Columns
+from .damage import DatabaseReader, reads
+from .fresh import select_stored
+from .pieces import LENGTH
+from .schema import Record
+
+# A large value is read only when it is known to fit into the part.
+_SMALL = f"CASE WHEN {LENGTH} <= {LARGE_BYTES} THEN value END"
+_COLUMNS = f"key, dot, {_SMALL}, ts, past, expires, hash, key_hash"
+_VALUE = select_stored("value", "dot = ?1")
+
+
+class Source(DatabaseReader, Protocol):
+    """The methods of a store that its snapshots use."""
+
+    def unpack(
+        self, key: str, columns: Columns, snapshot: apsw.Connection | None
+    ) -> Version:
+        """Convert a row to a version; see ``ActorNumbers.unpack``."""
+
+    def named(self, dot: int) -> Dot:
+        """Return the dot that a row's primary key encodes."""
+
+    def spans(
+        self, wanted: VersionVector, known: VersionVector
+    ) -> list[tuple[int, int]]:
+        """Return the primary key ranges that ``wanted`` covers, but not ``known``."""
+
+    def give_back(self, snapshot: SqliteSnapshot, connection: apsw.Connection) -> None:
+        """Unregister a closed snapshot and take back its connection."""
+
+
+class SqliteSnapshot(Snapshot):
+    """A view of the SQLite store at one commit, held by an open read transaction."""
+
+    def __init__(
+        self,
+        storage: Source,
+        connection: apsw.Connection,
+        *,
+        record: Record,
+        tally: Tally,
+    ) -> None:
+        """
+        Take over a connection with an open read transaction.
+
+        :param record: the metadata of the commit that the transaction shows.
+        :param tally: the store's checksum and counts after that commit.
+        """
+        self._storage = storage
+        self._connection: apsw.Connection | None = connection
+        self._record = record
+        self._tally = tally
+        stages = ", ".join(str(stage) for stage, _ in record.valid)
+        shown = f"stage IN (0, {stages})" if stages else "stage = 0"
+        where, order = f"dot > ?1 AND dot <= ?2 AND {shown}", "ORDER BY dot LIMIT ?3"
+        self._select = f"{select_stored(_COLUMNS, where)} {order}"
+        dots = f"{select_stored('dot', where)} {order}"
+        self._select_dots = f"SELECT json_group_array(dot) FROM ({dots})"  # noqa: S608  # numbers
+
+    @property
+    def state(self) -> ReplicaState:
+        # The state's field "retired" is empty here: see Record.state.
+        return self._record.state
+
+    @property
+    def result(self) -> CommitResult:
+        return self._tally.result
+
+    @reads
+    def missing(
+        self,
+        base: VersionVector,
+        after: Cursor,
+        *,
+        versions_max: int,
+        bytes_max: int,
+    ) -> tuple[list[Version], Cursor | None]:
+        assert versions_max > 0
+        unpack = self._storage.unpack
+        found: list[Version] = []
+        last = START
+        room, looks = bytes_max, versions_max * EXAMINED_PER_LISTED
+        # One row more than wanted, to know whether there is another part.
+        for row in self._rows(base, after, versions_max + 1):
+            if self._tally.active_fences and self._dooms(row[1]):
+                looks -= 1
+                if not looks:
+                    return found, Cursor(row[1])
+                continue
+            if (value := row[2]) is None:
+                if found and room <= LARGE_BYTES:
+                    return found, last
+                [(value,)] = self._opened.execute(_VALUE, (row[1],))
+            version = unpack(row[0], (row[1], value, *row[3:7]), self._connection)
+            if version.value == DAMAGED or key_hash(row[0]) != row[7]:
+                # Skipping the version is no option: a delta claims to have all writes
+                # up to its version vector (R7).
+                raise ValueDamaged("a write that the peer lacks is damaged on the disk")
+            room -= part_bytes(version)
+            if found and (room < 0 or len(found) == versions_max):
+                return found, last
+            found.append(version)
+            last = Cursor(row[1])
+        return found, None
+
+    @reads
+    def live(
+        self, after: Cursor, *, dots_max: int, listed: VersionVector = EMPTY
+    ) -> tuple[LiveDots, Cursor | None]:
+        assert dots_max > 0
+        found: LiveDots = {}
+        last, room = after, dots_max
+        for above, upto in self._spans(listed, after):
+            # All dots in one JSON row: one row for each takes three times as long.
+            [(encoded,)] = self._opened.execute(
+                self._select_dots, (above, upto, room + 1)
+            )
+            dots = msgspec.json.decode(encoded, type=list[int])
+            actor = self._storage.named(upto)[0]
+            counters = [
+                dot & STORED_COUNTER_MAX
+                for dot in dots[:room]
+                if not (self._tally.active_fences and self._dooms(dot))
+            ]
+            if counters:
+                found[actor] = counters
+            if dots[:room]:
+                last = Cursor(dots[:room][-1])
+            if len(dots) > room:
+                return found, last
+            room -= len(dots)
+        return found, None
+
+    def cannot_read(self, error: apsw.Error) -> None:
+        """Report to the store that the database is damaged."""
+        self._storage.cannot_read(error)
+
+    def _dooms(self, dot: int) -> bool:
+        return self._tally.dooms(self._storage.named(dot))
+
+    @property
+    def _opened(self) -> apsw.Connection:
+        if self._connection is None:
+            raise SnapshotLost("the snapshot was closed; pull again")
+        return self._connection
+
+    def _spans(self, base: VersionVector, after: Cursor) -> list[tuple[int, int]]:
+        _ = self._opened
+        spans = self._storage.spans(self._record.state.vv, base)
+        return [(max(first, after), last) for first, last in spans if last > after]
+
+    def _rows(
+        self, base: VersionVector, after: Cursor, limit: int
+    ) -> Iterator[tuple[str, int, bytes | None, int, bytes | None, int, int, int]]:
+        if self._tally.active_fences:
+            # No limit: a full join hides an unknown number of rows, which are skipped.
+            limit = -1
+        for above, upto in self._spans(base, after):
+            rows = self._opened.execute(self._select, (above, upto, limit))
+            try:
+                for row in rows:
+                    limit -= 1
+                    yield row
+            finally:
+                rows.close()
+            if not limit:
+                return
+
+    def close(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            self._storage.give_back(self, connection)

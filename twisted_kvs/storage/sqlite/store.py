@@ -1,0 +1,680 @@
+"""
+The durable store: SQLite with a write-ahead log (WAL) and one writing thread.
+
+Reads run on the reactor's thread.  They see the last durable commit and never wait for
+the writer.  A commit is synced to disk before it is visible.
+
+A snapshot is a connection with an open read transaction.  SQLite cannot reuse the log
+while a snapshot reads from it, so the store closes all snapshots when the log exceeds
+its limit.
+
+Invariant: ``_tally`` says which stages are visible.  It changes on the reactor's
+thread, when a commit is published (its Deferred fires).  So a stage with any number of
+versions becomes visible at once, without changes to their rows.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
+from functools import partial
+from itertools import accumulate, groupby, starmap
+from operator import itemgetter
+from pathlib import Path
+from typing import Any
+
+import apsw
+from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred, fail, succeed
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twisted_kvs.core.causality import Actor, Dot, Name, VersionVector
+from twisted_kvs.core.errors import DiskFull, StoreRefused
+from twisted_kvs.core.gc.usage import Usage
+from twisted_kvs.core.replica.reader import Change
+from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaState
+from twisted_kvs.core.versions import Antichain, Version, maximal
+from twisted_kvs.storage.api import Cursor, Expiry, Outline, Readable, Storage
+from twisted_kvs.storage.faults import explain, is_damage
+from twisted_kvs.storage.tally import Tally
+
+from .columns import ActorNumbers, Columns
+from .damage import reads
+from .directory import StoreDirectory
+from .file_space import WAL_BYTES_MAX, Due, checkpoint_log
+from .pieces import Prefetched, read_values_of
+from .queries import (
+    CHANGED,
+    EXPIRING,
+    KEYS,
+    KEYS_AT_ONCE,
+    OF_KEY,
+    OF_KEYS,
+    FoundRow,
+    from_key,
+)
+from .scans import BY_DOT, BY_EXPIRY, BY_KEY, scan, with_usage
+from .schema import (
+    BUSY_MS,
+    SNAPSHOT_CACHE_KIB,
+    START_BUSY_MS,
+    Record,
+    bring_up_to_date,
+    complete_state,
+    connect,
+    decode_record,
+    is_indexed_by_liveness,
+    look_over,
+    read_meta,
+)
+from .snapshot import SqliteSnapshot
+from .thread import CallRunner
+from .unsettled import UnsettledRows
+from .writing import CommitWriter
+
+CUT_TRIES = 4
+LOG_SHARE_MAX = 1.5
+"""If the log of a store with a cap has grown to this many times its limit, commits wait
+for the checkpoint.  On a busy machine they could else outrun it."""
+DAMAGED_MAX = 1000
+IDLE_SNAPSHOTS_MAX = 4
+"""How many connections of closed snapshots are kept for reuse."""
+REST_S = 5.0
+"""After this long without a commit the store is idle, and returns all free disk space
+to the file system."""
+
+
+class DamagedValues:
+    """Logs each damaged value once, when it is first read."""
+
+    _log = Logger()
+
+    def __init__(self, database: Path) -> None:
+        self._database = database
+        self._dots: set[Dot] = set()
+
+    def __len__(self) -> int:
+        """Return how many damaged values were found, at most ``DAMAGED_MAX``."""
+        return len(self._dots)
+
+    def note(self, dot: Dot) -> None:
+        if dot not in self._dots and len(self._dots) < DAMAGED_MAX:
+            self._dots.add(dot)
+            self._log.error(
+                "{database}: the value of write {actor}:{counter} is damaged; this "
+                "node asks other replicas for it. Check the disk, and replace the data",
+                database=self._database,
+                actor=dot[0],
+                counter=dot[1],
+            )
+
+
+class SqliteStorage(Storage):
+    """The durable store of a node: an SQLite database in its data directory."""
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        directory: str | os.PathLike[str],
+        *,
+        name: Name,
+        fingerprints: tuple[str, ...],
+        thread: CallRunner,
+        clock: IReactorTime | None = None,
+        wal_bytes_max: int = WAL_BYTES_MAX,
+        site: str = "",
+    ) -> None:
+        """
+        Prepare a store; the directory is not accessed before ``open``.
+
+        :param directory: created if needed, with its parents, for its owner only.
+        :param name: the node that the store belongs to.
+        :param fingerprints: identify the node's secrets, the signing one first.  An
+            existing store must belong to one of them; ``open`` records the first.
+        :param thread: runs everything that writes.
+        :param clock: times the vacuum of an idle store; None: the caller calls
+            ``rest``.
+        :param wal_bytes_max: if the log grows larger, all snapshots are closed.
+        :param site: the node's site, which ``open`` records.
+        """
+        self._directory = StoreDirectory(
+            Path(directory), name=name, fingerprints=fingerprints, site=site
+        )
+        self._thread = thread
+        self._clock = clock
+        self._resting: IDelayedCall | None = None
+        self._wrote = False
+        self._wal_bytes_max = wal_bytes_max
+        self._log_share = 0.0
+        """The size of the log relative to its limit; 0 in a store without a cap."""
+        self._checkpointing = DeferredLock()
+        self._writer: CommitWriter | None = None
+        self._maintaining = False
+        self._maintained: Deferred[None] = succeed(None)
+        self._prefetching = DeferredLock()
+        self._damaged = DamagedValues(self._directory.database)
+        self._broken: Failure | None = None
+        self._tell_broken: Callable[[Failure], None] = lambda failure: None
+        self._snapshots: dict[SqliteSnapshot, None] = {}
+        self._idle: list[apsw.Connection] = []
+
+    # Opening and closing.
+
+    def open(self) -> ReplicaState | None:
+        assert self._writer is None, "open already"
+        identity = self._directory.acquire()
+        path = self._directory.database
+        opened: list[apsw.Connection] = []
+        try:
+            _, record = look_over(path, identity.store)
+            opened.append(connect(path, busy_ms=START_BUSY_MS))
+            bring_up_to_date(opened[0])
+            opened.append(connect(path))
+            record = record and with_usage(opened[0], record)
+            self._writer = CommitWriter(opened[0], record)
+            self._reader = opened[1]
+            self._actors = ActorNumbers(self._reader, on_damage=self._damaged.note)
+            self._unsettled = UnsettledRows(self._reader, self._actors)
+            self._directory.adopt(identity)
+            opened[0].set_busy_timeout(BUSY_MS)
+        except BaseException as error:
+            self._writer = None
+            for connection in opened:
+                connection.close()
+            self._directory.release()
+            if isinstance(error, apsw.Error):
+                unknown = StoreRefused(f"{path}: cannot be used: {error}")
+                raise explain(error, path) or unknown from error
+            raise
+        self._broken = None
+        self._first_stage, self._marks = self._writer.first_stage, self._writer.marks
+        self._known: tuple[bytes, Record] | None = None
+        # By stage, the live lists of unfinished full joins: the writer's, and that of a
+        # stage which the commit in progress makes valid.
+        self._fences = self._writer.fences
+        self._tally = Tally() if record is None else record.tally(self._fences)
+        self._maintain(self._writer.due)
+        self._schedule_rest()
+        if record is None:
+            return None
+        return complete_state(self._reader, record)
+
+    def close(self) -> Deferred[None]:
+        writer, self._writer = self._writer, None
+        if writer is None:
+            return succeed(None)
+        if self._resting is not None:
+            self._resting.cancel()
+            self._resting = None
+        for snapshot in list(self._snapshots):
+            snapshot.close()
+        for connection in (*self._idle, self._reader):
+            connection.close()
+        self._idle.clear()
+        return ensureDeferred(self._close(writer))
+
+    async def _close(self, writer: CommitWriter) -> None:
+        try:
+            await self._maintained
+            await self._prefetching.run(succeed, None)
+            # Closing the last connection checkpoints the log, which takes time: so it
+            # does not happen on the reactor's thread.
+            await self._thread.run(writer.close)
+            await self._thread.stop()
+        finally:
+            self._directory.release()
+
+    # Reading.
+
+    @property
+    def result(self) -> CommitResult:
+        return self._tally.result
+
+    @property
+    def size_bytes(self) -> int:
+        return _size(self._directory.database) + self.wal_bytes
+
+    @property
+    def wal_bytes(self) -> int:
+        """Size of the write-ahead log file, including parts that are checkpointed."""
+        database = self._directory.database
+        return _size(database.with_name(database.name + "-wal"))
+
+    @property
+    def damaged(self) -> int:
+        return len(self._damaged)
+
+    @property
+    def usage(self) -> Usage:
+        return self._tally.usage
+
+    @property
+    def readable(self) -> Readable:
+        return self._tally.readable
+
+    @property
+    def count_fault(self) -> str:
+        return "" if self._writer is None else self._writer.count_fault
+
+    def disk_space(self) -> tuple[int, int] | None:
+        try:
+            total, _, free = shutil.disk_usage(self._directory.database)
+        except OSError:
+            return None
+        return free, total
+
+    @reads
+    def by_counter(self, actor: Actor, above: int, upto: int) -> list[Outline]:
+        spans = self._actors.spans({actor: upto}, {actor: above})
+        return scan(self._reader, BY_DOT, spans[0]) if spans else []
+
+    def by_key(self, first: str) -> Iterator[Outline]:
+        return starmap(Outline, self._stream(BY_KEY, first))
+
+    @reads
+    def by_expiry(self, after: Expiry) -> list[Outline]:
+        return scan(self._reader, BY_EXPIRY, after)
+
+    def count(self) -> int:
+        return self._tally.visible
+
+    @reads
+    def versions(self, key: str) -> Antichain:
+        rows = list(self._reader.execute(OF_KEY, (key,)))
+        return self._visible(key, rows) if rows else ()
+
+    @reads
+    def versions_of(self, keys: Sequence[str]) -> Mapping[str, Antichain]:
+        found: dict[str, Antichain] = dict.fromkeys(keys, ())
+        for start in range(0, len(keys), KEYS_AT_ONCE):
+            some = keys[start : start + KEYS_AT_ONCE]
+            places = ",".join([f"?{n}" for n in range(1, len(some) + 1)])
+            query = OF_KEYS % (places, places)
+            rows = list(self._reader.execute(query, some))
+            for key, of_key in groupby(rows, itemgetter(7)):
+                small = list(of_key)
+                if None in [row[1] for row in small]:
+                    del found[key]
+                else:
+                    found[key] = self._visible(key, small)
+        return found
+
+    async def prefetch(self, key: str) -> None:
+        read = partial(_read_beside, self._directory.database, key)
+        self._actors.offer(await self._prefetching.run(self._thread.run_beside, read))
+
+    def _visible(self, key: str, rows: Iterable[FoundRow]) -> Antichain:
+        unpack = self._actors.unpack
+        shows = self._tally.shows
+        found = [unpack(key, row[:6]) for row in rows if shows(row[6])]
+        if self._tally.active_fences:
+            found = [x for x in found if not self._tally.dooms(x.dot)]
+        return tuple(found) if len(found) < 2 else maximal(found)
+
+    @reads
+    def keys(self, first: str, count: int) -> list[str]:
+        return [key for (key,) in self._reader.execute(KEYS, (first, count))]
+
+    def listed(
+        self, first: str, *, values: bool = True, deleted: bool = True
+    ) -> Iterator[tuple[str, Antichain]]:
+        marks = () if deleted else (self._marks.table,)
+        query = from_key(values=values, deleted=deleted, by_liveness=self._is_indexed())
+        found = self._stream(query, first, *marks)
+        for (key, is_partial), rows in groupby(found, itemgetter(7, 8)):
+            yield key, self.versions(key) if is_partial else self._visible(key, rows)
+
+    @reads
+    def _is_indexed(self) -> bool:
+        # Any commit may replace the index of keys.
+        return is_indexed_by_liveness(self._reader)
+
+    def _stream(self, query: str, *parameters: object) -> Iterator[Any]:
+        try:
+            with closing(self._reader.execute(query, parameters)) as rows:
+                yield from rows
+        except apsw.Error as error:
+            if is_damage(error):
+                self.cannot_read(error)
+            raise
+
+    @reads
+    def changed(
+        self, done: VersionVector, upto: VersionVector, *, examined_max: int
+    ) -> tuple[list[Change], Dot | None]:
+        found: list[Change] = []
+        named, tally, left = self._actors.named, self._tally, examined_max
+        # Numbers of actors differ between nodes, so go by their names.
+        for span in sorted(
+            self._actors.spans(upto, done), key=lambda span: named(span[1])
+        ):
+            rows = list(self._reader.execute(CHANGED, (*span, left)))
+            for packed, key, stage in rows:
+                dot = named(packed)
+                if tally.shows(stage) and not tally.dooms(dot):
+                    found.append((dot, key))
+            left -= len(rows)
+            if not left:
+                return found, named(rows[-1][0])
+        return found, None
+
+    @reads
+    def count_graves(self) -> int:
+        [(graves,)] = self._reader.execute("SELECT count(*) FROM gone")
+        return int(graves)
+
+    @reads
+    def staged(self, stage: int, key: str) -> Antichain:
+        rows = list(self._reader.execute(OF_KEY, (key,)))
+        wanted = self._first_stage + stage
+        return maximal(
+            self._actors.unpack(key, row[:6]) for row in rows if row[6] == wanted
+        )
+
+    @reads
+    def unsettled(
+        self,
+        upto: VersionVector,
+        after: Cursor,
+        *,
+        versions_max: int,
+        bytes_max: int,
+    ) -> tuple[list[str], Cursor | None]:
+        assert versions_max > 0
+        tally = self._tally
+        keys: dict[str, None] = {}
+        looked, last, room = 0, after, bytes_max
+        # One row more than wanted, to know whether there is another part.
+        rows = self._unsettled.rows(upto, after, (0, *tally.valid), versions_max + 1)
+        for dot, key, length in rows:
+            room -= len(key.encode()) + length
+            if looked and (room < 0 or looked == versions_max):
+                return list(keys), last
+            if not (tally.active_fences and tally.dooms(self._actors.named(dot))):
+                keys[key] = None
+            looked, last = looked + 1, Cursor(dot)
+        return list(keys), None
+
+    @reads
+    def pasts(
+        self, upto: VersionVector, after: Cursor, *, versions_max: int
+    ) -> tuple[Pasts | None, Cursor] | None:
+        return self._unsettled.pasts(upto, after, versions_max)
+
+    @reads
+    def expiring(
+        self, before: Expiry, *, versions_max: int, bytes_max: int = 0
+    ) -> list[tuple[Expiry, str]]:
+        rows = list(self._reader.execute(EXPIRING, (*before, versions_max)))
+        if bytes_max:
+            sizes = list(accumulate(row[3] for row in rows))
+            del rows[bisect_left(sizes, bytes_max) + 1 :]
+        return [(Expiry(expires, Cursor(dot)), key) for expires, dot, key, _ in rows]
+
+    @reads
+    def snapshot(self) -> SqliteSnapshot:
+        connection = (
+            self._idle.pop()
+            if self._idle
+            else connect(self._directory.database, cache_kib=SNAPSHOT_CACHE_KIB)
+        )
+        try:
+            connection.execute("BEGIN")
+            stored = read_meta(connection, "record")
+            assert stored, "no snapshot before the first commit"
+        except BaseException:
+            connection.close()
+            raise
+        if self._known is None or self._known[0] != stored:
+            self._known = stored, decode_record(stored)
+        record = self._known[1]
+        snapshot = SqliteSnapshot(
+            self, connection, record=record, tally=record.tally(self._fences)
+        )
+        self._snapshots[snapshot] = None
+        return snapshot
+
+    # Writing.
+
+    def commit(self, commit: Commit) -> Deferred[CommitResult]:
+        if self._broken is not None:
+            return fail(self._broken)
+        writer = self._writer
+        assert writer is not None, "not open"
+        # The caller gets a Deferred of its own: if it cancels that, the commit still
+        # has to be published.
+        done: Deferred[CommitResult] = Deferred()
+        if commit.validate is not None and commit.validate.fence is not None:
+            # Needed now: a snapshot can show this commit before it is published.
+            stage = self._first_stage + commit.validate.stage
+            self._fences = {**self._fences, stage: commit.validate.fence}
+
+        def publish(written: tuple[Record, Due]) -> None:
+            record, due = written
+            writer.pieces.release()
+            self._tally = record.tally(self._fences)
+            if len(self._fences) > len(self._tally.active_fences):
+                self._fences = {
+                    s: x.fence for s, x in self._tally.active_fences.items()
+                }
+            self._wrote = True
+            self._schedule_rest()
+            # The writer only estimates the log, too roughly for a store with a cap.
+            limit = self._wal_bytes_max
+            self._log_share = self.wal_bytes / limit if limit < WAL_BYTES_MAX else 0
+            self._maintain(Due.CHECKPOINT if self._log_share > 1 else due)
+            done.callback(self._tally.result)
+
+        def fail_with(failure: Failure) -> None:
+            done.errback(self._explained(failure))
+
+        write = partial(_write_commit, writer, commit, self._directory)
+        if self._log_share > LOG_SHARE_MAX:
+            writing = self._checkpointing.run(self._thread.run, write)
+        else:
+            writing = self._thread.run(write)
+        writing.addCallbacks(publish, fail_with)
+        return done
+
+    async def preload(self, value: bytes) -> None:
+        if (writer := self._writer) is None:
+            return
+        step, more = partial(writer.write_piece, writer.pieces.preload(value)), True
+        try:
+            while more and self._writer is writer and self._broken is None:
+                writer.pieces.release()
+                more, due = await self._thread.run(step)
+                self._maintain(due)
+        except DiskFull:
+            pass  # The commit writes the value itself, or reports the error.
+        except apsw.Error:
+            self._maintenance_failed(Failure())
+
+    def end_preload(self, value: bytes) -> None:
+        if self._writer is not None:
+            self._schedule_rest()
+            self._actors.offer({})
+            end = partial(self._writer.pieces.end_preload, value)
+            self._thread.run(end).addErrback(self._maintenance_failed)
+
+    def rest(self) -> None:
+        """
+        Return all free disk space to the system; call it when the store is idle.
+
+        It works in slices, so new commits do not wait for long.  Space that a snapshot
+        still uses is not returned.
+        """
+        self._maintain(Due.REST)
+
+    def _schedule_rest(self) -> None:
+        if self._clock is not None and self._resting is None:
+            self._resting = self._clock.callLater(REST_S, self._rest_if_idle)
+
+    def _rest_if_idle(self) -> None:
+        self._resting = None
+        if self._wrote or self._maintaining or self._snapshots:
+            self._wrote = False
+            self._schedule_rest()
+        else:
+            self.rest()
+
+    def _maintain(self, due: Due) -> None:
+        if due and not self._maintaining:
+            self._maintaining = True
+            self._maintained = ensureDeferred(self._maintain_while(due))
+            self._maintained.addErrback(self._maintenance_failed)
+
+    async def _maintain_while(self, due: Due) -> None:
+        try:
+            # In slices, so that commits can run between them.
+            while due and (writer := self._writer) is not None:
+                writer.pieces.release()
+                if due is Due.CHECKPOINT or self._log_share > 1:
+                    async with self._checkpointing:
+                        due = await self._checkpoint(writer)
+                        self._log_share = 0
+                else:
+                    due = await self._thread.run(partial(_maintain_slice, writer, due))
+        finally:
+            self._maintaining = False
+
+    async def _checkpoint(self, writer: CommitWriter) -> Due:
+        # This takes too long to let commits wait for it.  Afterwards the checkpoint on
+        # the writing thread has little left to do.
+        path = self._directory.database
+        await self._thread.run_beside(partial(_checkpoint_beside, path))
+        log_bytes, due = await self._thread.run(partial(_checkpoint_slice, writer))
+        for _ in range(CUT_TRIES):
+            if log_bytes <= self._wal_bytes_max or not self._snapshots:
+                break
+            self._lose_snapshots(log_bytes)
+            # At once: the snapshot of a resumed transfer would hold the old log again.
+            await self._thread.run(writer.space.cut)
+            log_bytes = self.wal_bytes
+        return due
+
+    def _maintenance_failed(self, failure: Failure) -> None:
+        failure = self._explained(failure)
+        if isinstance(error := failure.value, DiskFull):
+            self._log.warn(
+                "{means} ({error}): the database files are not cleaned up until {ends}",
+                means=error.means,
+                error=error,
+                ends=error.ends,
+            )
+            return
+        if not failure.check(StoreRefused):
+            self._log.failure("maintenance of the database failed", failure=failure)
+        self._break(failure)
+
+    def _explained(self, failure: Failure) -> Failure:
+        """Replace an error of SQLite by one that says what is wrong."""
+        error, found = failure.value, None
+        if isinstance(error, apsw.Error):
+            found = explain(error, self._directory.database)
+        return failure if found is None else Failure(found)
+
+    def cannot_read(self, error: apsw.Error) -> None:
+        """Mark the store as unusable, because the database is damaged."""
+        self._break(self._explained(Failure(error)))
+
+    def _break(self, failure: Failure) -> None:
+        # From now on every commit fails with this failure, too.
+        if self._broken is None:
+            self._broken = failure
+            self._tell_broken(failure)
+
+    def when_broken(self, told: Callable[[Failure], None]) -> None:
+        self._tell_broken = told
+        if self._broken is not None:
+            told(self._broken)
+
+    # For snapshots; documented in snapshot.Source.
+
+    def unpack(
+        self, key: str, columns: Columns, snapshot: apsw.Connection | None
+    ) -> Version:
+        return self._actors.unpack(key, columns, snapshot)
+
+    def named(self, dot: int) -> Dot:
+        return self._actors.named(dot)
+
+    def spans(
+        self, wanted: VersionVector, known: VersionVector
+    ) -> list[tuple[int, int]]:
+        return self._actors.spans(wanted, known)
+
+    def give_back(self, snapshot: SqliteSnapshot, connection: apsw.Connection) -> None:
+        self._snapshots.pop(snapshot, None)
+        connection.execute("ROLLBACK")
+        if self._writer is not None and len(self._idle) < IDLE_SNAPSHOTS_MAX:
+            self._idle.append(connection)
+        else:
+            connection.close()
+
+    def _lose_snapshots(self, log_bytes: int) -> None:
+        self._log.warn(
+            "the write-ahead log has grown to {bytes} bytes: transfers to peers "
+            "are interrupted so that it can shrink; the peers ask for the rest",
+            bytes=log_bytes,
+        )
+        for snapshot in list(self._snapshots):
+            snapshot.close()
+
+
+def _size(path: Path) -> int:
+    try:
+        return path.stat().st_size
+    except FileNotFoundError:
+        return 0
+
+
+# These functions block, and run outside the reactor's thread.
+
+
+def _write_commit(
+    writer: CommitWriter, commit: Commit, directory: StoreDirectory
+) -> tuple[Record, Due]:
+    """Make a commit durable; return its record, and the maintenance that is due."""
+    record = writer.apply(commit)
+    # If a file was removed, SQLite goes on writing to it without an error, and
+    # everything is lost when the process ends.
+    directory.check_in_place()
+    return record, writer.due
+
+
+def _maintain_slice(writer: CommitWriter, due: Due) -> Due:
+    """Do one step of database maintenance, and return the kind that is due next."""
+    writer.maintain(due)
+    return writer.due
+
+
+def _checkpoint_slice(writer: CommitWriter) -> tuple[int, Due]:
+    """Checkpoint the log; return its size, and the maintenance that is due."""
+    return writer.space.checkpoint(), writer.due
+
+
+def _checkpoint_beside(path: Path) -> None:
+    """Checkpoint the log on a connection of its own, while commits go on."""
+    try:
+        connection = connect(path)
+    except apsw.Error as error:
+        if path.exists() and not is_damage(error):
+            return  # The process may be out of files; the writing thread needs none.
+        raise
+    with closing(connection):
+        checkpoint_log(connection)
+
+
+def _read_beside(path: Path, key: str) -> Prefetched:
+    """Read the large values of a key on a connection of its own."""
+    try:
+        with closing(connect(path, cache_kib=SNAPSHOT_CACHE_KIB)) as connection:
+            return read_values_of(connection, key)
+    except apsw.Error:
+        return {}  # The ordinary read of the key reports it.

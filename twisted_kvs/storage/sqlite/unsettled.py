@@ -1,0 +1,138 @@
+"""
+SQL for compaction: find tombstones and rows with a past, and drop pasts (R9, R11).
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterator, Sequence
+
+import apsw
+import msgspec
+
+from twisted_kvs.core.causality import VersionVector
+from twisted_kvs.core.gc.compaction import RANGE_VALUE_BYTES_MAX
+from twisted_kvs.core.replica.state import Pasts
+from twisted_kvs.core.values import CRDT
+from twisted_kvs.core.versions import SEAL_TS
+from twisted_kvs.storage.api import STORED_COUNTER_MAX, Cursor
+
+from .columns import ActorNumbers
+from .fresh import select_stored
+from .liveness import IS_DEAD
+from .pieces import IS_PLAIN_REFERENCE, LENGTH
+from .schema import IS_UNSETTLED
+
+_INDEXED = "version INDEXED BY version_unsettled"
+_IS_WANTED = f"stage = ?1 AND {IS_UNSETTLED} AND dot > ?2 AND dot <= ?3"
+_IS_SEAL = f"(length(value) = 0 AND ts = {SEAL_TS})"
+_IS_SHORT = (
+    f"({IS_PLAIN_REFERENCE} OR {LENGTH} BETWEEN 1 AND {RANGE_VALUE_BYTES_MAX}"
+    f" AND substr(value, 1, 1) != x'{CRDT.hex()}')"
+)
+"""The SQL condition for rows whose past can be dropped without a look at their key:
+short rows that hold no CRDT.  It mirrors ``compaction.loses_by_range``."""
+_LOSES_BY_RANGE = f"{_IS_WANTED} AND {_IS_SHORT}"
+_IN_RANGE = f"{_IS_WANTED} AND ({_IS_SHORT} OR {_IS_SEAL})"
+_TOMBSTONES = select_stored(
+    "1", f"{IS_DEAD} = 1 AND key = own.key AND length(value) = 0"
+)
+_NO_EVICTION = (
+    "CASE WHEN EXISTS (SELECT 1 FROM meta WHERE name = 'evictions')"  # noqa: S608  # constant
+    f" THEN NOT EXISTS ({_TOMBSTONES}) ELSE 1 END"
+)
+"""The SQL condition that the key of the row ``own`` has no tombstone that might name
+evicted versions (R45).  A store that never had such a tombstone saves the search."""
+
+
+def _select(columns: str, where: str) -> str:
+    return select_stored(columns, where).replace("FROM version", f"FROM {_INDEXED}")
+
+
+_FIRST = " ORDER BY dot LIMIT ?4"
+_UNSETTLED = _select(f"dot, key, {LENGTH}", _IS_WANTED) + _FIRST
+_END = f"SELECT max(dot) FROM ({_select('dot', _IS_WANTED)}{_FIRST})"  # noqa: S608  # constant
+# With max(), SQLite takes the other columns from that row.
+_LAST = (
+    "SELECT max(dot), key, past, count(*)"  # noqa: S608  # constant
+    f", json_group_array(json_array(dot & {STORED_COUNTER_MAX}, key))"
+    " FILTER (WHERE is_seal)"
+    f" FROM ({_select(f'dot, key, past, {_IS_SEAL} AS is_seal', _IN_RANGE)}) AS own"
+    f" WHERE is_seal OR {_NO_EVICTION}"
+)
+_decode_seals = msgspec.json.Decoder(list[tuple[int, str]]).decode
+_FORGET_RANGE = f"UPDATE %s SET past = NULL WHERE {_LOSES_BY_RANGE} AND {_NO_EVICTION}"  # noqa: S608  # constant
+_FORGET_DOTS = (
+    "UPDATE %s SET past = NULL"
+    " WHERE dot IN (SELECT value FROM json_each(?)) AND past IS NOT NULL"
+)
+
+
+class UnsettledRows:
+    """Compaction's queries for rows that have a past or are tombstones."""
+
+    def __init__(self, connection: apsw.Connection, actors: ActorNumbers) -> None:
+        self._execute, self._actors = connection.execute, actors
+
+    def _spans(self, upto: VersionVector, after: Cursor) -> Iterator[tuple[int, int]]:
+        for first, last in self._actors.spans(upto, {}):
+            if last > after:
+                yield max(first, after), last
+
+    def rows(
+        self, upto: VersionVector, after: Cursor, stages: Sequence[int], limit: int
+    ) -> Iterator[tuple[int, str, int]]:
+        """
+        Yield primary key, key and value length of the rows that need compaction.
+
+        :param limit: the most rows for each actor and stage.
+        """
+        for span in self._spans(upto, after):
+            yield from heapq.merge(
+                *[
+                    list(self._execute(_UNSETTLED, (stage, *span, limit)))
+                    for stage in stages
+                ]
+            )
+
+    def pasts(
+        self, upto: VersionVector, after: Cursor, versions_max: int
+    ) -> tuple[Pasts | None, Cursor] | None:
+        """Implement ``Storage.pasts``."""
+        for above, last in self._spans(upto, after):
+            [(end,)] = self._execute(_END, (0, above, last, versions_max))
+            if end is None:
+                continue
+            [(dot, key, past, count, encoded)] = self._execute(_LAST, (0, above, end))
+            if not count:
+                return None, end
+            version = self._actors.unpack(key, (dot, b"", 0, past, 0, None))
+            first = above & STORED_COUNTER_MAX
+            seals = [((version.actor, n), key) for n, key in _decode_seals(encoded)]
+            return Pasts.until(version, above=first, count=count, seals=seals), end
+        return None
+
+    def note_evictions(self) -> None:
+        """
+        Record that the store may have tombstones of evictions; see ``_NO_EVICTION``.
+        """
+        self._execute("INSERT OR IGNORE INTO meta VALUES ('evictions', x'')")
+
+    def forget_range(self, pasts: Pasts) -> int:
+        """Drop the pasts of a range of versions; return how many had one."""
+        span = [self._actors.dot((pasts.actor, n)) for n in (pasts.above, pasts.last)]
+        return sum(
+            self._execute(_FORGET_RANGE % table, (0, *span)).connection.changes()
+            for table in ("version AS own INDEXED BY version_unsettled", "fresh AS own")
+        )
+
+    def forget(self, dots: str) -> int:
+        """
+        Drop the pasts of rows, and return how many had one.
+
+        :param dots: their primary keys, as a JSON list.
+        """
+        return sum(
+            self._execute(_FORGET_DOTS % table, (dots,)).connection.changes()
+            for table in ("version", "fresh")
+        )

@@ -1,0 +1,1 @@
+"""Bulk loads: any number of writes in one HTTP request; ``loads.py`` runs them."""

@@ -1,0 +1,99 @@
+"""
+Converts the consumer groups of streams to and from the field ``group`` of a bulk load.
+
+The field has what ``KVS.ELEMENTS KEY groups CURSOR`` returns.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, TypeAlias
+
+import msgspec
+
+from twisted_kvs.commands.replies import RedisError
+from twisted_kvs.commands.sequences.consumer_group import (
+    NAME_BYTES_MAX,
+    Consumer,
+    Pending,
+)
+from twisted_kvs.commands.sequences.copies import PART_MAX, GroupCopy
+from twisted_kvs.commands.sequences.stream_ids import ID_BYTES, id_at, id_text, parse_id
+from twisted_kvs.core.errors import BadRequest, TooLarge
+from twisted_kvs.core.values import is_readable
+from twisted_kvs.web.kinds import Bytes
+
+GROUP_BYTES_MAX = 2 * PART_MAX * (6 * NAME_BYTES_MAX + 256)
+"""Limit for the field, which is checked before it is decoded.  JSON may need six bytes
+for each byte of a name."""
+_Name: TypeAlias = str | Bytes
+_Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+_CountOrNone: TypeAlias = Annotated[int, msgspec.Meta(ge=-1, le=2**63 - 1)]
+_FloatNone: TypeAlias = Annotated[float, msgspec.Meta(ge=-1, le=-1)]
+"""The backups of 0.5.0 have -1.0 for -1."""
+
+
+class GroupPart(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A consumer group with some of its consumers and pending entries."""
+
+    name: _Name
+    last_delivered_id: str
+    """Like ``entries_read``, it counts only in the first part of a group."""
+    entries_read: _Count | None = None
+    consumers: Annotated[
+        list[tuple[_Name, _Count, _CountOrNone | _FloatNone]],
+        msgspec.Meta(max_length=PART_MAX),
+    ] = []
+    """Of each: its name, and when it has last asked for entries and got some; or -1."""
+    pending: Annotated[
+        list[tuple[str, _Name, _Count, _Count]], msgspec.Meta(max_length=PART_MAX)
+    ] = []
+    """Of each: its id, its consumer, and the time and count of its deliveries."""
+
+    @classmethod
+    def of(cls, name: bytes, copy: GroupCopy) -> GroupPart:
+        return cls(
+            _shown(name),
+            _id_shown(copy.last),
+            copy.read,
+            [(_shown(one.name), one.seen_ms, one.active_ms) for one in copy.consumers],
+            [
+                (_id_shown(at), _shown(one.consumer), one.delivered_ms, one.deliveries)
+                for at, one in copy.pending.items()
+            ],
+        )
+
+    def parse(self) -> tuple[bytes, GroupCopy]:
+        """Return name and copy; raise ``KVSError`` for a bad id or a long name."""
+        return _name(self.name), GroupCopy(
+            _id(self.last_delivered_id),
+            self.entries_read,
+            [
+                Consumer(_name(who), seen, int(active))
+                for who, seen, active in self.consumers
+            ],
+            {_id(at): Pending(_name(who), ms, n) for at, who, ms, n in self.pending},
+        )
+
+
+def _shown(name: bytes) -> _Name:
+    return name.decode() if is_readable(name) else Bytes(name)
+
+
+def _id_shown(entry_id: bytes) -> str:
+    return id_text(id_at(entry_id)).decode()
+
+
+def _name(given: _Name) -> bytes:
+    name = given.base64 if isinstance(given, Bytes) else given.encode()
+    if len(name) > NAME_BYTES_MAX:
+        raise TooLarge(
+            f"a name in group has {len(name)} bytes; the limit is {NAME_BYTES_MAX}"
+        )
+    return name
+
+
+def _id(text: str) -> bytes:
+    try:
+        return parse_id(text.encode()).to_bytes(ID_BYTES)
+    except RedisError:
+        raise BadRequest("an id in group must be like 1900000000000-0") from None

@@ -1,0 +1,374 @@
+"""
+A bulk load: any number of writes in one request, as fast as the node stores them.
+
+The lines become ordinary batches, so proxies, replication and access tokens work as for
+all other writes.  Up to ``IN_FLIGHT`` batches are written at the same time.  A long
+load sorts its lines in windows: see ``window.py``.
+
+Invariants: if a load ends with an error, every line before ``at`` is stored.  Nothing
+from a bad line on is stored; if the node was the problem, later lines of its windows
+may be.  Writes of one key are made in the order of their lines.  Of all loads,
+only one at a time has a line of more than ``LONG_BYTES``.  The lines of a large value
+follow each other in one load, and the first replaces the key: no load doubles a list.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+
+import msgspec
+from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred, gatherResults
+from twisted.internet.defer import TimeoutError as LockTimeoutError
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from twisted_kvs.commands.excerpts import is_sequence, part_of
+from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.databases import in_words
+from twisted_kvs.core.errors import (
+    BadRequest,
+    ConditionFailed,
+    InternalError,
+    KVSError,
+    NotServing,
+    Overloaded,
+    TooLarge,
+)
+from twisted_kvs.core.messages.requests import (
+    KEYS_MAX,
+    WRITES_MAX,
+    RequestOptions,
+    Selection,
+    Write,
+)
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.web.api import Answer, error_answer
+from twisted_kvs.web.bodies import Loaded, to_json
+from twisted_kvs.web.port.incoming import IncomingBody
+
+from .lines import LINE_BYTES_MAX, LineSplitter, check_line_nesting, parse_line
+from .target import LoadTarget
+from .window import LoadBatch, LoadedValue, LoadLine, LoadWindow
+
+LONG_BYTES = 4 * 2**20
+"""Only one bulk load at a time may hold a longer line, which bounds memory."""
+IN_FLIGHT = 2
+"""How many batches of a bulk load are written at once, so that the node works while one
+waits for the disk or for another node."""
+RETRY_S = 30.0
+"""How long a bulk load retries a batch while the node is overloaded."""
+RETRY_FIRST_S = 0.05
+RETRY_WAIT_MAX_S = 1.0
+_AGAIN = frozenset({503, 504})
+"""Statuses after which a batch is retried: nothing was written, or a replica recognizes
+the batch by its idempotency key."""
+
+_log = Logger()
+
+
+class Load:
+    """One ``POST /v1/bulk`` in progress: reads its lines and writes them in batches."""
+
+    def __init__(
+        self,
+        target: LoadTarget,
+        clock: IReactorTime,
+        body: IncomingBody,
+        *,
+        wall_us: Callable[[], int],
+        settings: Settings,
+        token: AccessToken | None,
+        only_new: bool,
+        client_left: Callable[[], bool],
+        long_line: DeferredLock,
+    ) -> None:
+        """
+        Prepare to load the lines of ``body`` into ``target``.
+
+        :param wall_us: wall clock; a value that has expired counts as a deletion.
+        :param token: must allow all keys; None: the client needs none.
+        :param only_new: whether to skip keys that have a value of another writer.
+        :param long_line: of this node; held while a load has a long line.
+        """
+        self._target, self._clock, self._body = target, clock, body
+        self._wall_us, self._settings = wall_us, settings
+        self._token, self._only_new = token, only_new
+        self._client_left = client_left
+        self._long_line, self._has_long_line = long_line, False
+        self._name = secrets.token_hex(8)
+        self._batches = 0
+        self._number = self._written = self._skipped = 0
+        self._window = LoadWindow(0)
+        self._begun: LoadedValue | None = None
+        """What the last line about a key has written, if another may continue it."""
+        self._in_flight: deque[tuple[LoadBatch, Deferred[list[None]]]] = deque()
+        self._failed: KVSError | None = None
+        """The error of the earliest failed batch; it names that batch's first line."""
+        self._own: set[tuple[int, int]] = set()
+        """With ``only_new``: node number and timestamp of each written batch, by which
+        the load recognizes its own writes.  It grows by some bytes per batch."""
+
+    async def run(self) -> Answer:
+        """Write all lines, or those before the first error; return the HTTP answer."""
+        error: KVSError | None = None
+        try:
+            await self._read()
+        except KVSError as ended:
+            error = ended
+        except Exception:
+            # The lines before the failed one must still be stored.
+            _log.failure("internal error at line {number}", number=self._number + 1)
+            error = _at(self._number + 1, InternalError("see this node's log"))
+        with suppress(KVSError):
+            await self._write_window()
+        await self._end_long_line()
+        error = self._failed or error
+        token = self._target.token()
+        if error is None:
+            loaded = Loaded(
+                lines=self._number,
+                written=self._written,
+                skipped=self._skipped,
+                causal_payload=token,
+            )
+            answer = Answer(200, to_json(loaded))
+        else:
+            counts = {"written": self._written, "causal_payload": token}
+            answer = error_answer(error, detailed=True, more=counts)
+        return answer._replace(headers=(*self._flags(token), *answer.headers))
+
+    def _flags(self, token: str) -> Iterator[tuple[str, str]]:
+        bytes_max = self._settings.payload_header_sent_bytes_max
+        if 0 < len(token) <= bytes_max:
+            yield "KVS-Causal-Payload", token
+        if self._target.stale:
+            yield "KVS-Stale", "true"
+
+    # Lines.
+
+    async def _read(self) -> None:
+        """Read to the end, or raise an error that names a line."""
+        splitter, usual = LineSplitter(), self._settings.small_body_bytes_max
+        bytes_max = max(usual, LINE_BYTES_MAX)
+        while True:
+            limit_s = self._window.wait_s(self._clock.seconds())
+            try:
+                data = await self._body.next(limit_s=limit_s)
+            except KVSError as error:
+                begun = [self._begun.key] if self._begun else []
+                raise _at(self._number + 1, error, begun) from None
+            if data == b"":
+                await self._write_window()
+                continue
+            for line in splitter.end() if data is None else splitter.feed(data):
+                await self._take(line, bytes_max)
+                if self._has_long_line:
+                    await self._write_window()
+                    await self._end_long_line()
+            if data is None:
+                return
+            if splitter.begun_bytes > bytes_max:
+                raise _at(self._number + 1, _too_long(bytes_max))
+            if splitter.begun_bytes > LONG_BYTES and not self._has_long_line:
+                await self._begin_long_line()
+
+    async def _begin_long_line(self) -> None:
+        """Wait until no other load has a long line."""
+        try:
+            await self._long_line.acquire().addTimeout(RETRY_S, self._clock)
+        except LockTimeoutError:
+            error = Overloaded("other loads have lines as long as this one")
+            raise _at(self._number + 1, error) from None
+        self._has_long_line = True
+
+    async def _end_long_line(self) -> None:
+        """Wait for all batches in flight, then release the lock for long lines."""
+        await self._wait(0)
+        if self._has_long_line:
+            self._has_long_line = False
+            self._long_line.release()
+
+    async def _take(self, line: bytes, bytes_max: int) -> None:
+        number = self._number + 1
+        try:
+            if len(line) > bytes_max:
+                raise _too_long(bytes_max)
+            for _ in check_line_nesting(line):
+                await deferLater(self._clock, 0)
+            parsed = parse_line(
+                line,
+                first=number == 1,
+                value_bytes_max=self._settings.value_bytes_max,
+            )
+            if self._token is not None and parsed is not None:
+                self._token.check_key(parsed.write.key)
+            appends = parsed is not None and self._follow(parsed.write)
+        except KVSError as error:
+            raise _at(number, error) from None
+        if parsed is None:
+            self._number, self._skipped = number, self._skipped + 1
+            return
+        write, hidden = parsed
+        if 0 < write.expires <= self._wall_us():
+            write = Write(write.key)
+        if not self._window.takes(write.key, len(line)):
+            await self._write_window()
+        begun = self._begun if write.value else None
+        taken = LoadLine(number, len(line), write, hidden, begun, appends)
+        self._window.add(taken, self._clock.seconds())
+        self._number = number
+
+    def _follow(self, write: Write) -> bool:
+        """Whether a line continues a value; raise if its offset is wrong."""
+        begun, self._begun = self._begun, None
+        if (part := part_of(write.value)) is None:
+            return False
+        if begun is None or not part.before:
+            begun = LoadedValue(write.key)
+        if (begun.key, begun.length) != (write.key, part.before):
+            raise BadRequest(
+                f"offset is {part.before}, but the line before does not end there; "
+                "send all lines of a value in one load"
+            )
+        begun.length, self._begun = part.end, begun
+        return part.before > 0
+
+    # Batches.
+
+    async def _write_window(self) -> None:
+        """
+        Start writing the lines that were read, ``IN_FLIGHT`` batches at a time.
+
+        :raises KVSError: if an earlier batch has failed, or the node is stopping.
+        """
+        window, self._window = self._window, LoadWindow(self._number)
+        for batch in window.batches():
+            await self._wait(IN_FLIGHT - 1)
+            keys = batch.writes.keys()
+            if any(not keys.isdisjoint(b.writes) for b, _ in self._in_flight):
+                await self._wait(0)
+            if isinstance(stopping := self._body.error, NotServing):
+                # The node would close the connection before a whole window is written.
+                self._fail(batch, stopping)
+            if self._failed is not None:
+                break
+            pieces = self._target.divide(tuple(batch.writes.values()))
+            writing = [ensureDeferred(self._write(batch, some)) for some in pieces]
+            self._in_flight.append((batch, gatherResults(writing, consumeErrors=True)))
+            if len(window) > WRITES_MAX:
+                # A store in memory commits at once, and would leave others no turn.
+                await deferLater(self._clock, 0)
+        if self._failed is not None:
+            raise self._failed
+
+    async def _wait(self, in_flight: int) -> None:
+        while len(self._in_flight) > in_flight:
+            _, written = self._in_flight.popleft()
+            await written
+
+    async def _write(self, batch: LoadBatch, writes: tuple[Write, ...]) -> None:
+        try:
+            await self._try(batch, writes)
+        except KVSError as error:
+            self._fail(batch, error)
+
+    def _fail(self, batch: LoadBatch, error: KVSError) -> None:
+        if self._failed is None or batch.first < (self._failed.at or 0):
+            self._failed = _at(batch.first, error, batch.appended)
+
+    async def _try(self, batch: LoadBatch, writes: tuple[Write, ...]) -> None:
+        """Execute writes of a batch; retry while the node is overloaded."""
+        until, wait_s = self._clock.seconds() + RETRY_S, RETRY_FIRST_S
+        chosen: tuple[Write, ...] | None = None
+        while True:
+            if self._client_left():
+                # The client may have written elsewhere since (see ``respond``).
+                raise Overloaded("the client no longer waits")
+            try:
+                if chosen is None:
+                    chosen = await self._choose(batch, writes)
+                    self._batches += 1
+                    name = f"bulk-{self._name}-{self._batches}"
+                if chosen:
+                    await self._change(chosen, batch, name)
+                self._skipped += len(writes) - len(chosen)
+                return
+            except ConditionFailed:
+                # Another client was faster.
+                chosen = None
+                error: KVSError = Overloaded("other clients write the same keys")
+            except KVSError as failed:
+                error = failed
+            ended = self._body.error or self._failed or self._clock.seconds() >= until
+            # Another replica would not know the batch, and add its elements again.
+            has_lists = any(is_sequence(write.value) for write in writes)
+            may_double = has_lists and error.status != Overloaded.status
+            if ended or may_double or error.status not in _AGAIN:
+                raise error
+            await deferLater(self._clock, wait_s)
+            wait_s = min(2 * wait_s, RETRY_WAIT_MAX_S)
+
+    async def _change(
+        self, writes: tuple[Write, ...], batch: LoadBatch, name: str
+    ) -> None:
+        hidden = {w.key: batch.hidden[w.key] for w in writes if w.key in batch.hidden}
+        done = await self._target.change(writes, hidden, name)
+        if self._only_new and done.origin is not None:
+            self._own.add(done.origin)
+        begun = batch.begun.keys() & [write.key for write in writes]
+        for key in begun:
+            batch.begun[key].is_written = True
+        self._written += done.versions - len(begun & batch.appended)
+        self._skipped += len(writes) - done.versions
+
+    async def _choose(
+        self, batch: LoadBatch, writes: tuple[Write, ...]
+    ) -> tuple[Write, ...]:
+        """
+        With ``only_new``, leave out the keys that have a value of another writer.
+
+        Each write has a condition, so that this is still true when it is made.
+        """
+        if not self._only_new:
+            return writes
+        chosen = []
+        for start in range(0, len(writes), KEYS_MAX):
+            some = writes[start : start + KEYS_MAX]
+            keys = tuple(write.key for write in some)
+            options = RequestOptions(selection=Selection(keys=keys, values=False))
+            result = await self._target.look(options)
+            found = {entry.key: entry for entry in result.entries}
+            for write in some:
+                state = found[write.key]
+                if write.key in batch.appended:
+                    # Workers may have popped since the first line.
+                    chosen += [write] * batch.begun[write.key].is_written
+                elif not state.etag:
+                    chosen.append(msgspec.structs.replace(write, expects=()))
+                elif (state.node, state.ts) in self._own:
+                    expects = (state.etag,)
+                    chosen.append(msgspec.structs.replace(write, expects=expects))
+        return tuple(chosen)
+
+
+def _too_long(bytes_max: int) -> KVSError:
+    return TooLarge(f"the line is too long; the limit is {bytes_max} bytes")
+
+
+def _at(number: int, error: KVSError, begun: Iterable[str] = ()) -> KVSError:
+    """
+    Return an error that names the first line which is not stored.
+
+    :param begun: the keys whose values this line may continue.
+    """
+    message = f"line {number}: {error}"
+    for key in begun:
+        message += (
+            f". The value of {in_words(key)} may be incomplete: overwrite it by "
+            "a load with all its lines"
+        )
+    return type(error)(message, at=number)
