@@ -1,8 +1,8 @@
 """
 The monitor sees all nodes of a cluster, and runs every checker on them.
 
-A violation carries the name of its checker; ``docs/internals/testing.md`` says what
-each one demands.  A checker excuses only what ``excuses/events.py`` has recorded, and
+A violation carries the name of its checker; see ``docs/internals/testing.md``.
+A checker excuses only what ``excuses/events.py`` has recorded, and
 counts its cases there.  Most checkers end when a history stops being strict.
 """
 
