@@ -12,8 +12,8 @@ from tests.web.fakes import FakeOperations, match_of
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
 from twisted_kvs.core.messages.requests import RequestOptions
 from twisted_kvs.groups.lists import LOOK
+from twisted_kvs.web.dispatch import Dispatcher
 from twisted_kvs.web.port.request import Right
-from twisted_kvs.web.routes import Routes
 
 from .machines import Machine, MachinesCase, key_in
 
@@ -51,7 +51,7 @@ class KeyTests(MachinesCase):
         routes = cast(MethodType, match_of(FakeOperations())).__self__
         writing = {
             f"{method} {path}"
-            for method, path, route in cast(Routes, routes).list_all()
+            for method, path, route in cast(Dispatcher, routes).list_all()
             if method != "GET" and route.right is not Right.ADMIN
         }
         # The console goes through the Redis port, which redirects foreign keys.

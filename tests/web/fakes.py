@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import json
 from collections.abc import Callable
 from types import SimpleNamespace
@@ -36,11 +37,13 @@ from twisted_kvs.requests.view import ViewResult
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer, Stream
 from twisted_kvs.web.client_api import ClientApi
+from twisted_kvs.web.dispatch import Dispatcher
+from twisted_kvs.web.health_api import HealthApi
+from twisted_kvs.web.operator_api import OperatorApi
 from twisted_kvs.web.peer_api import PeerApi
-from twisted_kvs.web.port.request import HttpRequest, Match
+from twisted_kvs.web.port.request import Match
 from twisted_kvs.web.port.request import Operation as RouteOperation
 from twisted_kvs.web.port.site import Site
-from twisted_kvs.web.routes import Operators, Routes
 
 WALL_US = 1_700_000_000_000_000
 """The wall-clock time of the HTTP layer."""
@@ -205,16 +208,17 @@ def match_of(
     clock: Clock | None = None,
     **operators: RouteOperation,
 ) -> Match:
-    """Return the routes of a node."""
-
-    def unused(request: HttpRequest) -> Answer:
-        raise AssertionError("no test asks for this")
-
-    for_operators = {**dict.fromkeys(Operators._fields, unused), **operators}
+    """Return the routes of a node; ``operators`` replace endpoints by name."""
     peers = PeerApi(node, gate=gate or gate_of())
     answers = Answers(node) if isinstance(node, Node) else node
     clients = ClientApi(node, answers, clock or Clock(), wall_us=lambda: WALL_US)
-    return Routes(clients, peers, Operators(**for_operators)).match
+    unused: list[Any] = [None] * len(dataclasses.fields(OperatorApi))
+    health = HealthApi(lambda: None)
+    dispatcher = Dispatcher(clients, peers, health, OperatorApi(*unused))
+    endpoints = dispatcher.endpoints
+    for name, operation in operators.items():
+        endpoints[name] = endpoints[name]._replace(operation=operation)
+    return dispatcher.match
 
 
 class RawClient:

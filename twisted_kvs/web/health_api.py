@@ -11,10 +11,12 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from twisted_kvs.core.errors import KVSError
+from twisted_kvs.metrics import Kind
 
 from .api import Answer
+from .app import answers, app
 from .bodies import to_json
-from .port.request import HttpRequest
+from .port.request import HttpRequest, Right
 
 _ALIVE = Answer(200, to_json({"result": "success", "live": True}))
 _READY = Answer(200, to_json({"result": "success", "ready": True}))
@@ -30,14 +32,20 @@ class NotReady(KVSError):
 class HealthApi:
     """Answers liveness and readiness probes."""
 
+    app = app
+
     def __init__(self, obstacle: Callable[[], str | None]) -> None:
         """:param obstacle: returns why the node is not ready, or None."""
         self._obstacle = obstacle
 
+    @app.route("/health/live", methods=["GET"])
+    @answers(Kind.HEALTH, Right.NONE)
     def live(self, request: HttpRequest) -> Answer:
         """Return 200: a process that answers is live."""
         return _ALIVE
 
+    @app.route("/health/ready", methods=["GET"])
+    @answers(Kind.HEALTH, Right.NONE)
     def ready(self, request: HttpRequest) -> Answer:
         """Return 200 if the node is ready; otherwise raise ``NotReady``."""
         obstacle = self._obstacle()

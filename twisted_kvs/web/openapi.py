@@ -469,7 +469,7 @@ def _operation(method: str, path: str, route: Route) -> Schema:
     answers.update(_failures(common, detailed=detailed, is_open=is_open))
     operation: dict[str, object] = {
         "operationId": _id(f"{method.lower()} {path}"),
-        "summary": (route.operation.__doc__ or "").strip().partition("\n")[0],
+        "summary": route.summary,
         "parameters": parameters,
         "responses": answers,
         # Only nodes with an auth file need a token.

@@ -17,10 +17,6 @@ from typing import NamedTuple
 
 from twisted_kvs.core.release import RELEASE
 
-from .api import Answer
-from .parsing import parse_query
-from .port.request import HttpRequest
-
 CONTENT_TYPE = "text/html; charset=utf-8"
 SCRIPTS = (
     "requests",
@@ -86,13 +82,6 @@ def make_page(nodes: tuple[str, ...] = ()) -> Page:
         ("Referrer-Policy", "no-referrer"),
     )
     return Page(text.encode(), headers)
-
-
-def answer_page(request: HttpRequest) -> Answer:
-    """Return the page that shows this cluster in a browser."""
-    parse_query(request.query)
-    page = make_page()
-    return Answer(200, page.body, page.headers, CONTENT_TYPE)
 
 
 def _read(name: str) -> str:

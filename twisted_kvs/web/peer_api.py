@@ -21,17 +21,21 @@ from twisted_kvs.core.errors import (
 )
 from twisted_kvs.core.messages.peer import PeerAnswer
 from twisted_kvs.limits.admission import PEER_REQUESTS_MAX
-from twisted_kvs.peers.envelope import Envelope, peer_path
+from twisted_kvs.metrics import Kind
+from twisted_kvs.peers.envelope import PEER_PREFIX, Envelope, peer_path
 from twisted_kvs.peers.gate import PeerGate
 from twisted_kvs.requests.api import NodeApi
 
 from .api import Answer, error_answer
+from .app import answers, app
 from .port.answering import signed_answer
-from .port.request import HttpRequest
+from .port.request import HttpRequest, Right
 
 
 class PeerApi:
     """Answers the messages of peers."""
+
+    app = app
 
     def __init__(self, node: NodeApi, *, gate: PeerGate) -> None:
         """:param gate: the one that the port uses, too."""
@@ -40,6 +44,9 @@ class PeerApi:
         self.answering = 0
         """Requests being answered, including those of peers that have disconnected."""
 
+    # Any method and path, so that a peer gets a signed refusal for a wrong one.
+    @app.route(PEER_PREFIX + "<path:version>")
+    @answers(Kind.PEER, Right.PEER)
     def answer(self, request: HttpRequest) -> Answer | Deferred[Answer]:
         """
         Verify and decode a peer's message, and return the node's signed answer.

@@ -1,10 +1,8 @@
-"""Assembles a node's HTTP server from its endpoints, routes and authentication."""
+"""Assembles a node's HTTP server from the Klein endpoints and the port."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-
-from twisted.internet.defer import Deferred
 
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import Traffic
@@ -17,21 +15,17 @@ from twisted_kvs.service.turns import TurnProbe
 
 from .activity_api import ActivityApi
 from .answers import Answers
-from .api import Answer
 from .backlog_metrics import BacklogCollector
-from .bodies import to_json
 from .client_api import ClientApi
-from .console_api import RunCommand, answer_console
+from .console_api import RunCommand
+from .dispatch import Dispatcher
 from .health_api import HealthApi
 from .metrics_api import MetricsApi, NodeCollector
+from .operator_api import OperatorApi
 from .other_groups import OtherGroups, TokenParts
-from .parsing import parse_group
 from .peer_api import PeerApi
 from .port.client_gate import ClientGate
-from .port.request import HttpRequest
 from .port.site import Site
-from .routes import Operators, Routes
-from .status_api import describe_groups, describe_sites
 
 
 def make_port(
@@ -73,12 +67,6 @@ def make_port(
     def obstacle() -> str | None:
         return node.obstacle(draining=state.draining)
 
-    def status(request: HttpRequest) -> Answer:
-        """Return the state of this node, for operators."""
-        parse_group(request.query, counts.own)
-        fields = node.reports.status() | describe_groups(counts)
-        return Answer(200, to_json(fields | describe_sites(fields)))
-
     collector = NodeCollector(
         node,
         port=state,
@@ -93,32 +81,8 @@ def make_port(
     if auth_file is not None:
         client_gate = ClientGate(auth_file.decode, wall_us=node.runtime.wall_us)
     backlogs = BacklogCollector(node.backlogs)
-    metrics_api = MetricsApi(collector, backlogs, slot_range=counts.slot_range)
-
-    def metrics(request: HttpRequest) -> Answer:
-        """Return all metrics, in the format that the client accepts."""
-        backlogs.shows_names = client_gate is None or client_gate.reads_all(request)
-        return metrics_api.answer(request)
-
-    def recent(request: HttpRequest) -> Deferred[Answer]:
-        """Return recent requests and lag, the number of keys, and refused commands."""
-        return activity.answer(request, state.refused_commands.refusals())
-
-    def console(request: HttpRequest) -> Deferred[Answer]:
-        """Run one Redis command for the console of the web UI."""
-        parse_group(request.query, counts.own)
-        return answer_console(request, run_command)
-
-    health = HealthApi(obstacle)
-    operators = Operators(
-        live=health.live,
-        ready=health.ready,
-        metrics=metrics,
-        status=status,
-        activity=recent,
-        console=console,
-    )
-    routes = Routes(
+    metrics = MetricsApi(collector, backlogs, slot_range=counts.slot_range)
+    dispatcher = Dispatcher(
         ClientApi(
             node,
             answers,
@@ -129,10 +93,13 @@ def make_port(
             counts=counts,
         ),
         PeerApi(node, gate=gate),
-        operators,
+        HealthApi(obstacle),
+        OperatorApi(
+            node, state, counts, activity, metrics, backlogs, client_gate, run_command
+        ),
     )
     return Site(
-        routes.match,
+        dispatcher.match,
         state=state,
         gate=gate,
         client_gate=client_gate,

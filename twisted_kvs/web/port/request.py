@@ -70,6 +70,8 @@ class Route(NamedTuple):
     in_pieces: bool = False
     """Whether the operation starts before the body, and reads it from
     ``HttpRequest.incoming``.  Such a body has no limit, and may take hours."""
+    summary: str = ""
+    """One sentence for the description of the API."""
 
 
 Match: TypeAlias = "Callable[[HttpRequest], Route]"

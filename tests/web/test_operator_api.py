@@ -15,10 +15,9 @@ from twisted_kvs.core.release import RELEASE
 from twisted_kvs.service.group_counts import GroupCounts, PublicPorts
 from twisted_kvs.slots import SlotRange
 from twisted_kvs.web.api import Answer
-from twisted_kvs.web.health_api import HealthApi
 from twisted_kvs.web.metrics_api import MetricsApi
+from twisted_kvs.web.operator_api import describe_groups, describe_sites
 from twisted_kvs.web.port.request import HttpRequest
-from twisted_kvs.web.status_api import describe_groups, describe_sites
 
 
 class OperatorRouteTests(SynchronousTestCase):
@@ -27,12 +26,9 @@ class OperatorRouteTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.asked = 0
         self.operations = FakeOperations()
-        health = HealthApi(lambda: None)
         self.client = RawClient(
             match_of(
                 self.operations,
-                live=health.live,
-                ready=health.ready,
                 status=self.status,
                 metrics=MetricsApi(PlatformCollector(registry=None)).answer,
             )

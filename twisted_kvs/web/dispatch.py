@@ -1,0 +1,166 @@
+"""
+Connects a node's port to the Klein app.
+
+Klein matches a request at the end of its headers, so that the port can check the token
+and the limits of the route before it reads the body.  Then the app's resource renders
+the request.  That would double the CPU time of a GET, so for the ``HOT`` kinds of
+requests Klein executes the matched endpoint directly.
+
+The *stem* of a path is the path without its key.  All keys share the match of their
+stem, which is cached.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import lru_cache, partial
+from typing import Any
+
+from werkzeug import exceptions
+from werkzeug.routing import Rule
+
+from twisted_kvs.core.errors import BadRequest, KVSError, MethodNotAllowed, NotFound
+from twisted_kvs.core.keys import RESERVED
+from twisted_kvs.metrics import Kind
+from twisted_kvs.peers.envelope import PEER_PREFIX
+
+from .api import Answer
+from .app import answers, app
+from .names import key_in_path, refuse_database
+from .parsing import KEYS, parse_path, parse_query
+from .port.answering import refusal
+from .port.request import HttpRequest, Right, Route
+from .rendering import render
+
+HOT = frozenset({Kind.GET, Kind.PUT, Kind.DELETE, Kind.BATCH, Kind.PEER})
+_KEY_METHODS = b"GET", b"HEAD", b"PUT", b"DELETE"
+_PEERS = PEER_PREFIX.encode()
+_NO_PATH = "no such path; a key is at /kv-store/KEY, the page for browsers at /ui"
+
+
+class Dispatcher:
+    """Gives the port the route that Klein finds for a request."""
+
+    app = app
+
+    def __init__(self, *apis: Any) -> None:
+        """:param apis: an instance of each other class that has endpoints."""
+        self.endpoints = {
+            name: _bind(api, name)
+            for api in (*apis, self)
+            for name, method in vars(type(api)).items()
+            if isinstance(getattr(method, "route", None), Route)
+        }
+        self._urls = app.url_map.bind("")
+        rules = app.url_map.iter_rules()
+        self._stems = {_stem(rule) for rule in rules if rule.arguments}
+        self._find = lru_cache(maxsize=128)(self._ask_klein)
+        self._description: Answer | None = None
+
+    def match(self, request: HttpRequest) -> Route:
+        """
+        Return the route of a request, and set the request's key.
+
+        :returns: for an invalid request, a route that answers with the error.
+        """
+        path, stem = request.path, KEYS
+        try:
+            if path.startswith(KEYS):
+                request.key = key = parse_path(path)
+                if key in RESERVED:
+                    stem += key.encode()
+                if request.query:
+                    refuse_database(request.query)
+            else:
+                stem = next(filter(path.startswith, self._stems), path)
+                if stem in self._stems and stem != _PEERS:
+                    request.key = key_in_path(path, stem, request.query)
+                elif path == b"/" and not _is_browser(request):
+                    raise NotFound(_NO_PATH)
+            return self._find(request.method, stem)
+        except KVSError as error:
+            return _refusal(request, error, self._allowed(stem).get(request.method))
+        except exceptions.HTTPException:
+            return self._unmatched(request, stem)
+
+    def _ask_klein(self, method: bytes, stem: bytes) -> Route:
+        """Match a request, or raise Werkzeug's ``HTTPException``."""
+        path, verb = stem.decode("latin-1"), method.decode("latin-1")
+        rule, _ = self._urls.match(path, verb, return_rule=True)
+        # Werkzeug would accept "get" and "//ui", and take a reserved name for a key.
+        if _stem(rule) != stem or (rule.methods and verb not in rule.methods):
+            raise exceptions.NotFound
+        return self.endpoints[rule.endpoint]
+
+    def _allowed(self, stem: bytes) -> dict[bytes, Route]:
+        """Return the routes of a path by their methods."""
+        allowed = {}
+        for method in *_KEY_METHODS, b"POST":
+            with suppress(exceptions.HTTPException):
+                allowed[method] = self._find(method, stem)
+        return allowed
+
+    def _unmatched(self, request: HttpRequest, stem: bytes) -> Route:
+        allowed = self._allowed(stem)
+        if not allowed:
+            return _refusal(request, NotFound(_NO_PATH))
+        # If a path has one endpoint only, other methods still count as its kind.
+        first, *others = set(allowed.values())
+        like, allow = None if others else first, b", ".join(allowed).decode()
+        if request.key in RESERVED and request.method in _KEY_METHODS:
+            text = (
+                f"{request.key} is a reserved name, not a key; it allows {allow} only"
+            )
+            return _refusal(request, BadRequest(text), like)
+        text = f"this path allows {allow} only"
+        return _refusal(request, MethodNotAllowed(text, allow=allow), like)
+
+    def list_all(self) -> Iterator[tuple[str, str, Route]]:
+        """Yield method, path and route of the API; ``{key}`` stands for a key."""
+        for name, route in self.endpoints.items():
+            for rule in app.url_map.iter_rules(name):
+                # To GET, Klein adds HEAD.  The route of peers names no methods.
+                for method in (rule.methods or set()) - {"HEAD"}:
+                    if rule.rule != "/":
+                        yield method, rule.rule.replace("<path:key>", "{key}"), route
+
+    @app.route("/v1/openapi.json", methods=["GET"])
+    @answers(Kind.OTHER, Right.NONE)
+    def describe(self, request: HttpRequest) -> Answer:
+        """Return this description of the API, in OpenAPI 3.1."""
+        parse_query(request.query)
+        if self._description is None:
+            # Imported by the first request for it, so that nodes start faster.
+            from .openapi import describe
+
+            self._description = Answer(200, describe(self.list_all()))
+        return self._description
+
+
+def _bind(api: Any, name: str) -> Route:
+    """Return the route of an endpoint, with an operation that has Klein call it."""
+    route: Route = getattr(api, name).route
+    if route.kind in HOT:
+        return route._replace(operation=partial(api.app.execute_endpoint, name))
+    return route._replace(operation=partial(render, api.app.resource()))
+
+
+def _stem(rule: Rule) -> bytes:
+    return rule.rule.partition("<")[0].encode()
+
+
+def _is_browser(request: HttpRequest) -> bool:
+    """Whether the client asks for HTML; for other clients ``/`` does not exist."""
+    accepted = request.headers.get(b"accept", b"").lower()
+    return request.method in {b"GET", b"HEAD"} and b"text/html" in accepted
+
+
+def _refusal(request: HttpRequest, error: KVSError, like: Route | None = None) -> Route:
+    """
+    Return a route that answers the request with ``error``.
+
+    :param like: the route that the request would have taken.
+    """
+    answer = refusal(request, error)
+    return Route(lambda _: answer, like.kind if like else Kind.OTHER, Right.KNOWN)

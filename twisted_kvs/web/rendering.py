@@ -1,0 +1,80 @@
+"""
+Lets a Klein resource render a request that a node's port has admitted.
+
+The reply goes back to the port, which sends it within its limits on memory.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from klein.interfaces import IKleinRequest
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+from twisted.web.resource import Resource
+
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.keys import RESERVED
+
+from .port.answering import refusal
+from .port.request import HttpRequest, Operation
+
+
+def render(resource: Resource, request: HttpRequest) -> Any:
+    """Return the reply of the endpoint that the resource calls, as an ``Operation``."""
+    rendering = Rendering(request)
+    resource.render(rendering)  # type: ignore[no-untyped-call]  # Twisted lacks them
+    reply = rendering.reply
+    # Klein leaves a reference cycle, which would keep both bodies in memory.
+    del rendering.admitted, rendering.reply
+    if isinstance(reply, Failure):
+        reply.raiseException()
+    return reply
+
+
+class Rendering:
+    """The part of twisted.web's ``Request`` that Klein's resource uses."""
+
+    reply: object
+    """The reply of the endpoint; a ``Failure`` after an internal error."""
+
+    def __init__(self, admitted: HttpRequest) -> None:
+        self.admitted = admitted
+        self.method, self.path = admitted.method, admitted.path
+        self.prepath: list[bytes] = []
+        # Klein accepts only UTF-8, but the name of a Redis key may be any bytes.
+        self.postpath = self.path.decode("latin-1").encode().split(b"/")[1:]
+        if admitted.key in RESERVED:
+            # The client may have escaped some of its letters.
+            self.postpath[-1] = admitted.key.encode()
+
+    def call(self, endpoint: Operation) -> None:
+        """Keep the reply of the endpoint that Klein has found."""
+        try:
+            self.reply = endpoint(self.admitted)
+        except KVSError as error:
+            self.reply = refusal(self.admitted, error)
+
+    def __conform__(self, interface: object) -> Rendering | None:
+        """Be the ``IKleinRequest``, in which Klein stores its URL mapper."""
+        return self if interface is IKleinRequest else None
+
+    def getRequestHostname(self) -> bytes:
+        """Return nothing: no route depends on the host, the port or the scheme."""
+        return b""
+
+    def getHost(self) -> None:
+        return None
+
+    def isSecure(self) -> bool:
+        return False
+
+    def notifyFinish(self) -> Deferred[None]:
+        """Never fire: a write must finish even if its client has disconnected."""
+        return Deferred()
+
+    def processingFailed(self, failure: Failure) -> None:
+        self.reply = failure
+
+    def finish(self) -> None:
+        """Do nothing: the port ends the answer."""
