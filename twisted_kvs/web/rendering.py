@@ -23,7 +23,7 @@ from .port.request import HttpRequest, Operation
 def render(resource: Resource, request: HttpRequest) -> Any:
     """Return the reply of the endpoint that the resource calls, as an ``Operation``."""
     rendering = Rendering(request)
-    resource.render(rendering)  # type: ignore[no-untyped-call]  # Twisted lacks them
+    resource.render(rendering)
     reply = rendering.reply
     # Klein leaves a reference cycle, which would keep both bodies in memory.
     del rendering.admitted, rendering.reply
