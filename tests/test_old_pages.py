@@ -16,15 +16,15 @@ from .test_house_rules import ROOTS
 
 DOCS = PROJECT / "docs"
 OLD = """
-    alternatives api architecture command configuration decisions deployment guarantees
-    kubernetes merging messages moving operations page performance production protocol
-    python redis reference releasing scaling scripts security testing tls tutorial
+    configuration deployment guarantees kubernetes operations production
+    releasing security testing tls
 """
+"""Named by the package, the Dockerfile or a file in deploy/ of an older release."""
 SIGNPOSTS = [DOCS / f"{name}.md" for name in OLD.split()]
 
 
 class OldPageTests(SynchronousTestCase):
-    """Bookmarks, and the paths in the files of older releases, keep working."""
+    """The paths in the files of older releases keep working."""
 
     def test_repository(self) -> None:
         """Each old file links the pages that have its text now."""
@@ -47,8 +47,6 @@ class OldPageTests(SynchronousTestCase):
             ("tls", "", "operations/tls"),
             ("operations", "", "operations/monitoring"),
             ("operations", "#the-disk-is-full", "operations/troubleshooting"),
-            ("protocol", "#r18-payload-and-envelope", "internals/protocol/replication"),
-            ("protocol", "#words", "reference/glossary"),
         ]:
             self.assertEqual(found[name][anchor], f"{new}.html")
 
