@@ -1,9 +1,10 @@
 """
-A minimal HTTP/1.1 client with a connection pool, for requests between nodes.
+Pooled connections to peers, and a minimal HTTP/1.1 client.
 
-Twisted's own client takes longer for a request than the peer does for its answer, and
-does not report progress.  This one does, so that ``Conversation`` can tell a slow
-connection from a dead one.
+Twisted's client takes longer for a request than the peer does for its answer, so it
+sends only gossip (``treq_request.py``).  For both clients the connection checks the
+headers and the size of an answer.  It also reports progress, so that ``Conversation``
+can tell a slow connection from a dead one.
 
 Invariants: a connection carries one request at a time.  It is free again only when the
 whole request was sent and the whole answer was read.
@@ -20,9 +21,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
-from twisted.web.client import ResponseDone
-from twisted.web.http_headers import Headers
-from twisted.web.iweb import IAgent, IBodyProducer, IResponse
+from twisted.web.iweb import IBodyProducer
 from zope.interface import implementer
 
 from twisted_kvs.core.errors import BadPeerMessage, PeerTimedOut
@@ -59,6 +58,19 @@ class ConnectionUser(TypingProtocol):
         """
 
 
+class AnswerReader(TypingProtocol):
+    """The HTTP client to which a connection passes one answer."""
+
+    def head_received(self, length: int) -> None:
+        """Begin a body of ``length`` bytes; the headers have passed ``check_head``."""
+
+    def body_received(self, data: bytes, *, is_last: bool) -> None:
+        """Take the next piece of the body, which may be empty."""
+
+    def failed(self, error: Exception) -> None:
+        """End the request: the answer is invalid, or the connection is lost."""
+
+
 class PeerConnections:
     """The open connections to all peers, whether in use or idle."""
 
@@ -88,7 +100,7 @@ class PeerConnections:
 
 @implementer(IBodyProducer)
 class Upload:
-    """Writes the body of a request to a peer; a small one goes with the headers."""
+    """Writes the body of a request to a peer, and reports its progress."""
 
     def __init__(self, body: bytes, connection: PeerConnection) -> None:
         self.length = len(body)
@@ -98,15 +110,23 @@ class Upload:
         self._rest = memoryview(body)
         self._paused = False
 
-    def startProducing(self, consumer: Any, head: bytes = b"") -> None:
-        """Write ``head`` and the body, until the connection asks for a pause."""
-        self._consumer = consumer
+    def send(self, head: bytes) -> None:
+        """Write ``head`` and the body to the connection; if small, in one piece."""
         if self.length > UPLOAD_PIECE_BYTES:
-            consumer.registerProducer(self, True)
-            self._write(head)
+            transport = self.connection.transport
+            transport.write(head)
+            transport.registerProducer(self, True)
+            written = self.startProducing(transport)
+            written.addCallback(lambda _: transport.unregisterProducer())
         else:
             self.sent = True
             self.connection.sender.send(head + self._rest)
+
+    def startProducing(self, consumer: Any) -> Deferred[None]:
+        self._consumer = consumer
+        self._written: Deferred[None] = Deferred()
+        self._write()
+        return self._written
 
     def pauseProducing(self) -> None:
         self._paused = True
@@ -120,39 +140,37 @@ class Upload:
     def stopProducing(self) -> None:
         self._paused = True
 
-    def _write(self, head: bytes = b"") -> None:
+    def _write(self) -> None:
         while not (self._paused or self.sent):
-            piece = head + self._rest[:UPLOAD_PIECE_BYTES]
-            self._rest, head = self._rest[UPLOAD_PIECE_BYTES:], b""
-            self.sent = not self._rest
-            self._consumer.write(piece)
-        if self.sent:
-            self._consumer.unregisterProducer()
+            self._consumer.write(bytes(self._rest[:UPLOAD_PIECE_BYTES]))
+            self._rest = self._rest[UPLOAD_PIECE_BYTES:]
+            if not self._rest:
+                # Twisted's consumer refers to its producer: the cycle would keep the
+                # body in memory.
+                self._rest.release()
+                self.sent = True
+                self._written.callback(None)
 
 
-@implementer(IResponse)
-class PeerResponse:
-    """A peer's complete answer, with verified headers, as a response for treq."""
+class _WholeAnswer:
+    """The ``AnswerReader`` of the minimal client."""
 
-    version = b"HTTP", 1, 1
-    code = 200
-    phrase = b""
-    request = previousResponse = None
+    def __init__(self) -> None:
+        self.body: Deferred[bytes] = Deferred()
+        self._pieces: list[bytes] = []
 
-    def __init__(self, body: bytes) -> None:
-        self.body = body
-        self.length = len(body)
-        # Without headers treq neither decompresses the body, whose signature covers the
-        # bytes on the wire, nor stores cookies.
-        self.headers = Headers()
+    def head_received(self, length: int) -> None:
+        """Do nothing: the connection counts the bytes."""
 
-    def deliverBody(self, protocol: Any) -> None:
-        """Pass the body to a protocol, as treq wants it."""
-        protocol.dataReceived(self.body)
-        protocol.connectionLost(Failure(ResponseDone()))
+    def body_received(self, data: bytes, *, is_last: bool) -> None:
+        self._pieces.append(data)
+        if is_last:
+            body, self._pieces = b"".join(self._pieces), []
+            self.body.callback(body)
 
-    def setPreviousResponse(self, response: IResponse) -> None:
-        """Do nothing: peers do not redirect."""
+    def failed(self, error: Exception) -> None:
+        if not self.body.called:
+            self.body.errback(error)
 
 
 class PeerConnection(Protocol):
@@ -168,8 +186,9 @@ class PeerConnection(Protocol):
         self.closing = False
         """Whether the peer has announced ``Connection: close`` in its answer."""
         self.user: ConnectionUser | None = None
-        self._answered: Deferred[bytes] | None = None
-        self._pieces: list[bytes] = []
+        self._reader: AnswerReader | None = None
+        self._head = b""
+        """The start of an answer whose headers are incomplete."""
         self._missing: int | None = None
         """Bytes of the answer's body that have not arrived; None within its headers."""
 
@@ -186,42 +205,48 @@ class PeerConnection(Protocol):
         :returns: fires with the body of the answer, whose headers were checked; fails
             with ``Lost``, ``PeerTimedOut`` or ``BadPeerMessage``.
         """
-        answered: Deferred[bytes] = Deferred()
-        self._answered = answered
-        head = b"%bContent-Length: %d\r\n\r\n" % (head, upload.length)
-        upload.startProducing(self.transport, head)
-        return answered
+        answer = _WholeAnswer()
+        self.expect_answer(answer)
+        upload.send(b"%bContent-Length: %d\r\n\r\n" % (head, upload.length))
+        return answer.body
+
+    def expect_answer(self, reader: AnswerReader) -> None:
+        """Pass the next answer to ``reader``; the caller writes the request."""
+        self._reader = reader
 
     def progress(self) -> None:
         if self.user is not None:
             self.user.progress()
 
     def dataReceived(self, data: bytes) -> None:
-        if self._answered is None:
+        reader = self._reader
+        if reader is None:
             # No request is waiting for an answer.
             self.transport.abortConnection()
             return
-        self._pieces.append(data)
         try:
             if self._missing is None:
-                self._read_head()
+                self._read_head(reader, data)
             else:
-                self._missing -= len(data)
-            if self._missing is not None and self._missing <= 0:
-                self._finish(self._missing)
-            else:
-                self.progress()
+                self._read_body(reader, data, self._missing)
         except BadPeerMessage as error:
             self._fail(error)
 
-    def _read_head(self) -> None:
-        received = b"".join(self._pieces)
-        head, end, body = received.partition(b"\r\n\r\n")
-        self._pieces = [body if end else received]
+    def _read_head(self, reader: AnswerReader, data: bytes) -> None:
+        head, end, body = (self._head + data).partition(b"\r\n\r\n")
         if len(head) > HEAD_BYTES_MAX:
             raise BadPeerMessage("the headers of the answer are too long")
-        if not end:
-            return
+        if end:
+            self._head = b""
+            length = self._check_head(head)
+            reader.head_received(length)
+            self._read_body(reader, body, length)
+        else:
+            self._head = head
+            self.progress()
+
+    def _check_head(self, head: bytes) -> int:
+        """Return the length of the body, or raise ``BadPeerMessage``."""
         first, *lines = head.split(b"\r\n")
         status = _STATUS.fullmatch(first)
         if status is None:
@@ -238,25 +263,29 @@ class PeerConnection(Protocol):
         self.closing = b"close" in [value.lower() for value in ends]
         assert self.user is not None
         self.user.check_head(int(status[1]), headers.get(_SEAL, []), length)
-        self._missing = length - len(body)
+        return length
 
-    def _finish(self, missing: int) -> None:
+    def _read_body(self, reader: AnswerReader, data: bytes, missing: int) -> None:
+        missing -= len(data)
         if missing < 0:
             raise BadPeerMessage("the answer is longer than its Content-Length")
-        answered, self._answered = self._answered, None
-        body, self._pieces, self._missing = b"".join(self._pieces), [], None
-        assert answered is not None
-        answered.callback(body)
+        if missing:
+            self._missing = missing
+            self.progress()
+        else:
+            # The last piece may start the next request on this connection.
+            self._reader = self._missing = None
+        reader.body_received(data, is_last=not missing)
 
     def _fail(self, error: Exception) -> None:
-        answered, self._answered = self._answered, None
-        if answered is not None and not answered.called:
-            answered.errback(error)
+        reader, self._reader = self._reader, None
+        if reader is not None:
+            reader.failed(error)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Fail the request that is not answered yet."""
         self._connections.discard(self)
-        if self._pieces:
+        if self._head or self._missing is not None:
             self._fail(
                 PeerTimedOut("the connection was lost in the middle of the answer")
             )
@@ -376,18 +405,3 @@ class PeerPool:
         for making in list(self._making):
             making.cancel()
         self.close_idle()
-
-
-@implementer(IAgent)
-class PeerAgent:
-    """A Twisted agent that sends treq's requests over an already chosen connection."""
-
-    def request(
-        self, method: bytes, uri: bytes, headers: Any = None, bodyProducer: Any = None
-    ) -> Deferred[Any]:
-        upload: Upload = bodyProducer
-        lines = [b"%b /%b HTTP/1.1\r\n" % (method, uri.split(b"/", 3)[3])]
-        for name, values in headers.getAllRawHeaders():
-            lines += [b"%b: %b\r\n" % (name, value) for value in values]
-        answered = upload.connection.request(b"".join(lines), upload)
-        return answered.addCallback(PeerResponse)

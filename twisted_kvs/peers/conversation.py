@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from typing import Any
 
 import msgspec
-from treq.client import HTTPClient
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
 from twisted.internet.endpoints import TCP4ClientEndpoint, TCP6ClientEndpoint
 from twisted.internet.error import ConnectError, ConnectingCancelledError
@@ -22,7 +21,6 @@ from twisted.internet.error import ConnectionRefusedError as NothingListens
 from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.logger import Logger
 from twisted.python.failure import Failure
-from twisted.web.http_headers import Headers
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import (
@@ -42,9 +40,10 @@ from .api import Reply
 from .certificates import Certificates
 from .connections import Lost, PeerConnection, PeerConnections, PeerPool, Upload
 from .deadlines import Alarm, Deadlines
-from .envelope import PEER_HEADER, Envelope, Signer, peer_path
+from .envelope import Envelope, Signer, peer_path
 from .gate import PeerWarnings
 from .tls import OneProtocol, TlsFailed, connect_secured
+from .treq_request import post
 
 _HEAD = b"POST %b HTTP/1.1\r\nHost: %b\r\nKVS-Peer: %b\r\n"
 _NO_TLS = "no TLS with {peer}: {reason}"
@@ -58,8 +57,6 @@ class Wiring:
 
     reactor: Any
     alarm: Alarm
-    client: HTTPClient
-    """The treq client that sends gossip; its agent is a ``PeerAgent``."""
     signer: Signer
     codec: Codec
     addresses: AddressBook
@@ -159,18 +156,18 @@ class Conversation:
         self._deadlines.extend(transfer_s(len(question.body)))
         self._deadlines.connected()
         self._upload = upload = Upload(question.body, connection)
-        self._sent, header = wiring.signer.sign_request(
+        self._sent, seal = wiring.signer.sign_request(
             question.peer,
             question.body,
             nonce=wiring.new_nonce(),
             version=question.version,
         )
-        path, host = peer_path(question.version), question.peer.encode()
+        peer, path = question.peer, peer_path(question.version)
         try:
             if question.with_treq:
-                body = await self._send_with_treq(path, host, header)
+                body = await post(connection, upload, peer=peer, path=path, seal=seal)
             else:
-                head = _HEAD % (path.encode(), host, header)
+                head = _HEAD % (path.encode(), peer.encode(), seal)
                 body = await connection.request(head, upload)
         finally:
             if upload.sent:
@@ -179,20 +176,6 @@ class Conversation:
         self._answer.check_body(hashlib.sha256(body).digest(), len(body))
         wiring.traffic.received += len(body)
         return Reply(self._answer.boot_id, wiring.codec.decode_answer(body))
-
-    async def _send_with_treq(self, path: str, host: bytes, header: bytes) -> bytes:
-        response = await self._wiring.client.request(
-            "POST",
-            # The same host for all peers: the connection says which one it is.
-            f"http://peer{path}",
-            headers=Headers({b"Host": [host], PEER_HEADER.encode(): [header]}),
-            data=self._upload,
-            allow_redirects=False,
-            unbuffered=True,
-            reactor=self._wiring.reactor,
-        )
-        body: bytes = await response.content()
-        return body
 
     def progress(self) -> None:
         self._deadlines.progress()

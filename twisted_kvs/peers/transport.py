@@ -17,19 +17,20 @@ from functools import partial
 from typing import Any
 
 import msgspec
-from treq.client import HTTPClient
 from twisted.internet.defer import Deferred, ensureDeferred, fail
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import PeerTimedOut, PeerUnreachable
 from twisted_kvs.core.messages.codec import Codec
-from twisted_kvs.core.messages.forwards import Forward, ForwardGets
+from twisted_kvs.core.messages.forwards import Forward
 from twisted_kvs.core.messages.peer import (
+    Exchange,
     Hello,
+    Join,
+    NextPart,
     PeerRequest,
-    Preload,
-    Publish,
+    Pull,
     Push,
     Tell,
 )
@@ -40,7 +41,7 @@ from twisted_kvs.metrics import Traffic
 from .addresses import AddressBook, Lookup, thread_lookup
 from .api import Reply
 from .certificates import Certificates
-from .connections import PeerAgent, PeerConnections, PeerPool
+from .connections import PeerConnections, PeerPool
 from .conversation import Conversation, Question, Wiring
 from .deadlines import Alarm
 from .envelope import NONCE_BYTES, Signer
@@ -57,8 +58,8 @@ many connections to a peer are made at the same time."""
 PEERS_MAX = 64
 """Limit for the peers whose connection pools are kept; a peer with requests in progress
 is never evicted."""
-_OFTEN = Push, Preload, Forward, ForwardGets, Publish
-"""The frequent messages, which client requests cause.  They bypass treq, which would
+_GOSSIP = Hello, Exchange, Pull, NextPart, Tell, Join
+"""The messages that treq sends.  Client requests cause the others, for which treq would
 take more CPU time than all the rest."""
 
 
@@ -106,7 +107,6 @@ class TreqTransport:
         self._wiring = Wiring(
             reactor=reactor,
             alarm=Alarm(reactor),
-            client=HTTPClient(PeerAgent()),
             signer=signer,
             codec=codec,
             addresses=AddressBook(reactor, lookup=lookup or thread_lookup(reactor)),
@@ -139,7 +139,7 @@ class TreqTransport:
             version=version,
             body=self._codec.encode(request),
             repeatable=_is_repeatable(request),
-            with_treq=not isinstance(request, _OFTEN),
+            with_treq=isinstance(request, _GOSSIP),
             is_forward=isinstance(request, Forward),
             connect_s=connect_s,
             total_s=total_s,
