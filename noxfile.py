@@ -33,6 +33,7 @@ GATE = (
     "tests.process.test_health.HealthcheckTests",
     "tests.process.test_health.StopTests.test_told_twice",
     "tests.process.test_launcher.StopTests.test_lives_and_dies_as_a_whole",
+    "tests.process.test_libraries",
     "tests.process.test_moving",
     "tests.process.test_one_writer",
     "tests.process.test_pops",
