@@ -33,6 +33,7 @@ from twisted.web.client import (
     RequestTransmissionFailed,
     ResponseFailed,
 )
+from twisted.web.http_headers import Headers
 from twisted.web.iweb import IAgentEndpointFactory
 from zope.interface import implementer
 
@@ -63,7 +64,7 @@ async def post(
     try:
         response = await HTTPClient(agent).post(
             _AsciiUrl.from_text(f"{scheme}://{peer}{path}"),
-            headers={PEER_HEADER: seal},
+            headers=Headers({PEER_HEADER.encode(): [seal]}),
             data=upload,
             allow_redirects=False,
             unbuffered=True,
