@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import tracemalloc
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred, succeed
@@ -28,6 +30,7 @@ from twisted_kvs.core.messages.peer import (
     Refused,
 )
 from twisted_kvs.core.messages.requests import Operation
+from twisted_kvs.peers import transport
 from twisted_kvs.peers.transport import (
     CONNECTION_IDLE_S,
     CONNECTIONS_KEPT_MAX,
@@ -65,6 +68,23 @@ class GoodPeerTests(PeerCase):
         request: Any = self.peer.node.asked[0][2]
         self.assertEqual(request.versions[0].value, large.value)
         self.assertEqual(answer.versions[0].value, large.value)
+
+    def test_bodies_are_freed_at_once(self) -> None:
+        """With either HTTP client, no body waits for the garbage collector."""
+        large = [version(1, size=2**20)]
+        answer = PartAnswer(versions=large, more=False)
+        self.peer.node.answer = lambda _: succeed(answer)
+        gc.disable()
+        self.addCleanup(gc.enable)
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        for with_treq in (), (Push,):
+            self.patch(transport, "_GOSSIP", with_treq)
+            self.successResultOf(self.ask(Push(lamport=0, versions=large)))
+            self.peer.node.asked.clear()
+            for end in self.net.connections[0]:
+                end.deliveries.clear()
+            self.assertLess(tracemalloc.get_traced_memory()[0], 2**20)
 
     def test_connection_is_kept_and_used_again(self) -> None:
         """Questions one after another take one connection."""

@@ -83,7 +83,7 @@ class Deadlines:
         self._alarm = alarm
         self._total_s = total_s
         self._progress_s = progress_s
-        self._expired = expired
+        self._expired: Callable[[PeerError], None] | None = expired
         self._total_at = alarm.clock.seconds() + total_s
         self._connect_at: float | None = None
         self._connect_s = 0.0
@@ -115,18 +115,18 @@ class Deadlines:
 
     def stop(self) -> None:
         self._alarm.leave(self)
+        # The callback forms a reference cycle, which would keep the request in memory.
+        self._expired = None
 
     def check(self) -> None:
-        now = self._alarm.clock.seconds()
-        if now < self.next_at:
+        now, expired = self._alarm.clock.seconds(), self._expired
+        if expired is None or now < self.next_at:
             return
         self.stop()
         if self._connect_at is not None:
             limit_s = min(self._connect_s, self._total_s)
-            self._expired(PeerUnreachable(f"no connection within {limit_s:g} s"))
+            expired(PeerUnreachable(f"no connection within {limit_s:g} s"))
         elif now >= self._total_at:
-            self._expired(
-                PeerTimedOut(f"no complete answer within {self._total_s:g} s")
-            )
+            expired(PeerTimedOut(f"no complete answer within {self._total_s:g} s"))
         else:
-            self._expired(PeerTimedOut(f"no data for {self._progress_s:g} s"))
+            expired(PeerTimedOut(f"no data for {self._progress_s:g} s"))
