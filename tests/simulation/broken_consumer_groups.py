@@ -35,7 +35,7 @@ CONSUMER_GROUPS = (
     ),
     _tested(
         "the ids of entries have no offset",
-        "(offset := keyspace.rows.store_view.entry_offset())",
+        "(offset := keyspace.rows.store_view.node.entry_offset())",
         "(offset := None)",
         "SiteTests.test_ids_differ",
     ),

@@ -289,7 +289,7 @@ EVICTIONS = (
     ),
     _broken(
         "DEL of an evicted key writes nothing",
-        "or evicted(store_view.siblings(key))",
+        "or evicted(store_view.state.siblings(key))",
         "",
         "PartitionTests.test_delete_after_eviction",
     ),

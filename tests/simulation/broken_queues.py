@@ -70,7 +70,7 @@ QUEUES = (
     _broken(
         "R43",
         "the primary of each site pops",
-        "if not self._store_view.may_pop:",
+        "if not self._store_view.pops.may_pop:",
         "if False:",
         sites=True,
     ),

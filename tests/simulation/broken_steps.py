@@ -75,7 +75,7 @@ STEPS = (
         "R31",
         "any node may renew a value, and a proxy reports its clock",
         (
-            ("if not self._store_view.may_renew(version):", "if not version:"),
+            ("if not self._store_view.writes.may_renew(version):", "if not version:"),
             PROXY_REPORTS_CLOCK,
         ),
     ),
@@ -258,7 +258,7 @@ STEPS = (
     Mutation(
         "R33",
         "an increment is repeated at the next primary",
-        (("if self._store_view.is_repeat:", "if False:"),),
+        (("if self._store_view.writes.is_repeat:", "if False:"),),
         test="tests.resp.test_failover.RepeatTests.test_what_can",
     ),
     Mutation(

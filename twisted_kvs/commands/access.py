@@ -35,7 +35,7 @@ class Access(Struct, gc=False):
         Note a command that may add data at the cap (R45).  As in Redis, a script goes
         on once it has begun to write, so that workers can drain a full queue.
         """
-        if self._store_view.refusal and command.writes:
+        if self._store_view.writes.refusal and command.writes:
             self.needs_room |= not (Trait.AT_CAP in command.traits or self.has_written)
             if self.has_written is not None:
                 self.has_written = True
@@ -45,16 +45,16 @@ class Access(Struct, gc=False):
     ) -> None:
         """Raise ``CapReached`` if such a command has left more data than it found."""
         view, growth = self._store_view, 0
-        if not (self.needs_room and view.refusal):
+        if not (self.needs_room and view.writes.refusal):
             return
         for key, edit in edits.items():
             growth += _size(key, edit)
             if key in earlier:
                 growth -= _size(key, earlier[key])
             else:
-                growth -= readable_bytes(view.siblings(key), view.wall_us)
+                growth -= readable_bytes(view.state.siblings(key), view.wall_us)
         if growth > 0:
-            raise view.refusal.with_traceback(None)
+            raise view.writes.refusal.with_traceback(None)
 
     def check_key(self, key: str, right: str) -> None:
         """
@@ -65,10 +65,10 @@ class Access(Struct, gc=False):
         if self.token is not None:
             self.token.check_right(right)
             self.token.check_key(key)
-        ordered = self._store_view.ordered_keys
+        ordered = self._store_view.writes.ordered_keys
         if ordered is not None and key in ordered:
             raise MustLeaveSite
-        holds = self._store_view.holds
+        holds = self._store_view.node.holds
         if holds is not None and not holds(key):
             # Only scripts and SORT get here.  Clients know the first words from Redis.
             raise BadRequest(
@@ -88,15 +88,15 @@ class Access(Struct, gc=False):
 
         Call this before a change that is not idempotent, such as an increment (R33).
         """
-        if self._store_view.is_repeat:
+        if self._store_view.writes.is_repeat:
             raise Unanswered(MAYBE_EXECUTED)
 
     def id_offset(self, key: str) -> int | None:
         """Return ``View.id_offset`` of this node; None unless the key counts ids."""
         view = self._store_view
-        if view.id_keys is None or key not in view.id_keys:
+        if view.node.id_keys is None or key not in view.node.id_keys:
             return None
-        if (offset := view.id_offset()) is None:
+        if (offset := view.node.id_offset()) is None:
             raise NotServing(
                 "this node reaches no replica that serves, so it might return an id "
                 "twice; ask another node"
@@ -105,7 +105,7 @@ class Access(Struct, gc=False):
 
     def check_renewal(self, version: Version) -> None:
         """Raise ``NotServing`` if a new TTL might revive a deleted value (R31)."""
-        if not self._store_view.may_renew(version):
+        if not self._store_view.writes.may_renew(version):
             raise NotServing(
                 "this node reaches no replica that serves, so the value may have "
                 "been deleted; ask another node"

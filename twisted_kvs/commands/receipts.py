@@ -77,7 +77,7 @@ class Pops(msgspec.Struct, gc=False):
 
     def check_may_pop(self) -> None:
         """Raise ``MustLeaveSite`` unless this node is the cluster's primary."""
-        if not self._store_view.may_pop:
+        if not self._store_view.pops.may_pop:
             raise MustLeaveSite
 
     def check_removal(self, key: str) -> None:
@@ -90,21 +90,21 @@ class Pops(msgspec.Struct, gc=False):
         Return whether a blocking pop must wait although the key has elements, because
         other blocked clients are ahead of it (R44).
         """
-        room = self._store_view.room
+        room = self._store_view.pops.room
         return bool(self.wait and room and room.defers(key, self.wait))
 
     def is_woken_by_other(self, key: str) -> bool:
         """Return whether a blocked command runs for a write of another key."""
-        room = self._store_view.room
+        room = self._store_view.pops.room
         return bool(self.wait and room and room.woken_by(self.wait) not in (None, key))
 
     def keep_receipt(self, key: str, draft: Draft, receipt: Receipt) -> None:
         """Record a pop; consecutive ones from one end of a key share receipts."""
         view, wait = self._store_view, self.wait
-        assert view.editor is not None
+        assert view.writes.editor is not None
         receipt.expires = draft.state.history.lifetime.expires
-        receipt.origin = wait.ticket.node if wait else view.origin
-        receipt.repeatable = view.repeatable and not wait
+        receipt.origin = wait.ticket.node if wait else view.pops.origin
+        receipt.repeatable = view.pops.repeatable and not wait
         name, last = next(reversed(self.receipts.items()), ("", receipt))
         source = key, receipt.left, receipt.kind, receipt.group
         if (head_of(name), last.left, last.kind, last.group) != source:
@@ -112,7 +112,7 @@ class Pops(msgspec.Struct, gc=False):
         for at, content in enumerate(receipt.contents):
             if self._room <= 0:
                 last = replace(receipt, contents=[], scores=[])
-                self.receipts[receipt_key(key, view.editor.new_tag())] = last
+                self.receipts[receipt_key(key, view.writes.editor.new_tag())] = last
                 self._room = RECEIPT_BYTES
             last.contents.append(content)
             last.scores += receipt.scores[at : at + 1]

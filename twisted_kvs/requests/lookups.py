@@ -23,7 +23,13 @@ from twisted_kvs.commands.list_reads import made_by
 from twisted_kvs.commands.meter import BYTE_US, REQUEST_US, RunLater
 from twisted_kvs.commands.portions import read_portion
 from twisted_kvs.commands.steps import run_steps
-from twisted_kvs.commands.store_view import Lua, StoreView
+from twisted_kvs.commands.store_view import (
+    NO_POPS,
+    READ_ONLY,
+    Lua,
+    StateReader,
+    StoreView,
+)
 from twisted_kvs.core.causality import Dot, Name, covers, join, leq
 from twisted_kvs.core.crdt.consumer_groups import count_groups
 from twisted_kvs.core.crdt.contents import has_rows, is_paged, kind_of
@@ -61,6 +67,7 @@ from twisted_kvs.storage.api import END, is_full
 
 from .request import TOO_BUSY, KeyRequest
 from .site_rules import SiteRules
+from .store_views import durable_state, node_parts
 
 _Found = tuple[str, Antichain]
 _KEYS_AHEAD = 10
@@ -82,9 +89,10 @@ class Lookups:
         site_rules: SiteRules,
     ) -> None:
         self._may_block, self._site_rules = may_block, site_rules
-        self._runtime, self._lua = runtime, lua
-        self._wall_us, self._rng = runtime.wall_us, runtime.rng
-        self._holds = runtime.holds
+        self._runtime, self._wall_us = runtime, runtime.wall_us
+        replica = replica_set.replica
+        self._node = node_parts(runtime, replica, lua=lua, site_rules=site_rules)
+        self._durable = durable_state(replica)
         self._members = members
         self._replica_set = replica_set
 
@@ -133,7 +141,7 @@ class Lookups:
                 raise RunLater
             return looked[key]
 
-        def noted(keys: Iterator[_Found]) -> Iterator[_Found]:
+        def noted(keys: Iterable[_Found]) -> Iterator[_Found]:
             for found in keys:
                 examined.append(found[1])
                 yield found
@@ -145,19 +153,18 @@ class Lookups:
             return replica.antichains.search(prefix, choose)
 
         store_view = StoreView(
-            siblings,
-            self._wall_us(),
-            self._rng,
-            lua=self._lua,
-            listed=lambda first: noted(replica.antichains.lister(values=False)(first)),
-            search=search,
+            node=self._node,
+            state=StateReader(
+                siblings=siblings,
+                listed=lambda first: noted(self._durable.listed(first)),
+                search=search,
+                rows=self._durable.rows,
+                has_all=self._durable.has_all,
+            ),
+            writes=READ_ONLY,
+            pops=NO_POPS,
+            wall_us=self._wall_us(),
             may_block=partial(self._may_block, self._runtime.now()),
-            rows=replica.antichains.durable_rows,
-            summaries=replica.antichains.summaries,
-            page_size=self._runtime.settings.page_size,
-            holds=self._holds,
-            reads=replica.recent_reads,
-            is_stable=replica.is_stable,
             list_reads=self._site_rules.begin_reads(vector),
         )
         try:
@@ -197,17 +204,14 @@ class Lookups:
         return Keyspace(view, {}, None)
 
     def _durable_view(self) -> StoreView:
-        replica = self._replica_set.replica
         return StoreView(
-            replica.antichains.durable,
-            0,  # The read has found that the value has not expired.
-            self._rng,
-            self._lua,
-            listed=replica.antichains.lister(values=False),
-            rows=replica.antichains.durable_rows,
-            summaries=replica.antichains.summaries,
-            page_size=self._runtime.settings.page_size,
-            is_stable=replica.is_stable,
+            node=replace(self._node, holds=None, reads=None),
+            state=self._durable,
+            writes=READ_ONLY,
+            pops=NO_POPS,
+            wall_us=0,  # The read has found that the value has not expired.
+            may_block=lambda: True,
+            list_reads=None,
         )
 
     def _with_items(self, shown: Version, *, begins: bool = False) -> bytes | None:

@@ -163,7 +163,7 @@ def xadd(keyspace: Keyspace, args: Args) -> Reply:
     if options.entry_id != b"*":
         # Run at the cluster's primary: two replicas could both accept this id.
         keyspace.pops.check_may_pop()
-    elif (offset := keyspace.rows.store_view.entry_offset()) is not None:
+    elif (offset := keyspace.rows.store_view.node.entry_offset()) is not None:
         entry_id = min(entry_id + (offset - (entry_id & PART_MAX)) % ID_STEP, ID_MAX)
     grown(stream, 1)
     Removals.of(stream).store(stream, entry_id)

@@ -162,7 +162,7 @@ class ConsumerGroup:
     def _place(self, last: int, read: int | None) -> None:
         cursor, stream = self.cursor, self.stream
         cursor.horizons = stream.horizons_at(after(last))
-        may_come = stream.lacks_rows and not stream.rows.store_view.has_all()
+        may_come = stream.lacks_rows and not stream.rows.store_view.state.has_all()
         if may_come and last < last_id(stream):
             # An entry whose row is still on its way may have a later id.
             seen = stream.horizons()
@@ -189,7 +189,7 @@ class ConsumerGroup:
         rest, floor = self.stream.beyond(self.cursor.horizons), self.cursor.floor
         walked = rest.walk(after(id_at(floor)) if floor else None)
         # The cursor must not pass an entry whose row is still on its way.
-        has_all = self.stream.rows.store_view.has_all
+        has_all = self.stream.rows.store_view.state.has_all
         return takewhile(lambda _: not rest.lacks_rows or has_all(), walked)
 
     def returned(self) -> Iterator[Element]:
@@ -236,7 +236,8 @@ class ConsumerGroup:
         """Whether a pending entry that the stream lacks may still be on its way."""
         view = self.stream.rows.store_view
         # A claim may write only the row, which can then arrive before the head.
-        return not view.has_all() and (view.lacks_rows or self.is_in_row(entry_id))
+        has_all = view.state.has_all()
+        return not has_all and (view.lacks_rows or self.is_in_row(entry_id))
 
     def pending(
         self, first: int = 0, consumer: bytes | None = None
@@ -295,7 +296,7 @@ class ConsumerGroup:
         item, state = PENDING + self._hash + name, draft.state
         self._drop_row(name)
         # Small pages, as in the simulator, also mean a small head.
-        most = min(HEAD_ITEMS_MAX, 4 * self.stream.rows.store_view.page_size.items)
+        most = min(HEAD_ITEMS_MAX, 4 * self.stream.rows.store_view.node.page_size.items)
         has_room = len(state.items) < most and state.history.size < HEAD_BYTES_MAX
         if has_room or item in state.items:
             draft.put({item: msgspec.msgpack.encode(pending)})

@@ -284,7 +284,7 @@ class SequenceView:
         self.missing.append((name, start, stop))
         self._known_tracks, self.lacks_rows = None, True
         store_view = self.rows.store_view
-        store_view.lacks_rows |= not store_view.is_stable(self.key)
+        store_view.lacks_rows |= not store_view.node.is_stable(self.key)
 
     def _row(self, name: bytes, number: int) -> str:
         return self._prefix + row_name(name, number)
@@ -464,7 +464,7 @@ class SequenceDraft(SequenceView):
     def _hide(self, name: bytes, start: int, stop: int) -> None:
         super()._hide(name, start, stop)
         # Otherwise the rows may still be on their way.
-        if self.rows.store_view.is_stable(self.key):
+        if self.rows.store_view.node.is_stable(self.key):
             self.draft.new_tag()
             self._lanes[name].runs = without(self._lanes[name].runs, start, stop)
             self._store()

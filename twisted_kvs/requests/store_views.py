@@ -1,0 +1,63 @@
+"""Build the parts of a ``StoreView`` that last as long as their node."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.store_view import Lua, NodeParts, StateReader
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.versions import Antichain
+
+from .site_rules import SiteRules
+
+
+def node_parts(
+    runtime: Runtime, replica: Replica, *, lua: Lua, site_rules: SiteRules
+) -> NodeParts:
+    """Return the parts that reads and writes have in common."""
+    return NodeParts(
+        rng=runtime.rng,
+        lua=lua,
+        summaries=replica.antichains.summaries,
+        page_size=runtime.settings.page_size,
+        holds=runtime.holds,
+        is_stable=replica.is_stable,
+        reads=replica.recent_reads,
+        id_keys=site_rules.id_keys,
+        id_offset=site_rules.id_offset,
+        entry_offset=site_rules.entry_offset,
+    )
+
+
+def durable_state(replica: Replica) -> StateReader:
+    """Return the state that reads see."""
+    antichains = replica.antichains
+    return StateReader(
+        siblings=antichains.durable,
+        listed=partial(_listed, replica, applied=False),
+        search=antichains.search,
+        rows=antichains.durable_rows,
+        # ``Replica.has_all`` also counts writes that are not durable yet.
+        has_all=lambda: False,
+    )
+
+
+def applied_state(replica: Replica) -> StateReader:
+    """Return the state that writes see, which includes uncommitted writes."""
+    antichains = replica.antichains
+    return StateReader(
+        siblings=antichains.applied,
+        listed=partial(_listed, replica, applied=True),
+        search=partial(antichains.search, applied=True),
+        rows=antichains.applied_rows,
+        has_all=replica.has_all,
+    )
+
+
+def _listed(
+    replica: Replica, first: str, *, applied: bool
+) -> Iterator[tuple[str, Antichain]]:
+    # A lister is valid for one turn only.
+    return replica.antichains.lister(values=False, applied=applied)(first)
