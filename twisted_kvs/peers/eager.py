@@ -25,6 +25,12 @@ _PROBES = {"TCP_KEEPIDLE": 300, "TCP_KEEPINTVL": 100, "TCP_KEEPCNT": 3}
 """The defaults of Redis; the system's own begin after two hours."""
 
 
+def buffered_bytes(transport: Any) -> int:
+    """Return the bytes in the send buffer of a socket's transport."""
+    queued = transport._tempDataLen  # noqa: SLF001  # Twisted has no public way to ask
+    return int(len(transport.dataBuffer) - transport.offset + queued)
+
+
 class EagerSender:
     """
     Writes directly to a connection's socket, bypassing Twisted's send buffer.
@@ -78,9 +84,7 @@ class EagerSender:
         """
         if self._socket is None:
             return 0
-        # Twisted has no public way to ask for this.
-        own: Any = self._transport
-        unsent: int = len(own.dataBuffer) - own.offset + own._tempDataLen
+        unsent = buffered_bytes(self._transport)
         if sys.platform == "linux":
             with suppress(OSError):
                 unsent += _unacknowledged(self._socket)

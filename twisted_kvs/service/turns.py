@@ -1,4 +1,4 @@
-"""Measure the lag of the event loop (the reactor), and cut its cost per event."""
+"""Measure the lag of the event loop (the reactor)."""
 
 from __future__ import annotations
 
@@ -8,26 +8,6 @@ from collections.abc import Callable
 
 from twisted.application.service import Service
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
-from twisted.python import log
-
-
-def drop_log_contexts() -> None:
-    """
-    Save CPU time: stop Twisted from setting a logging context for each socket event.
-
-    Setting it takes a tenth of the time of a GET.  Only calls of ``twisted.python.log``
-    read it, for the prefix of their lines.
-    """
-    vars(log)["callWithLogger"] = _call_logging_errors
-
-
-def _call_logging_errors(
-    _: object, call: Callable[..., object], *args: object
-) -> object:
-    try:
-        return call(*args)
-    except Exception:
-        return log.err()
 
 
 class TurnProbe(Service):

@@ -80,6 +80,7 @@ class Ranking:
         They hold only bytes, and so are in no cycle.  Each full collection would visit
         all entries, which takes 100 ms for a million.
         """
+        # A private name of sortedcontainers, which has no public way to the blocks.
         blocks = vars(self.entries)["_lists"]
         if len(blocks) != self._untracked:
             self._untracked = len(blocks)

@@ -124,12 +124,18 @@ class _WebRequest(Request):
 
 
 class WebReader(HTTPChannel):
-    """The slow path of the HTTP parser: reads any one request with twisted.web."""
+    """
+    The slow path of the HTTP parser: reads any one request with twisted.web.
+
+    ``_dataBuffer`` and ``_respondToBadRequestAndDisconnect`` are private names of
+    Twisted; ``tests/test_library_internals.py`` fails if they change.
+    """
 
     # Limits of Twisted, whose own answer to a longer head has no body.
     totalHeadersSize = MAX_LENGTH = HEAD_BYTES_MAX
     requestFactory = _WebRequest
     _head_bytes = 0
+    _request_line = b""
 
     def feed(self, data: bytes) -> Events:
         self.events: list[Event] = []
@@ -142,6 +148,7 @@ class WebReader(HTTPChannel):
         if self._head_bytes > HEAD_BYTES_MAX:
             self.lineLengthExceeded(line)
         else:
+            self._request_line = self._request_line or line
             super().lineReceived(line)
 
     def headerReceived(self, line: bytes) -> bool:
@@ -154,10 +161,10 @@ class WebReader(HTTPChannel):
 
     def allHeadersReceived(self) -> None:
         read: Request = self.requests[-1]
-        headers = read.requestHeaders
-        request = HttpRequest.of(self._command, self._path, headers, self.length)
-        request.keeps = self.checkPersistence(read, self._version)
-        request.is_old = self._version != b"HTTP/1.1"
+        method, target, version = self._request_line.split()
+        request = HttpRequest.of(method, target, read.requestHeaders, self.length)
+        request.keeps = self.checkPersistence(read, version)
+        request.is_old = version != b"HTTP/1.1"
         expected = request.headers.get(b"expect", b"").lower()
         request.expects = expected == b"100-continue" and not request.is_old
         self.events.append(request)
