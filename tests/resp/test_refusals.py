@@ -54,6 +54,13 @@ class RefusalTests(OneNodeCase):
         self.assertIn("kvs import --follow redis://HOST", restore)
         self.assertNotIn("secret", unknown + restore)
 
+    def test_handshake_of_redis_py(self) -> None:
+        """Its probe gets an error, as from Redis, but is no reason for a warning."""
+        with capturedLogs() as events:
+            self.ask("CLIENT", "MAINT_NOTIFICATIONS", "ON")
+        self.assertEqual((events, self.counts()), ([], {}))
+        self.assertEqual(self.info()["total_error_replies"], "1")
+
     def test_transactions_and_limits(self) -> None:
         """A command counts under its own name, also in a transaction."""
         for command in "MULTI", "CONFIG SET save 1", "EXEC", "MULTI", "LCS a b", "EXEC":

@@ -36,6 +36,8 @@ _CONTAINERS = frozenset(
     b"SLOWLOG XGROUP XINFO".split()
 )
 """The commands that may lack only some subcommands."""
+_PROBE = "client|maint_notifications"
+"""redis-py tries this on each connection, and expects the error."""
 # Only the text of such an error travels between nodes.
 _UNSUPPORTED = re.compile(
     r"(?:ERR )?((?:[A-Z_ -]{1,40}|this form of CLUSTER) is not supported: [ -~]{,200}"
@@ -103,7 +105,7 @@ class RefusedCommands:
             name = self._name(words[:2], is_known=False)
         else:
             name = self._name(words[:1], is_known or words[0].upper() in REASONS)
-        if cause is None:
+        if cause is None or name == _PROBE:
             self.failures[name] += 1
             return
         self._counts[name, cause] += 1
