@@ -141,6 +141,18 @@ class DiskTests(OutlookCase):
         self.cluster.advance(2 * outlook.SAMPLES_MAX)
         self.assertIsNone(self.status()["disk"]["full_in_s"])
 
+    def test_a_store_at_its_cap(self) -> None:
+        """Growth up to the cap is no trend; growth of the files after that is one."""
+        self.open(1, data_bytes_max=100_000)
+        self.give_disk()
+        self.grow(10)
+        self.cluster.advance(15)
+        self.assertIsNone(self.status()["disk"]["full_in_s"])
+        disk = self.cluster.disks[self.names[0]]
+        self.patch(type(disk), "size_bytes", 2 * disk.size_bytes)
+        self.cluster.advance(3)
+        self.assertIsNotNone(self.status()["disk"]["full_in_s"])
+
     def test_a_store_that_shrinks(self) -> None:
         """A negative growth would raise the alert."""
         self.grow(1)

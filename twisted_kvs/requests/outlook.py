@@ -8,6 +8,8 @@ Nothing here changes how the node replicates or answers.
 from __future__ import annotations
 
 from collections import deque
+from itertools import dropwhile
+from typing import NamedTuple
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
@@ -22,6 +24,14 @@ SAMPLES_MAX = 61
 """The growth of the store is that of the last hour, so that a burst counts little."""
 SAMPLES_MIN = 6
 """In its first five minutes a store grows by its write-ahead log, which is no trend."""
+AT_CAP = 0.95
+"""From this share of the cap on, the data is at its cap; eviction leaves headroom."""
+
+
+class _Sample(NamedTuple):
+    at: float
+    file_bytes: int
+    is_at_cap: bool
 
 
 class Outlook:
@@ -48,16 +58,18 @@ class Outlook:
         """The members that block compaction, and since when; survives a restart."""
         self._blocked_at_start = set(self.blocked_since)
         self._vv_at_start = replica.durable.vv
-        self._sizes: deque[tuple[float, int]] = deque(maxlen=SAMPLES_MAX)
-        """The time and the size of the store's files at each sample."""
+        self._samples: deque[_Sample] = deque(maxlen=SAMPLES_MAX)
         self._had_primary_at = runtime.now()
 
     def beat(self) -> None:
         """Take note of the node's state; call after ``Compactor.beat``."""
         self._note_blocking_members()
         now = self._runtime.now()
-        if not self._sizes or now - self._sizes[-1][0] >= SAMPLE_INTERVAL_S:
-            self._sizes.append((now, self._replica_set.storage.size_bytes))
+        if not self._samples or now - self._samples[-1].at >= SAMPLE_INTERVAL_S:
+            cap = self._runtime.settings.data_bytes_max
+            is_at_cap = bool(cap and self._evictor.data_bytes >= AT_CAP * cap)
+            size = self._replica_set.storage.size_bytes
+            self._samples.append(_Sample(now, size, is_at_cap))
         if self.no_primary_s() is None:
             self._had_primary_at = now
 
@@ -74,13 +86,16 @@ class Outlook:
     def growth_bytes_per_s(self) -> float:
         """
         Return how fast the store's files grow; 0 if they do not, if there is no disk,
-        or if the node has just started.
+        or if the node has just started or reached its cap.
         """
-        sizes = self._sizes
-        if len(sizes) < SAMPLES_MIN or self._replica_set.storage.disk_space() is None:
+        samples = list(self._samples)
+        if samples and samples[-1].is_at_cap:
+            # The growth up to the cap does not go on.
+            samples = list(dropwhile(lambda one: not one.is_at_cap, samples))
+        if len(samples) < SAMPLES_MIN or self._replica_set.storage.disk_space() is None:
             return 0.0
-        (first_at, first), (last_at, last) = sizes[0], sizes[-1]
-        return max(0, last - first) / (last_at - first_at)
+        first, last = samples[0], samples[-1]
+        return max(0, last.file_bytes - first.file_bytes) / (last.at - first.at)
 
     def no_primary_s(self) -> float | None:
         """Return for how long this node has had no primary of its site, or None."""
