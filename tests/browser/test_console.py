@@ -41,6 +41,7 @@ class ConsoleTests(OneNodeCase):
             self.assertEqual(self.type_in(line), reply)
         self.assertIn(f"unknown command '{MARKUP}'", self.type_in(f"'{MARKUP}'"))
         self.assertIn("\nrole:master\n", self.type_in("INFO replication"))
+        self.assertIn("COMMAND LIST", self.type_in("help"))
         self.type_in("SETRANGE big 300000 x")
         self.assertTrue(self.type_in("GET big").endswith("(too long to show here)"))
         self.type_in("SELECT 3")

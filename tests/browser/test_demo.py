@@ -117,8 +117,8 @@ class DemoPageTests(BrowserCase):
         self.shows("h1", CUT)
         for node in (0, 2, 2, 0, 2):
             self.browser.click(f"Count at node {node}")
-        self.shows(".side", "\u20682")
-        self.shows(".gap + .side", "\u20683")
+        self.shows(".side", "count \u20682")
+        self.shows(".gap + .side", "count \u20683")
         self.browser.click("Heal the network")
         self.shows("#versions", "merged into counter \u20685")
         self.shows("#value", "5")

@@ -5,6 +5,10 @@ const HISTORY_KEPT = 200;
 const SLOTS = 16_384;
 const WORD = /\s*(?:"((?:\\.|[^"\\])*)"|'((?:\\'|[^'])*)'|([^\s"']\S*))(?=\s|$)/gsy;
 const BACKSLASHED = { n: "\n", r: "\r", t: "\t", b: "\b", a: "\x07" };
+const HELP = `Type a Redis command, such as SET colour blue, INCR visits or SCAN 0.
+COMMAND LIST names all commands, and SELECT changes the database.
+Quotes join words. The arrow keys recall earlier lines.
+Transactions, subscriptions and scripts need redis-cli.`;
 
 const typedLines = []; // the oldest first
 let recalled = 0; // the index of the line that the arrow keys have reached
@@ -65,6 +69,7 @@ function formatReply(reply, indent = "") {
 async function answerLine(line) {
   const words = splitWords(line);
   const name = words[0].toUpperCase();
+  if (name === "HELP" || name === "?") return [HELP];
   if (name === "SELECT") {
     if (words.length !== 2 || !/^(\d|1[0-5])$/.test(words[1])) throw new Refusal(0, `Expected a database from 0 to ${DATABASES - 1}.`);
     if (mustStay()) throw new Refusal(0, "Save or cancel the open form first.");

@@ -194,7 +194,9 @@ function drawSide(nodes, answers) {
 
 function drawNode({ name, number, answer, isUp, isReplica, state, inDemo, release }, answers) {
   const isViewed = name === mine.name;
-  const { name: whole, short: value = whole, colour } = answer?.shown ?? (answer ? DELETED : { name: "ready" });
+  const { name: whole, short = whole, kind, colour } = answer?.shown ?? (answer ? DELETED : { name: "ready" });
+  // A bare count would look like the node's number beside it.
+  const value = kind === "counter" ? `count ${short}` : short;
   const disc = html("span", {
     class: `disc answer${answers.indexOf(answer?.etag) % 3}${colour ? " coloured" : ""}`,
   }, String(number));
