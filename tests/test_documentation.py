@@ -34,14 +34,15 @@ OF_OTHERS = re.compile(rf"{BLOCK.pattern}|^\| \[[^\n]*/tests/apps/[^\n]*", BLOCK
 ELSEWHERE = {
     "Allow",
     "Dockerfile",
+    "LoopingCall",
     "TWINE_PASSWORD",
     "client_max_body_size",
     "commit_delay",
     "dist/",
-    "first.py",
     "openapi-generator",
     "proxy_buffer_size",
     "redis-benchmark",
+    "tasks.py",
 }
 """Names of other programs and formats, and of files that readers make."""
 
