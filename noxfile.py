@@ -425,8 +425,8 @@ def manifests(session: nox.Session) -> None:
 
 @nox.session(venv_backend="none", requires=["tools", "image"])
 def gate_containers(session: nox.Session) -> None:
-    """Run the commands of docs/operations/deployment.md: four containers, cut apart."""
-    test = "tests.containers.test_documentation"
+    """Type the README's commands for four containers, with a partition."""
+    test = "tests.containers.test_documentation.DockerTests.test_readme"
     run_tests(session, *IN_DOCKER, PYTHON, *TRIAL, test)
 
 
@@ -516,7 +516,7 @@ def redis_py(session: nox.Session) -> None:
 
 @nox.session(venv_backend="none")
 def readme_demo(session: nox.Session) -> None:
-    """Type the README's first five minutes."""
+    """Type the README's commands for the demo and for one node."""
     with TemporaryDirectory() as place:
         session.run(".ci/copy", f"{place}/tree")
         with session.chdir(f"{place}/tree"):

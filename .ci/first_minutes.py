@@ -2,9 +2,9 @@
 Type the commands of the README into two terminals, word for word.
 
 Run in a copy of the tree that has no .venv yet, in place of ``git clone``.  The first
-block starts the demo, and blocks without a language are typed there.  The others go
-into a second terminal, and a block of ``text`` shows what the one before it prints.
-``kvs serve`` takes the place of the demo.  The tests have a nox session of their own.
+block starts the demo, and ``twistd kvs`` takes its place.  The other blocks go into a
+second terminal, and a block of ``text`` shows what the one before it prints.  The tests
+and the containers have nox sessions of their own.
 """
 
 from __future__ import annotations
@@ -22,16 +22,13 @@ from urllib.request import ProxyHandler, build_opener
 
 LIMIT_S = 600.0
 PATIENCE_S = 60.0
-PORTS = range(8080, 8090)
-TYPED_PER_S = 5.0
-"""Characters, by a person who does not paste."""
-READING_S = 1.0
-"""A person needs that long between two blocks."""
+PORTS = 6380, *range(8080, 8090)
 DONE = "--- done ---"
 GET = re.compile(r"^.*\bkvs get .*$", re.M)
 UNTIL_FOUND = rf"timeout {PATIENCE_S:g} sh -c 'until \g<0>; do sleep 1; done'"
 """A read without a payload may overtake the write at another node."""
-SECTION = re.compile(r"\A.*?^## Guarantees$", re.M | re.S)
+UNTIL_READY = "curl -fs --retry 6 --retry-all-errors 127.0.0.1:8080/health/ready\n"
+SECTION = re.compile(r"\A.*?^## Run four containers$", re.M | re.S)
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.M | re.S)
 
 
@@ -109,13 +106,10 @@ def check_ports() -> None:
             raise SystemExit(f"the README needs port {port}: {error}") from None
 
 
-def serve(command: str) -> Terminal:
-    """Start a node, and look at the page that it names."""
-    node = Terminal("bash", "-c", command)
-    [page] = re.findall(r"http://\S+/ui", node.type("", until="/ui"))
-    with build_opener(ProxyHandler({})).open(page, timeout=PATIENCE_S) as answer:
+def check_page(url: str) -> None:
+    """End the run unless the web UI is at this address."""
+    with build_opener(ProxyHandler({})).open(url, timeout=PATIENCE_S) as answer:
         check(answer.read().decode(), "<!doctype html>")
-    return node
 
 
 def main() -> None:
@@ -129,7 +123,7 @@ def main() -> None:
     ]
     first = re.sub(r"^git clone .*\n", "", first)
     check_ports()
-    began = time.monotonic()
+    [page] = re.findall(r"`(http://.*?)`", section)
     demo, other = Terminal("bash", "-c", first), Terminal("bash", "-eu")
     too_late = Timer(LIMIT_S, lambda: demo.signal(signal.SIGKILL))
     too_late.start()
@@ -138,29 +132,18 @@ def main() -> None:
         other.run("trap 'kill 0' EXIT\n")
         printed = demo.type("", until="Ctrl-C")
         to_try = "".join(re.findall(r"^ +\S*(?:kvs|curl) .*\n", printed, re.M))
-        command = ""
+        check(other.poll(to_try, '"hello"'), '"hello"')
+        check_page(page)
         for kind, text in blocks:
-            time.sleep(READING_S)
             if kind == "text":
-                if "sleep" in command and not shows(printed, text):
-                    printed = other.poll(command, text)
                 check(printed, text)
-            elif not kind:
-                printed = demo.type(text, until="the network")
-            elif "kvs serve" in text:
-                check(other.poll(to_try, '"hello"'), '"hello"')
+            elif "twistd" in text:
                 demo.interrupt()
-                demo = serve(text)
+                demo = Terminal("bash", "-c", text)
+                demo.type("", until="listens on")
+                other.run(UNTIL_READY)
             else:
-                command = text
-                if kind == "python":
-                    Path("first.py").write_text(text, "utf-8")
-                    command = ".venv/bin/python first.py\n"
-                printed = other.run(command)
-        typing_s = (
-            sum(len(text) for kind, text in blocks if kind != "text") / TYPED_PER_S
-        )
-        print(f"{time.monotonic() - began:.0f} s, and {typing_s:.0f} s for typing")
+                printed = other.run(text)
         demo.interrupt()
     finally:
         too_late.cancel()
