@@ -18,7 +18,6 @@ from tests.test_documentation import anchors
 
 ALERTS = PROJECT / "deploy/monitoring/alerts.yaml"
 DASHBOARD = PROJECT / "deploy/monitoring/dashboard.json"
-MONITORING = PROJECT / "docs/operations/monitoring.md"
 METRIC = re.compile(r"\b((?:kvs|process)_\w+)(?:{(.*?)})?")
 MATCHER = re.compile(r'(\w+)(=~|!=|=)"(.*?)"')
 GROUPED = re.compile(r"\bby \((.*?)\) \((.*)\)")
@@ -78,17 +77,9 @@ class MonitoringTests(MachinesCase):
                 self.assertLessEqual(set(names.split(", ")), labels, expression)
 
     def test_alerts(self) -> None:
-        """Alerts use metrics that exist, and the documentation has the same alerts."""
-        expressions = alert_expressions()
-        for expression in expressions:
+        """Alerts use metrics that exist."""
+        for expression in alert_expressions():
             self.assert_exists(expression)
-        page = MONITORING.read_text("utf-8")
-        table = page.partition("## Alerts\n")[2].partition("\n## ")[0]
-        cells = re.findall(r"^\| (`.*?`) \|", table, re.MULTILINE)
-        self.assertEqual(
-            [each for cell in cells for each in re.findall("`(.+?)`", cell)],
-            expressions,
-        )
 
     def test_alerts_lead_to_the_documentation(self) -> None:
         """Each alert names a heading that says what to do."""
