@@ -32,6 +32,7 @@ NAME = re.compile(
 OF_OTHERS = re.compile(rf"{BLOCK.pattern}|^\| \[[^\n]*/tests/apps/[^\n]*", BLOCK.flags)
 """Blocks, and the rows that ``tests/apps/test_table.py`` checks."""
 ELSEWHERE = {
+    "Agent",
     "Allow",
     "Dockerfile",
     "LoopingCall",
