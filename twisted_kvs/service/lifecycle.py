@@ -179,6 +179,8 @@ class GossipService(Service):
     """
     Starts a gossip round every interval, with random jitter.
 
+    A round is ``Node.beat``, in which ``replication/exchange.py`` picks the peer.
+
     The first round starts after a random part of the interval, so that nodes that were
     started together do not gossip in step.  If a round raises, the exception is logged
     and the next round starts as usual.

@@ -81,6 +81,8 @@ class Dispatcher:
             return self._find(request.method, stem)
         except KVSError as error:
             return _refusal(request, error, self._allowed(stem).get(request.method))
+        except exceptions.NotFound:
+            return _refusal(request, NotFound(_NO_PATH))
         except exceptions.HTTPException:
             return self._unmatched(request, stem)
 
@@ -90,7 +92,7 @@ class Dispatcher:
         rule, _ = self._urls.match(path, verb, return_rule=True)
         # Werkzeug would accept "get" and "//ui", and take a reserved name for a key.
         if _stem(rule) != stem or (rule.methods and verb not in rule.methods):
-            raise exceptions.NotFound
+            raise exceptions.MethodNotAllowed
         return self.endpoints[rule.endpoint]
 
     def _allowed(self, stem: bytes) -> dict[bytes, Route]:
