@@ -44,7 +44,6 @@ GATE = (
     "tests.process.test_redis_oracle",
     "tests.process.test_redis_order",
     "tests.process.test_redis_scripts",
-    "tests.process.test_redis_source",
     "tests.process.test_released_stores",
     "tests.process.test_start.DaemonTests",
     "tests.process.test_start.RefusalTests.test_what_others_use",
@@ -173,7 +172,14 @@ def types(session: nox.Session) -> None:
 def tests(session: nox.Session) -> None:
     """Run the tests that need nothing but Python, or those named after ``--``."""
     names = session.posargs or ["tests"]
-    run_tests(session, PYTHON, *TWO_AT_ONCE, *names, may_skip=True)
+    switch = ("env", "TEST_SET=all")
+    run_tests(session, *switch, PYTHON, *TWO_AT_ONCE, *names, may_skip=True)
+
+
+@with_tools
+def slow_tests(session: nox.Session) -> None:
+    """Run the tests with the mark ``slow``, which the README's command leaves out."""
+    run_tests(session, "env", "TEST_SET=slow", PYTHON, *TWO_AT_ONCE, "tests")
 
 
 @with_tools

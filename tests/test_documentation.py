@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
+from functools import lru_cache
 from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -48,6 +49,7 @@ ELSEWHERE = {
 """Names of other programs and formats, and of files that readers make."""
 
 
+@lru_cache(maxsize=4096)
 def anchors(page: Path) -> set[str]:
     """Return the anchors that GitHub makes of a page's headings."""
     found: Counter[str] = Counter()
@@ -65,18 +67,17 @@ def links(page: Path) -> list[str]:
     return [link for link in found if not re.match(r"[a-z]+:", link)]
 
 
+@lru_cache(maxsize=4096)
 def exists(name: str, code: str) -> bool:
     """Whether code, with the path above each file, has what a page names."""
     if name.endswith(("/", ".py")):
         return f"/{name}" in code
     if "." in name:
         owner, member = name.split(".")
-        bodies = re.findall(
-            rf"^class {owner}\b(?s:.*?)(?=^class |\Z)", code, re.MULTILINE
-        )
+        bodies = re.findall(rf"\nclass {owner}\b(?s:.*?)(?=\nclass |\Z)", code)
         return any(re.search(rf"\b{member}\b", body) for body in bodies)
     if re.fullmatch(r"[A-Z][a-z]\w+", name):
-        return re.search(rf"^class {name}\b", code, re.MULTILINE) is not None
+        return re.search(rf"\nclass {name}\b", code) is not None
     # Options and their variables are made from the names of settings.
     setting = name.removeprefix("KVS_").strip("-").replace("-", "_").lower()
     return name.removesuffix("_total") in code or setting in code

@@ -6,6 +6,7 @@ import re
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs import slots
 from twisted_kvs.commands import channel_names, excerpts, globs, meter, script_limits
 from twisted_kvs.commands.families import consumer_groups
@@ -154,6 +155,7 @@ class LimitsPageTests(SynchronousTestCase):
         self.assertEqual(wrong, {})
 
 
+@slow
 class SafeLengthTests(OneNodeCase):
     """The page's length for lists and streams is safe for the costliest commands."""
 

@@ -13,6 +13,7 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.replica.test_pending import Disk
+from tests.selection import slow
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.keys import stored_key
@@ -104,6 +105,7 @@ class SteadyLoad:
             store.close()
 
 
+@slow
 class MemoryTests(SynchronousTestCase):
     """Caches have smaller limits here, so that they are soon full."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.core.causality import Actor, Name
 from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import Histogram, Kind, RequestMetrics, WriteAges
@@ -102,6 +103,7 @@ class WriteAgesTests(SynchronousTestCase):
         self.assertEqual(self.ages.oldest_lacking_s({ACTOR: 2}, 15.0), 5.0)
         self.assertEqual(self.ages.oldest_lacking_s({ACTOR: 3}, 15.0), 0.0)
 
+    @slow
     def test_a_dead_peer_costs_no_memory(self) -> None:
         """However long it is away; its lag is too great by a part at most."""
         count = 100 * WriteAges.MARKS_MAX

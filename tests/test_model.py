@@ -8,6 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests import model
 from tests import strategies as kvs
+from tests.selection import slow
 from twisted_kvs.core.causality import Actor, VersionVector, covers, join, make_actor
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.versions import Version, maximal, winner
@@ -32,6 +33,7 @@ def oracle(*writes: Write) -> Oracle:
     return made
 
 
+@slow
 class OracleTests(SynchronousTestCase):
     """``Oracle``."""
 

@@ -10,6 +10,8 @@ from tempfile import TemporaryDirectory
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
+
 from .pages import PAGES, PROJECT
 from .test_documentation import links
 from .test_house_rules import ROOTS
@@ -50,6 +52,7 @@ class OldPageTests(SynchronousTestCase):
         ]:
             self.assertEqual(found[name][anchor], f"{new}.html")
 
+    @slow
     def test_not_used(self) -> None:
         """Pages, code and deployment files name pages that exist, not old ones."""
         linked = {

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from twisted.internet.defer import ensureDeferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.requests import (
     Operation,
@@ -106,6 +107,7 @@ class ProxyTests(SynchronousTestCase):
         """Check that both nodes answer alike."""
         self.assertEqual(read(self.proxy), read(self.replica))
 
+    @slow
     def test_every_kind_of_value(self) -> None:
         """Both show a value alike, and a proxy's EXPIRE leaves it as it is."""
 
@@ -156,6 +158,7 @@ class ProxyTests(SynchronousTestCase):
         self.assertIsNone(self.connect(self.proxy).ask(*question))
 
 
+@slow
 class UpdatingProxyTests(ProxyTests):
     """The same while a node of the last release runs."""
 

@@ -6,6 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.core.keys import stored_key
 from twisted_kvs.slots import COUNTS, SlotRange, slot_of, slot_of_key
 
@@ -26,6 +27,7 @@ class SlotTests(SynchronousTestCase):
         }
         self.assertEqual({name: slot_of(name) for name in known}, known)
 
+    @slow
     @given(st.binary(max_size=20), st.integers(0, 15))
     def test_any_database(self, name: bytes, database: int) -> None:
         """A name has its slot however it is stored."""

@@ -13,6 +13,7 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.service.lifecycle import KVSService, StartFailed
 from twisted_kvs.service.options import Configuration, Options
@@ -190,6 +191,7 @@ class Assembly(SynchronousTestCase):
 class Loading(SynchronousTestCase):
     """Reading options must be possible before a reactor is chosen."""
 
+    @slow
     def test_nothing_heavy(self) -> None:
         """Loading plugin and options imports neither a reactor nor Klein nor treq."""
         program = (
@@ -205,6 +207,7 @@ class Loading(SynchronousTestCase):
 class WallClock(SynchronousTestCase):
     """The wall clock is for timestamps only."""
 
+    @slow
     def test_set_back_by_an_hour(self) -> None:
         """When the wall clock is set back, intervals and limits stay what they are."""
         program = (

@@ -13,6 +13,7 @@ from click.testing import CliRunner, Result
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.client.memory import MemoryClient, World
+from tests.selection import slow
 from tests.web.fakes import match_of
 from twisted_kvs import clock
 from twisted_kvs.cli.commands.conflicts import explain
@@ -228,6 +229,7 @@ class KeyTests(_WithNodes):
         self.assertIn("start it, or name", self.kvs("get", "k", status=3).stderr)
 
 
+@slow
 class ConflictTests(_WithNodes):
     """Concurrent writes: one is shown, and the operator learns why."""
 

@@ -7,6 +7,7 @@ import json
 from hypothesis import given
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from tests.web.test_parsing import json_values
 from twisted_kvs.cli.exact_json import parse_number, to_json
 from twisted_kvs.client import Value
@@ -35,6 +36,7 @@ class NumberTests(SynchronousTestCase):
         text = json.dumps([-1, 0, 10**15, 2**63 - 1, -(2**63)])
         self.assertEqual(json.dumps(read(text)), text)
 
+    @slow
     @given(json_values)
     def test_other_values(self, value: Value) -> None:
         """Other values are printed as Python's ``json`` does it."""

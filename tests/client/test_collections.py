@@ -9,6 +9,7 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.cli.commands.conflicts import explain
 from twisted_kvs.cli.commands.keys import state
 from twisted_kvs.cli.transfer.redis_format import as_commands
@@ -47,6 +48,7 @@ class CollectionCase(SynchronousTestCase):
         return client
 
 
+@slow
 class ReadTests(CollectionCase):
     """No call passes off a part of a value as the whole."""
 
@@ -90,6 +92,7 @@ class ReadTests(CollectionCase):
                 backup.load(self.kvs, [json.dumps(fields).encode()])
 
 
+@slow
 class BackupTests(CollectionCase):
     """A backup has whole values."""
 

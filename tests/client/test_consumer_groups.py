@@ -8,6 +8,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.cli.transfer.test_foreign_exports import EXPORTS
+from tests.selection import slow
 from twisted_kvs.client import backup
 from twisted_kvs.commands.sequences import consumer_group, group_pages
 from twisted_kvs.core.causality import Name
@@ -18,6 +19,7 @@ from .memory import MemoryClient, World
 ODD = b"\xff:\0"
 
 
+@slow
 class GroupBackupTests(SynchronousTestCase):
     """A client at a proxy; a part has three consumers and three pending entries."""
 

@@ -10,6 +10,7 @@ from twisted.internet.defer import ensureDeferred
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.cli.commands.conflicts import explain
 from twisted_kvs.cli.commands.keys import state
 from twisted_kvs.client import backup
@@ -37,6 +38,7 @@ class SequenceCase(SynchronousTestCase):
         return client
 
 
+@slow
 class ReadTests(SequenceCase):
     """No call passes off a part of a list as the whole."""
 
@@ -84,6 +86,7 @@ class PopTests(SequenceCase):
             client.close()
 
 
+@slow
 class BackupTests(SequenceCase):
     """A backup has whole lists and streams."""
 

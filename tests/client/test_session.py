@@ -12,6 +12,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.pages import PROJECT
+from tests.selection import slow
 from twisted_kvs import client
 from twisted_kvs.client import BadAnswer, NoNodeReached, calls
 from twisted_kvs.client.batch import put
@@ -283,6 +284,7 @@ class RetryTests(SessionCase):
         self.assertIsInstance(error, BadAnswer)
         self.assertIsInstance(error, Unanswered)
 
+    @slow
     def test_the_largest_values(self) -> None:
         """The values that the documentation allows fit into a request."""
         self.session = self.make(payload="v1." + "a" * 65_000)

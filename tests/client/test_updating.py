@@ -7,6 +7,7 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.client import ConditionFailed
 from twisted_kvs.core.causality import Name
 
@@ -18,6 +19,7 @@ def adding(product: str) -> Callable[[list[Any]], list[str]]:
     return lambda baskets: sorted(set().union(*baskets, {product}))
 
 
+@slow
 class UpdateTests(SynchronousTestCase):
     """Shopping baskets of several clients."""
 

@@ -9,6 +9,7 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.client import NoNodeReached
 from twisted_kvs.client.results import Changes
 from twisted_kvs.client.watching import SILENT_S
@@ -227,6 +228,7 @@ class ClientTests(_WatchCase):
     """``Client``."""
 
 
+@slow
 class AsyncClientTests(_WatchCase):
     """``AsyncClient``."""
 
@@ -236,6 +238,7 @@ class AsyncClientTests(_WatchCase):
         self.kind.wait(asyncio.sleep(seconds))
 
 
+@slow
 class TwistedClientTests(_WatchCase):
     """``TwistedClient``."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 
+from tests.selection import slow
 from twisted_kvs.core.rows import is_internal
 from twisted_kvs.storage.api import START, Outline
 
@@ -19,6 +20,7 @@ return job
 class UnreadTests(CappedCase):
     """What no read shows takes no room, however long compaction waits."""
 
+    @slow
     def test_expired_values(self) -> None:
         """They neither block writes nor push out live keys."""
         for policy in "noeviction", "allkeys-lru":

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from tests.selection import slow
 from twisted_kvs.cli.admin.status_table import status_table
 from twisted_kvs.core.settings import EVICTION_POLICIES
 from twisted_kvs.eviction import victims
@@ -58,6 +59,7 @@ class RefusalTests(CappedCase):
         self.assertEqual(found, VALUE.encode())
 
 
+@slow
 class PolicyTests(CappedCase):
     """Which keys go."""
 

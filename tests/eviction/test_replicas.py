@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 
+from tests.selection import slow
 from twisted_kvs.core.causality import covers
 from twisted_kvs.core.versions import visible
 
@@ -36,6 +37,7 @@ class SharedReadTests(CappedCase):
         self.assertEqual(self.held("k000"), ["k0000"])
 
 
+@slow
 class PartitionTests(CappedCase):
     """Node 2 is cut off while node 0 evicts."""
 

@@ -5,12 +5,15 @@ from __future__ import annotations
 import math
 from typing import Any
 
+from tests.selection import slow
+
 from .capped import CAP, CappedCase
 
 KEYS = "hash", "counter", "started", "list"
 JOBS = [b"job %d" % number for number in range(300)]
 
 
+@slow
 class WholeKeyTests(CappedCase):
     """Node 0 evicts keys that node 2 changes across a partition."""
 

@@ -6,6 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from tests.strategies import payloads
 from twisted_kvs.core.auth.secrets import Secrets
 from twisted_kvs.core.causality import Actor
@@ -46,6 +47,7 @@ def answered(slot_range: SlotRange, tokens: list[str], more: Payload) -> str:
 class PayloadTests(SynchronousTestCase):
     """Payloads."""
 
+    @slow
     @given(
         st.lists(
             st.tuples(st.sampled_from(SHARES), payloads(), st.booleans()), max_size=6

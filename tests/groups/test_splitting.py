@@ -18,6 +18,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests import releases
 from tests.pages import PROJECT
 from tests.releases.make_store import NAMES
+from tests.selection import slow
 from tests.storage.commits import NAME, B, Commits, fields, version
 from tests.storage.sqlite.test_narrowing import run_sql
 from twisted_kvs import clock
@@ -151,6 +152,7 @@ class SplitTests(SplitCase):
             self.machine.prepare(groups)
             self.assertEqual(len(list(self.root.rglob(OPEN_FILE))), groups)
 
+    @slow
     def test_stores_of_releases(self) -> None:
         """They split whole, and a store from before access tokens stays open."""
         formats = set()
@@ -266,6 +268,7 @@ class RefusedSplitTests(SplitCase):
         self.assertRegex(said, "needs 5 MiB of free space, and 1 MiB are free")
         self.assertIn("KVS_GROUPS=1", said)
 
+    @slow
     def test_disk_becomes_full(self) -> None:
         """The old store is whole, and the space of the copies is free again."""
         with self.machine.opened() as store:
@@ -278,6 +281,7 @@ class RefusedSplitTests(SplitCase):
         self.assertEqual(self.machine.files(), before)
 
 
+@slow
 class InterruptedSplitTests(SplitCase):
     """A process is killed before each of its changes; ``worst/`` cuts the power."""
 

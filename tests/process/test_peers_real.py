@@ -23,6 +23,7 @@ from twisted.trial.unittest import TestCase
 from tests.certificates import write_certificate
 from tests.peers.peer_case import ANSWER, ASK, KEY, FakeNode, version
 from tests.process.timing import PATIENCE_S, limit_s
+from tests.selection import slow
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import PeerTimedOut, PeerUnreachable
 from twisted_kvs.core.messages.codec import Codec
@@ -357,6 +358,7 @@ class ClientTests(RealCase):
         self.assertEqual(budget.body_bytes.used, 0)
 
 
+@slow
 class SecuredPeerTests(SecuredCase, PeerTests):
     """Questions and answers over TLS."""
 
@@ -371,6 +373,7 @@ class SecuredPeerTests(SecuredCase, PeerTests):
             )
 
 
+@slow
 class SecuredClientTests(SecuredCase, ClientTests):
     """Clients of raw bytes over TLS."""
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 from math import inf
 
 from tests.eviction.capped import VALUE, CappedCase
+from tests.selection import slow
 from twisted_kvs.core.queries.listing import DELETED_MAX
 from twisted_kvs.core.rows import is_internal
 
 
+@slow
 class AbsenceTests(CappedCase):
     """Node 2 is cut off for long."""
 

@@ -7,6 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.protocol.names import NAMES, A, B, C, D
 from tests.protocol.written import play_at_sites
 from tests.resp.redis_case import RedisCase
+from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.names import parse_name
@@ -15,6 +16,7 @@ from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.simulation.world.sites import Sites
 
 
+@slow
 class NewReplicaTests(SynchronousTestCase):
     """H15: a new replica answers with the data of the cluster."""
 
@@ -132,6 +134,7 @@ class ServingTests(SynchronousTestCase):
 class FarCatchUpTests(SynchronousTestCase):
     """A catch-up waits for replicas that are far away."""
 
+    @slow
     def test_a_site_loses_its_disks(self) -> None:
         """Two empty replicas do not serve before the far one has answered."""
         history = "put 0 0 0; advance 1000; replace 0; replace 1; advance 2000"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.core.replica_case import ReplicaCase, Station
+from tests.selection import slow
 from twisted_kvs.core.causality import join
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.versions import maximal
@@ -220,6 +221,7 @@ class ReportTests(DeleteCase):
         one.replica_set.learn_report(names[1], told)
         self.assertEqual(record.report, told.vv)
 
+    @slow
     def test_h17_nor_from_who_has_dropped_what_is_not_here(self) -> None:
         """A proxy has dropped a write that both others had; a third comes back."""
         simulation = Simulation(nodes=4, k=2)

@@ -6,12 +6,14 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocol.test_crdts import MergingCase
 from tests.protocol.written import LOCAL, play
+from tests.selection import slow
 from tests.simulation.seeds import some_seed_shows
 from twisted_kvs.core.causality import join
 from twisted_kvs.core.gc.compaction import forget_stable
 from twisted_kvs.core.versions import visible
 
 
+@slow
 class DocumentedOutcomeTests(SynchronousTestCase):
     """Rare outcomes that the guarantees name do occur, and the checkers accept them."""
 

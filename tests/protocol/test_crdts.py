@@ -9,6 +9,7 @@ from __future__ import annotations
 from twisted.logger import capturedLogs, formatEvent
 
 from tests.resp.redis_case import RedisCase
+from tests.selection import slow
 from twisted_kvs.simulation.histories import ORDINARY
 
 REMOVED_S = 45.0
@@ -65,6 +66,7 @@ class MergingCase(RedisCase):
             self.assertEqual(line.ask(*command.split()), expected, at)
 
 
+@slow
 class RemovedNodeTests(MergingCase):
     """A node changes a value while it is cut off and removed."""
 
@@ -259,6 +261,7 @@ class OldDiskTests(MergingCase):
         self.assert_everywhere("ZSCORE k x", b"384")
 
 
+@slow
 class SealTests(MergingCase):
     """What the first node knows of the members is outdated before it writes a seal."""
 
@@ -339,6 +342,7 @@ class GrowthTests(MergingCase):
         [version] = self.node(0).replica.antichains.applied("k")
         return len(version.value or b"")
 
+    @slow
     def test_a_counter_does_not_grow_with_restarts(self) -> None:
         """It names its last eight writers; the others have one share together."""
         size = self.size_after(12)

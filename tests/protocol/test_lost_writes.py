@@ -7,6 +7,7 @@ or it is removed.
 
 from __future__ import annotations
 
+from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Name, covers
 from twisted_kvs.core.keys import NO_KEY
@@ -80,6 +81,7 @@ class LostWriteCase(ClusterCase):
         return {self.client().get(name, key) for name in sorted(self.cluster.nodes)}
 
 
+@slow
 class GivenUpTests(LostWriteCase):
     """H12: what waits for a write goes on when no member has it."""
 
@@ -211,6 +213,7 @@ class NewNodeTests(ClusterCase):
         self.assertFalse(self.reader.stale)
 
 
+@slow
 class ReturnTests(LostWriteCase):
     """H22 to H26: writes that were given up, and are not lost after all."""
 
@@ -349,6 +352,7 @@ class ReturnTests(LostWriteCase):
         self.simulation.clients.readers.read_all()
 
 
+@slow
 class DeletedMeanwhileTests(LostWriteCase):
     """H27: a client deletes a value that is then given up, and returns."""
 

@@ -13,6 +13,7 @@ from operator import attrgetter
 from twisted.internet.defer import maybeDeferred
 
 from tests.protocol.test_crdts import MergingCase
+from tests.selection import slow
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica.eviction import evict
 from twisted_kvs.core.settings import PageSize
@@ -58,6 +59,7 @@ class PagesCase(MergingCase):
         self.assert_everywhere(" ".join(("SMISMEMBER k", *members)), [1] * len(members))
 
 
+@slow
 class SweepTests(PagesCase):
     """A page stays only while it has an item, or records a removal."""
 
@@ -154,6 +156,7 @@ class RootTests(PagesCase):
             self.assertEqual(self.ask(2, "HGET k f"), b"1")
 
 
+@slow
 class MissingPageTests(PagesCase):
     """The last node gets a change of the second one, and lacks one of the first."""
 
@@ -247,6 +250,7 @@ class TwoTreesTests(PagesCase):
         self.assert_members(*"abcdef")
 
 
+@slow
 class EndedTreeTests(PagesCase):
     """A tree that one side has split further and ended returns with an addition."""
 

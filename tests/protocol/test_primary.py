@@ -8,10 +8,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocol.written import play, play_at_sites
 from tests.resp.test_failover import FailoverCase
+from tests.selection import slow
 from twisted_kvs.core.messages.peer import Hello
 from twisted_kvs.simulation.world.sites import Sites
 
 
+@slow
 class FarRestartTests(SynchronousTestCase):
     """Commands keep one order while nodes of several sites restart."""
 

@@ -6,6 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocol.names import A, B, C
 from tests.protocol.written import play_at_sites
+from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.requests import Operation, RequestOptions
@@ -73,6 +74,7 @@ class LostDotTests(SynchronousTestCase):
 class FarReadTests(SynchronousTestCase):
     """Reads are fresh although their writes are far away."""
 
+    @slow
     def test_session_moves_to_a_far_proxy(self) -> None:
         """The proxy leaves its replica the time to fetch the session's writes."""
         history = "put 0 1 0; advance 10; put 0 1 0; advance 10; get 0 2 0"

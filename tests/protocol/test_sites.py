@@ -6,9 +6,11 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocol.written import LOCAL, play_at_sites
 from tests.resp.test_sites import LOCAL_S, SitesCase
+from tests.selection import slow
 from twisted_kvs.simulation.world.sites import Sites
 
 
+@slow
 class LocalReplyTests(SynchronousTestCase):
     """Plain commands are answered within their site."""
 

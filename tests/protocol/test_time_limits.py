@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.protocol.written import LOCAL, play_at_sites
 from tests.resp.test_failover import FailoverCase
 from tests.resp.test_sites import SitesCase
+from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.messages.peer import Refused
 from twisted_kvs.requests.request import KeyRequest
@@ -19,6 +20,7 @@ from twisted_kvs.simulation.world.redis_client import RefusedCommand
 from twisted_kvs.simulation.world.sites import Sites
 
 
+@slow
 class RoundTripTests(SynchronousTestCase):
     """Time limits follow the round trip (R40)."""
 

@@ -10,6 +10,7 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from tests.storage.commits import listed
 from tests.storage.sqlite.test_narrowing import run_sql
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
@@ -108,6 +109,7 @@ def find_siblings(versions: Iterable[Version]) -> list[Version]:
     return [x for x in found if not any(covers(y.past, x.dot) for y in found)]
 
 
+@slow
 class ReleasedStoreTests(SynchronousTestCase):
     """For each release in this directory."""
 

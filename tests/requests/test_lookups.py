@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Actor, Dot, Name
@@ -161,6 +162,7 @@ class VersionsTests(LookupCase):
 class BytesTests(LookupCase):
     """Binary values."""
 
+    @slow
     def test_large_binary_value_passes_a_proxy(self) -> None:
         """12 MiB of random bytes are returned unchanged, raw and in base64."""
         self.start(value_bytes_max=16 * MIB)

@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from tests.selection import slow
 from tests.web.fakes import RawClient
 from tests.web.test_metrics_api import MetricsCase
 from twisted_kvs.cli.admin.status_table import status_table
@@ -24,6 +25,7 @@ class OutlookCase(MetricsCase):
         return json.loads(msgspec.json.encode(self.node(at).reports.status()))
 
 
+@slow
 class BlockedCompactionTests(OutlookCase):
     """The third node is down, and a key was deleted meanwhile."""
 
@@ -172,6 +174,7 @@ class DiskTests(OutlookCase):
 class NoPrimaryTests(OutlookCase):
     """Whether a node has a primary."""
 
+    @slow
     def test_a_proxy_that_reaches_no_replica(self) -> None:
         """The status and a metric say so until the partition heals."""
         self.open(4, at=3)

@@ -7,6 +7,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
+from tests.selection import slow
 from twisted_kvs.commands import keyspace, meter
 from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.messages.requests import Operation, RequestOptions, Write
@@ -73,6 +74,7 @@ class BusyCase(RedisCase):
         return found
 
 
+@slow
 class ScriptTests(BusyCase):
     """Many clients send scripts that take ``SCRIPT_S`` each."""
 
@@ -192,6 +194,7 @@ class LargeValueTests(BusyCase):
             line.send("SADD", key, *range(100))
         self.assertEqual(self.replies([line], len(self.KEYS)), [[100] * len(self.KEYS)])
 
+    @slow
     def test_commands_run_in_parts(self) -> None:
         """They give the same replies, keep their place, and take turns."""
         self.patch(meter, "REPLACED_BYTES_MAX", 5000)

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from twisted.internet.defer import ensureDeferred
 
 from tests.resp.redis_case import RedisCase
+from tests.selection import slow
 from twisted_kvs.core.messages.peer import Exchange, Hello, Standing
 
 REPLIES: dict[str, object] = {
@@ -19,6 +20,7 @@ REPLIES: dict[str, object] = {
 }
 
 
+@slow
 class CatchingUpTests(RedisCase):
     """The first node has the only copy, or one of several."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import count
 
+from tests.selection import slow
 from twisted_kvs.commands import keyspace, script_limits
 from twisted_kvs.commands.replies import Reply
 from twisted_kvs.commands.scripts import clearing
@@ -49,6 +50,7 @@ SCAN = """
 """As Symfony invalidates a tag."""
 
 
+@slow
 class ClearingTests(RedisCase):
     """Three replicas with small limits; the client's node is not the primary."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import product
 from typing import Any
 
+from tests.selection import slow
 from twisted_kvs.core.messages.peer import RedisAddress
 from twisted_kvs.resp.master import PROBE_KEPT_S
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
@@ -148,6 +149,7 @@ class ShardTests(ShardCase):
             self.assertEqual([len(line.received()) for line in lines], expected)
 
 
+@slow
 class OwnWritesTests(ShardCase):
     """
     While it has no connection to its master, valkey-glide sends each command to a

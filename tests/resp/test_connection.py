@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.selection import slow
 from twisted_kvs.commands import meter
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.limits.connection_limit import SURPLUS_MAX
@@ -16,6 +17,7 @@ from twisted_kvs.simulation.world.redis_client import (
 from .redis_case import OneNodeCase, RedisCase
 
 
+@slow
 class PipelineTests(OneNodeCase):
     """Clients may send commands without waiting for replies."""
 
@@ -107,6 +109,7 @@ class BadInputTests(OneNodeCase):
             self.line.write(ping[5:] + ping[:5])
             self.assertEqual(self.line.received(), ["PONG"])
 
+    @slow
     def test_incomplete_commands_have_a_limit(self) -> None:
         """Memory for what clients have begun to send is limited."""
         lines = [self.connect() for _ in range(150)]
@@ -187,6 +190,7 @@ class LimitTests(OneNodeCase):
         protocol.resumeProducing()
         self.assertEqual(unread.used, 0)
 
+    @slow
     def test_a_pipeline_before_any_read(self) -> None:
         """The node goes on reading, up to a limit that its last reply names."""
         pipeline = encode_command("SET", "a", "x" * 2**20) * 40

@@ -4,6 +4,7 @@ from typing import Any, cast
 
 from tests.resp.redis_case import OneNodeCase, RedisCase
 from tests.resp.test_sites import LOCAL_S, SitesCase
+from tests.selection import slow
 from twisted_kvs.commands.sequences import consumer_group
 from twisted_kvs.core.rows import ROWS
 from twisted_kvs.core.versions import has_any_value
@@ -352,6 +353,7 @@ class SiteTests(SitesCase):
         self.assertLess(self.run_all(polls, 0.5, [self.west])[0], LOCAL_S)
 
 
+@slow
 class RowTests(SiteTests):
     """The same with the entries and the pending ones in rows."""
 

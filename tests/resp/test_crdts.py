@@ -6,6 +6,7 @@ import re
 
 from tests.pages import PROJECT
 from tests.resp.redis_case import OneNodeCase, RedisCase
+from tests.selection import slow
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.core.settings import PageSize
 from twisted_kvs.simulation.world.redis_client import (
@@ -26,6 +27,7 @@ def words(reply: object) -> str:
     return reply.decode() if isinstance(reply, bytes) else str(reply)
 
 
+@slow
 class ConflictTests(RedisCase):
     """The tables of conflicts."""
 
@@ -70,6 +72,7 @@ class ConflictTests(RedisCase):
                     self.assertEqual(found, expected, row)
 
 
+@slow
 class LimitTests(OneNodeCase):
     """What is too large is refused, and nothing of it is written."""
 

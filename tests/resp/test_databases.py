@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.resp.redis_case import OneNodeCase, RedisCase
+from tests.selection import slow
 from twisted_kvs.core.databases import beginnings, database_and_name
 from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.messages.requests import NO_OPTIONS, Operation, WatchOptions
@@ -121,6 +122,7 @@ class DatabaseTests(RedisCase):
             self.assertEqual(len(read.keys), watch_options.all)
 
 
+@slow
 class ManyKeysTests(OneNodeCase):
     """Commands with more keys than a batch has."""
 

@@ -10,6 +10,7 @@ from twisted.internet.task import deferLater
 from twisted.python.monkey import MonkeyPatcher
 
 from tests.resp.test_order import NODES, OrderCase
+from tests.selection import slow
 from twisted_kvs.core.errors import Unanswered
 from twisted_kvs.core.messages.peer import Refused
 from twisted_kvs.simulation.world.cluster import STOPPED_S, Process
@@ -61,6 +62,7 @@ class FailoverCase(OrderCase):
         self.assertGreater(len(numbers), 20)
 
 
+@slow
 class HandoverTests(FailoverCase):
     """In a whole network there is one primary, and it has all earlier writes."""
 
@@ -161,6 +163,7 @@ class HandoverTests(FailoverCase):
         self.assertEqual(self.lines[3].ask("SETNX", "lock", "one", limit_s=7), 1)
 
 
+@slow
 class SlownessTests(FailoverCase):
     """A Redis client waits for a slow node; an HTTP client does not."""
 

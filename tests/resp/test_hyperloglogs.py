@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 
+from tests.selection import slow
 from tests.web import test_backups
 from tests.web.test_backups import JSON, PROXY, REPLICA
 
 
+@slow
 class HyperLogLogTests(test_backups.BackupCase):
     """Two sides of a partition have added elements to the key ``k``."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.selection import slow
 from twisted_kvs.commands import keyspace, script_limits
 from twisted_kvs.lua import process
 from twisted_kvs.resp import flushes, large_scripts
@@ -19,6 +20,7 @@ FLUSH = """
 AT_ONCE = "local n = redis.call('unlink', unpack(redis.call('keys', '*:posts'))) "
 
 
+@slow
 class LargeScriptTests(RedisCase):
     """Three replicas with small limits; the client's node is not the primary."""
 

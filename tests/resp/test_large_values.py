@@ -9,6 +9,7 @@ from random import Random
 from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs, formatEvent
 
+from tests.selection import slow
 from tests.web import test_backups
 from tests.web.test_backups import JSON, PROXY, REPLICA
 from twisted_kvs.core.causality import Name
@@ -23,6 +24,7 @@ LARGEST = 16 * MIB
 NOISE = Random(0).randbytes(3 * MIB)
 
 
+@slow
 class LargeValueTests(test_backups.BackupCase):
     """Three replicas and a proxy."""
 

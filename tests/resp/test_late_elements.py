@@ -5,6 +5,7 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from tests.resp.test_sites import SitesCase
+from tests.selection import slow
 from twisted_kvs.commands.sequences import sequence
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
@@ -42,6 +43,7 @@ class LateCase(SitesCase):
 class TrimTests(LateCase):
     """The consumer sees each element at least once."""
 
+    @slow
     def test_on_either_side(self) -> None:
         """One of the two primaries steps down at the heal."""
         for at, read, left in (
@@ -156,6 +158,7 @@ class TrimTests(LateCase):
         self.assertEqual(self.read(line), "yAbxcC")
 
 
+@slow
 class RowTests(TrimTests):
     """The same for elements in rows."""
 
@@ -175,6 +178,7 @@ class LeftTests(LateCase):
         self.assertEqual(self.read(self.lines[1]), "CcBba")
 
 
+@slow
 class LaggingTests(SitesCase):
     """The trim runs at a new primary, which lacks elements that were read."""
 

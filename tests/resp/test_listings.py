@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.selection import slow
 from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.requests.lookups import Lookups
 from twisted_kvs.resp.commands import listings
@@ -9,6 +10,7 @@ from twisted_kvs.resp.commands import listings
 from .redis_case import OneNodeCase
 
 
+@slow
 class ListingTests(OneNodeCase):
     """Clients find all keys that they look for."""
 

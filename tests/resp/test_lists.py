@@ -8,6 +8,7 @@ from itertools import takewhile
 
 from tests.resp.redis_case import OneNodeCase
 from tests.resp.test_failover import FailoverCase
+from tests.selection import slow
 from twisted_kvs.commands import meter
 from twisted_kvs.commands.families import lists
 from twisted_kvs.commands.sequences import row_buffer, sequence
@@ -26,6 +27,7 @@ def internal_keys(node: Node) -> list[str]:
     return [*takewhile(is_internal, [key for key, siblings in listed if siblings])]
 
 
+@slow
 class OneNodeTests(OneNodeCase):
     """A list behaves like one of Python, wherever its elements are stored."""
 
@@ -214,6 +216,7 @@ class OneNodeTests(OneNodeCase):
         self.assert_refused(self.ask("XADD", "s", "60", "f", "v"), "equal or smaller")
 
 
+@slow
 class MergeTests(FailoverCase):
     """What both sides of a partition do to a list adds up."""
 

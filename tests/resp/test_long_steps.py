@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.selection import slow
 from twisted_kvs.commands import keyspace, meter, script_limits
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.store_view import Edit
@@ -14,6 +15,7 @@ FIND = "return redis.call('keys', ARGV[1])"
 TOUCH = "for n = 1, 1100 do redis.call('exists', n) end return 1"
 
 
+@slow
 class SizeTests(OneNodeCase):
     """What one step can do."""
 
@@ -85,6 +87,7 @@ class SizeTests(OneNodeCase):
         self.assert_refused(transaction(2000), "100,000 are safe")
 
 
+@slow
 class NoticeTests(RedisCase):
     """Three replicas and a proxy; a long step blocks the primary for 1.5 s."""
 

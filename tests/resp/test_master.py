@@ -7,6 +7,7 @@ from typing import Any
 
 from twisted.internet.address import IPv4Address
 
+from tests.selection import slow
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.peer import RedisAddress
 from twisted_kvs.limits.admission import PortState
@@ -145,6 +146,7 @@ class QuestionTests(MasterCase):
         self.assert_refused(line.ask("GET", "a"), "removed")
 
 
+@slow
 class SwitchTests(MasterCase):
     """What clients such as Jedis wait for: they do not ask again by themselves."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator
 
+from tests.selection import slow
 from twisted_kvs.simulation.world.redis_client import (
     RefusedCommand,
     SimulatedRedisClient,
@@ -53,6 +54,7 @@ class TransactionTests(OneNodeCase):
         for command in ("EXEC", "DISCARD"):
             self.assert_refused(self.ask(command), f"{command} without MULTI")
 
+    @slow
     def test_limits(self) -> None:
         """A transaction that grows too large is refused, and frees its memory."""
         for command in (["SET", "a", "x" * 2**20], ["PING"], ["INFO", *[""] * 9000]):
@@ -96,6 +98,7 @@ def count(times: int) -> Generator[Command, object, None]:
         times -= (yield ("EXEC",)) is not None
 
 
+@slow
 class CountingTests(RedisCase):
     """A counter with WATCH."""
 

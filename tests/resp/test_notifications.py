@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 
+from tests.selection import slow
 from twisted_kvs.requests.feed import events
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
@@ -43,6 +44,7 @@ class EventCase(RedisCase):
         self.assertEqual(list(map(told, self.lines)), [list(expected)] * 4)
 
 
+@slow
 class EventTests(EventCase):
     """Subscribers at all nodes hear what Redis would tell them."""
 

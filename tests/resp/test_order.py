@@ -6,6 +6,7 @@ from itertools import product
 from typing import Any
 
 from tests.resp.redis_case import RedisCase
+from tests.selection import slow
 from twisted_kvs.core.causality import Name
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.resp.port import RedisPort
@@ -48,6 +49,7 @@ class OrderCase(RedisCase):
         return line.received()
 
 
+@slow
 class HealthyTests(OrderCase):
     """The cluster gives the replies that one Redis server would give."""
 

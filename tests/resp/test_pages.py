@@ -7,6 +7,7 @@ from collections import Counter
 from typing import Any, TypeAlias
 
 from tests.resp.redis_case import RedisCase
+from tests.selection import slow
 from twisted_kvs.commands import keyspace, meter
 from twisted_kvs.commands.families import items, ranges
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
@@ -115,6 +116,7 @@ class PagesCase(RedisCase):
         )
 
 
+@slow
 class SameRepliesTests(PagesCase):
     """Random commands, alone, in pipelines and in transactions."""
 
@@ -174,6 +176,7 @@ class SameRepliesTests(PagesCase):
             self.assertIn(name, ran)
 
 
+@slow
 class SizeTests(PagesCase):
     """Collections above the limit of a whole value, in pages of the usual size."""
 
@@ -227,6 +230,7 @@ class SizeTests(PagesCase):
         self.assertEqual(list(map(len, self.ask("HVALS", "k"))), [3_000_000] * 6)
 
 
+@slow
 class ScanTests(PagesCase):
     """The cursors of HSCAN, SSCAN and ZSCAN."""
 
@@ -257,6 +261,7 @@ class ScanTests(PagesCase):
         self.assertEqual(Counter(popped), Counter([*drawn, None]))
 
 
+@slow
 class SummaryTests(PagesCase):
     """The order of a large sorted set is built in slices."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import product
 
 from tests.resp.redis_case import RedisCase
+from tests.selection import slow
 from twisted_kvs.resp.fast_path import FEW_WRITES
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
@@ -12,6 +13,7 @@ from twisted_kvs.simulation.world.redis_client import (
 )
 
 
+@slow
 class PipelineTests(RedisCase):
     """Pipelines at the primary, at another one, and at a proxy."""
 

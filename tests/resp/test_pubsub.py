@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import pairwise
 
 from tests.resp.redis_case import RedisCase
+from tests.selection import slow
 from twisted_kvs.requests import pubsub
 from twisted_kvs.resp import channels
 from twisted_kvs.simulation.world.redis_client import (
@@ -174,6 +175,7 @@ class TransactionTests(PublishCase):
         self.assertEqual(texts(line), [b"%d" % number for number in range(300)])
 
 
+@slow
 class FaultTests(PublishCase):
     """Messages may be lost, but never repeated or reordered."""
 

@@ -15,6 +15,7 @@ from tests.resp.redis_case import OneNodeCase
 from tests.resp.test_failover import FailoverCase
 from tests.resp.test_lists import internal_keys, jobs
 from tests.resp.test_sites import LOCAL_S, SitesCase
+from tests.selection import slow
 from twisted_kvs.commands import steps
 from twisted_kvs.commands.sequences import sequence
 from twisted_kvs.requests import steps as requests
@@ -185,6 +186,7 @@ class BlockingTests(QueueCase):
         self.block(3)
 
 
+@slow
 class ReceiptTests(QueueCase):
     """A pop that no client gets is undone, and no other one."""
 
@@ -329,6 +331,7 @@ class ReceiptTests(QueueCase):
 class SitesTests(SitesCase):
     """Pushes stay at their site, and pops are decided in one place."""
 
+    @slow
     def test_no_element_twice(self) -> None:
         """That holds for commands, scripts, and transactions that read and trim."""
         self.spread("aabb", 80)

@@ -6,6 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.resp.reader import (
     ARGUMENTS_MAX,
@@ -45,6 +46,7 @@ class ReaderTests(SynchronousTestCase):
         for at in range(len(data)):
             self.assertEqual(read(data[:at], data[at:]), expected)
 
+    @slow
     @given(st.lists(st.lists(WORDS, min_size=1, max_size=11), max_size=3))
     def test_any_arguments(self, commands: list[list[bytes]]) -> None:
         """Arguments that look like the protocol stay arguments, of any length."""

@@ -5,8 +5,10 @@ from __future__ import annotations
 from tests.protocol.written import LOCAL, play
 from tests.resp.redis_case import RedisCase
 from tests.resp.test_notifications import PATTERN, told
+from tests.selection import slow
 
 
+@slow
 class RenewalTests(RedisCase):
     """Two replicas, A and B, are cut apart after ``SET k old EX 60``."""
 
@@ -119,6 +121,7 @@ class RenewalTests(RedisCase):
             play(history, settings=LOCAL, seed=seed, nodes=2, k=2, keys=1)
 
 
+@slow
 class MissingWriteTests(RedisCase):
     """The clients of a proxy know a write that only a dead primary has."""
 

@@ -8,6 +8,7 @@ from itertools import product
 from twisted.internet.defer import Deferred
 
 from tests.resp.test_failover import FailoverCase
+from tests.selection import slow
 from twisted_kvs.commands import steps
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.meter import RunInParts
@@ -24,6 +25,7 @@ from twisted_kvs.simulation.world.redis_client import (
 RUN = steps._run
 
 
+@slow
 class RestTests(FailoverCase):
     """The primary runs a request of the proxy's clients, and is cut off."""
 

@@ -7,6 +7,7 @@ from typing import Any
 
 from tests.groups.machines import key_in
 from tests.groups.redis_clients import GroupClient, GroupClientsCase
+from tests.selection import slow
 from twisted_kvs.commands.command import Command
 from twisted_kvs.commands.table import KEY_COMMANDS, UNNAMED
 from twisted_kvs.core.errors import BadRequest
@@ -89,6 +90,7 @@ class RoutingCase(GroupClientsCase):
         return dict(self.client.node.replica.applied.vv)
 
 
+@slow
 class ForeignKeyTests(RoutingCase):
     """Generated from the table of commands."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 from functools import partial
 
+from tests.selection import slow
 from twisted_kvs.commands import meter, script_limits
 from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, encode_token
 from twisted_kvs.lua import process
@@ -26,6 +27,7 @@ def sha(script: str) -> str:
     return hashlib.sha1(script.encode(), usedforsecurity=False).hexdigest()
 
 
+@slow
 class ScriptTests(OneNodeCase):
     """Scripts at one node."""
 
@@ -160,6 +162,7 @@ class ScriptTests(OneNodeCase):
         self.assertEqual(self.ask("DBSIZE"), 700)
 
 
+@slow
 class ClusterScriptTests(OrderCase):
     """Scripts in a cluster."""
 

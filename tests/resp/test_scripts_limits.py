@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from twisted.logger import capturedLogs
 
+from tests.selection import slow
+
 from .redis_case import OneNodeCase
 
 WRITE = "redis.call('set', 'k', 1) "
@@ -11,6 +13,7 @@ TIME, MEMORY = "250 ms of CPU time", "bytes of memory"
 LARGE = "local s = ('x'):rep(2^16) local t = {} for n = 1, 999 do t[n] = s end "
 
 
+@slow
 class ScriptLimitTests(OneNodeCase):
     """Past a limit the client gets an error that names it, and nothing is written."""
 

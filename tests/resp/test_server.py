@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from tests.selection import slow
 from twisted_kvs.requests import key_counts, reads
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
@@ -111,6 +112,7 @@ def figures(line: SimulatedRedisClient, *sections: str) -> dict[str, str]:
     return dict(one.split(":") for one in text.decode().splitlines() if ":" in one)
 
 
+@slow
 class FigureTests(RedisCase):
     """INFO has true figures."""
 

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from tests.selection import slow
+
 from .redis_case import RedisCase
 
 
+@slow
 class SessionTests(RedisCase):
     """Three replicas, and a proxy that asks one of them in turn."""
 

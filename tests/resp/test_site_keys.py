@@ -6,6 +6,7 @@ from typing import Any, cast
 from twisted.logger import capturedLogs, formatEvent
 
 from tests.resp.test_sites import LOCAL_S, PLAIN, SitesCase
+from tests.selection import slow
 from twisted_kvs.cli.admin.status_table import status_table
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.view import ID_STEP, View
@@ -84,6 +85,7 @@ class IdTests(SitesCase):
         self.assertEqual(len(set(map(later.id_offset, later.members))), ID_STEP)
 
 
+@slow
 class OrderedTests(SitesCase):
     """``KVS_ORDERED_KEYS``."""
 

@@ -6,6 +6,7 @@ from typing import Any
 
 from tests.resp.redis_case import RedisCase
 from tests.resp.test_master import QUESTION, announced
+from tests.selection import slow
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.resp.port import RedisPort
@@ -91,6 +92,7 @@ class SitesCase(RedisCase):
         self.cluster.clock.callLater(0.1, self.cluster.stop, process)
 
 
+@slow
 class LatencyTests(SitesCase):
     """No command waits for another site."""
 
@@ -123,6 +125,7 @@ class LatencyTests(SitesCase):
             self.assertEqual(self.holders(), 1)
 
 
+@slow
 class OrderTests(SitesCase):
     """Each site has one primary."""
 

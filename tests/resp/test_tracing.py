@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
+from tests.selection import slow
 from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, encode_token
 from twisted_kvs.resp.tracing import MONITORS_MAX
 from twisted_kvs.simulation.world.redis_client import encode_command
@@ -184,6 +185,7 @@ class RightsTests(OneNodeCase):
 class RandomKeyTests(OneNodeCase):
     """RANDOMKEY."""
 
+    @slow
     def test_behind_deleted_keys(self) -> None:
         """Any key can be drawn, also the only one behind thousands of deleted ones."""
         self.start(1, k=1, compact_interval_s=3600)

@@ -6,6 +6,7 @@ from functools import partial
 
 from twisted.internet.task import deferLater
 
+from tests.selection import slow
 from twisted_kvs.commands.replies import Reply
 from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, encode_token
 from twisted_kvs.core.messages.results import Changed, Replied
@@ -209,6 +210,7 @@ class AccessTests(TrackingCase, OneNodeCase):
         self.assertCountEqual(line.received(), [[b"invalidate", None], "OK"])
 
 
+@slow
 class ClusterTests(TrackingCase):
     """Three replicas, of which node 0 is the primary, and a proxy."""
 

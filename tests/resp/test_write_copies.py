@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from tests.selection import slow
 from twisted_kvs.simulation.drawing import draw
 from twisted_kvs.simulation.histories import run
 
@@ -47,13 +48,13 @@ class TwoCopiesTests(CopiesCase):
 
     def test_slow_replica(self) -> None:
         """Whichever replica becomes slow, the other one takes the second copies."""
-        for slow in 1, 2, 1:
-            disk = self.cluster.disks[self.names[slow]]
+        for lagging in 1, 2, 1:
+            disk = self.cluster.disks[self.names[lagging]]
             usual, disk.delay_s = disk.delay_s, (0.5, 0.5)
             began = self.cluster.clock.seconds()
             for number in range(10):
                 self.ask("SET", key := f"{began}.{number}", 1)
-                self.assertEqual(self.holders(key), [0, 3 - slow])
+                self.assertEqual(self.holders(key), [0, 3 - lagging])
             self.assertLess(self.cluster.clock.seconds() - began, 0.15)
             disk.delay_s = usual
             self.cluster.advance(2)
@@ -96,6 +97,7 @@ class OneCopyTests(CopiesCase):
         self.cluster.wait(self.node(0).stop())
         self.assertGreaterEqual(len(self.holders("k")), 2)
 
+    @slow
     def test_histories(self) -> None:
         """The other promises hold under faults."""
         for seed in range(3):

@@ -20,6 +20,7 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 
 from tests.simulation.broken_consumer_groups import CONSUMER_GROUPS
@@ -92,17 +93,22 @@ class Caught:
         return f"| {rule} | {says} | {found} | {self.histories:,} |"
 
 
+@lru_cache(maxsize=1)
+def _read_sources() -> dict[Path, str]:
+    return {
+        path: path.read_text("utf-8")
+        for path in sorted(PACKAGE.rglob("*.py"))
+        if NOT_PATCHED not in path.parts
+    }
+
+
 def patched(mutation: Mutation) -> Iterator[tuple[Path, str]]:
     """
     Give the files that a mutation changes, relative to the package, as they become.
 
     :raises ValueError: if a patch does not fit exactly once.
     """
-    texts = {
-        path: path.read_text("utf-8")
-        for path in sorted(PACKAGE.rglob("*.py"))
-        if NOT_PATCHED not in path.parts
-    }
+    texts = dict(_read_sources())
     changed: dict[Path, str] = {}
     for old, new in mutation.patches:
         hits = [path for path, text in texts.items() if old in text]

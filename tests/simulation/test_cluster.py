@@ -8,6 +8,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from tests.simulation.histories import CLOCKS, CUTS, KILLS, NOISE, REQUESTS, seeded
 from twisted_kvs.core.causality import Name
@@ -276,6 +277,7 @@ class DurabilityTests(ClusterCase):
         self.assertEqual(self.cluster.disks[two].count(), 30)
 
 
+@slow
 class RoleTests(ClusterCase):
     """Replicas and proxies, and how they replace each other (R13, R15)."""
 
@@ -422,6 +424,7 @@ class RoleTests(ClusterCase):
         self.assertFalse(client.stale)
 
 
+@slow
 class GossipTests(ClusterCase):
     """What it costs, and what it finds (R17, R19)."""
 
@@ -511,6 +514,7 @@ class ReplayTests(SynchronousTestCase):
         assert simulation.events["killed"] and simulation.events["lost"]
         return simulation.cluster.network.traffic.trace
 
+    @slow
     def test_the_same_seed_gives_the_same_trace(self) -> None:
         """Message by message and byte by byte; another seed gives another."""
         self.assertEqual(self.trace(1), self.trace(1))

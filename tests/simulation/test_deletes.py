@@ -6,6 +6,7 @@ from typing import Any
 
 from twisted.internet.defer import ensureDeferred
 
+from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Actor, Name, VersionVector
 from twisted_kvs.core.gc.compaction import RANGE_VALUE_BYTES_MAX
@@ -82,6 +83,7 @@ LARGE = "v" * RANGE_VALUE_BYTES_MAX
 """With its quotes, it does not lose its past by range."""
 
 
+@slow
 class CompactionTests(DeleteCase):
     """What is left of keys that were deleted."""
 
@@ -285,6 +287,7 @@ class CompactionTests(DeleteCase):
 class ProxyTests(DeleteCase):
     """Writes that a proxy stored itself, while it reached no other node."""
 
+    @slow
     def test_a_proxy_keeps_nothing_that_all_replicas_have(self) -> None:
         """It stores as little as one that never wrote; what is deleted stays so."""
         self.start(4)
@@ -313,6 +316,7 @@ class ProxyTests(DeleteCase):
         self.cluster.advance(5)
         self.assertEqual(self.values("k2"), {"v"})
 
+    @slow
     def test_a_node_that_was_alone_gives_its_data_away(self) -> None:
         """Added as a proxy, it keeps it until all replicas have it, and no longer."""
         self.start(3)
@@ -328,6 +332,7 @@ class ProxyTests(DeleteCase):
         self.assertEqual(self.values("k4"), {"v"})
 
 
+@slow
 class ReturnTests(DeleteCase):
     """Members that were away while something was deleted."""
 
@@ -381,6 +386,7 @@ class ReturnTests(DeleteCase):
         self.assertEqual(self.stored(), {3})
 
 
+@slow
 class GrowthTests(DeleteCase):
     """R20: what does not grow with the number of starts."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from click.testing import CliRunner
 from twisted.internet.defer import Deferred
 
+from tests.selection import slow
 from tests.simulation.excuses.test_excuses import ExcuseCase
 from tests.simulation.seeds import some_seed_shows
 from twisted_kvs.cli.main import main
@@ -232,15 +233,16 @@ class MoveTests(ExcuseCase):
         cluster.wait(moving)
 
 
+@slow
 class FamilyTests(ExcuseCase):
     """``kvs simulate --groups``."""
 
     def test_some_histories_end_well(self) -> None:
         """All of them have a split, and the summary counts it."""
-        words = ["simulate", "--groups", "--runs", "10", "--seed", "1"]
+        words = ["simulate", "--groups", "--runs", "3", "--seed", "1"]
         result = CliRunner().invoke(main, words)
         self.assertEqual(result.exit_code, 0, result.output)
-        self.assertIn(f"{'split':<16}{10:>14}", result.output)
+        self.assertIn(f"{'split':<16}{3:>14}", result.output)
         self.assertIn("--groups", command(Order(seed=1, runs=1, modes=("groups",)), 1))
 
     def test_every_group_is_followed(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import NotServing, Removed
@@ -37,6 +38,7 @@ class JoinCase(ClusterCase):
             self.assertNotIn(name, node.members.view.members)
 
 
+@slow
 class JoinTests(JoinCase):
     """A cluster of this release."""
 

@@ -6,6 +6,7 @@ from hypothesis import settings
 from twisted.python.reflect import namedAny
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from tests.simulation.mutation import Mutation
 from tests.simulation.mutations import MUTATIONS, check, patched
 from tests.simulation.rare import SCENARIOS, WRITTEN, history_for
@@ -29,6 +30,7 @@ CHECKERS = {
 RULES = {f"R{number}" for number in range(1, 52)} | {"G2", "G5", "G8"}
 
 
+@slow
 class MutationTests(SynchronousTestCase):
     """Whether they are caught is seen by ``python -m tests.simulation.mutations``."""
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from twisted.internet.defer import ensureDeferred
 
+from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Name, make_actor
 from twisted_kvs.core.errors import BadPeerMessage
@@ -174,6 +175,7 @@ class FullJoinTests(ClusterCase):
         self.assertEqual(self.node(0).sender.sending, 2)
 
 
+@slow
 class ReceiverTests(ClusterCase):
     """What a receiver makes of what it is given."""
 

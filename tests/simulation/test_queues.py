@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from tests.simulation.test_runner import ask
 from twisted_kvs.core.causality import Name
 from twisted_kvs.simulation.checks.job_log import JobLog
@@ -22,6 +23,7 @@ from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.simulation.world.sites import Sites
 
 
+@slow
 class QueueHistoryTests(SynchronousTestCase):
     """The mode runs, and excuses nothing without a reason."""
 

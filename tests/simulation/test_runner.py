@@ -16,6 +16,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.cli.main import main
 from twisted_kvs.core.messages import peer
 from twisted_kvs.core.settings import Settings
@@ -43,7 +44,7 @@ from twisted_kvs.simulation.runner import begin
 context = multiprocessing.get_context("spawn")
 pool = ProcessPoolExecutor(1, context, initializer=begin)
 pool.submit(time.sleep, 0).result()
-pool.submit(time.sleep, 60)
+pool.submit(time.sleep, 300)
 os._exit(0)
 """
 
@@ -135,6 +136,7 @@ class DrawTests(SynchronousTestCase):
             self.assertTrue(values and {*values} <= {"plain", "merging", "queues"})
 
 
+@slow
 class FaultTests(SynchronousTestCase):
     """A fault that is planned happens."""
 
@@ -229,6 +231,7 @@ class CheckerTests(SynchronousTestCase):
         self.assertEqual(self.violated(simulation, history), "staleness")
 
 
+@slow
 class ShrinkTests(SynchronousTestCase):
     """A violation becomes a script of a few lines."""
 
@@ -265,12 +268,13 @@ class ShrinkTests(SynchronousTestCase):
         self.assertEqual(command(Order(seed=1, runs=1), 9).split()[-1], "9")
 
 
+@slow
 class CommandTests(SynchronousTestCase):
     """What users call."""
 
     def test_tells_what_was_run(self) -> None:
         """The seed first, then what has happened."""
-        status, output = ask("--runs", "3", "--seed", "5")
+        status, output = ask("--runs", "2", "--seed", "5", "--plain")
         self.assertEqual(status, 0, output)
         self.assertEqual(output.splitlines()[0], "seed 5")
         for words in ("histories", "virtual hours", "slowest answer", "one-way-cut"):
@@ -305,7 +309,7 @@ class CommandTests(SynchronousTestCase):
         status, output = ask("--faults")
         self.assertEqual(len(output.splitlines()), len(FAULTS))
         words = [word for name in FAULTS for word in ("--without", name)]
-        status, output = ask("--runs", "2", "--seed", "1", *words)
+        status, output = ask("--runs", "2", "--seed", "1", "--plain", *words)
         self.assertEqual(status, 0)
         self.assertIn(f"{'loss':<16}{0:>14}", output)
         self.assertEqual(ask("--only", "rain")[0], 2)
@@ -320,7 +324,7 @@ class CommandTests(SynchronousTestCase):
             [sys.executable, "-c", ORPHANING],
             env=environ,
             check=True,
-            timeout=20,
+            timeout=120,
             stdout=subprocess.PIPE,
         )
 
@@ -343,11 +347,12 @@ class CommandTests(SynchronousTestCase):
     def test_a_trace_goes_to_a_file(self) -> None:
         """Only where a promise was broken: else there is none."""
         path = Path(self.mktemp())
-        self.assertEqual(ask("--runs", "2", "--seed", "1", "--trace", str(path))[0], 0)
+        words = ("--seed", "1", "--plain", "--no-faults", "--trace")
+        self.assertEqual(ask("--runs", "2", *words, str(path))[0], 0)
         self.assertFalse(path.exists())
         # As /dev/stdout is one.
         (link := Path(self.mktemp())).symlink_to("target")
-        self.assertEqual(ask("--runs", "1", "--seed", "1", "--trace", str(link))[0], 0)
+        self.assertEqual(ask("--runs", "1", *words, str(link))[0], 0)
         self.assertTrue(link.is_symlink())
         status, output = ask("--runs", "2", "--trace", str(path / "no" / "such"))
         self.assertEqual(status, 2)

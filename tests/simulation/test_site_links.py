@@ -8,6 +8,7 @@ from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.core.causality import Name, join, leq
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
@@ -68,6 +69,7 @@ class SiteLinksCase(SynchronousTestCase):
         return any(nodes.keys() - node.members.alive() for node in nodes.values())
 
 
+@slow
 class CatchUpTests(SiteLinksCase):
     """Sites that were cut apart get each other's writes."""
 
@@ -124,6 +126,7 @@ class CatchUpTests(SiteLinksCase):
             self.assertTrue(leq(vv, node.compactor.stable), node.me)
 
 
+@slow
 class IdleTests(SiteLinksCase):
     """Idle sites gossip less, and still notice what happens."""
 

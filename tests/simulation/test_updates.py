@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.names import parse_name
@@ -13,6 +14,7 @@ FRESH = parse_name("10.0.0.99:8080")
 NAMES = [parse_name(f"10.0.0.{number}:8080") for number in range(1, 6)]
 
 
+@slow
 class UpdateTests(ClusterCase):
     """Nodes of the last release are updated one after the other."""
 

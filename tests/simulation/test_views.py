@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadRequest, NotServing, Overloaded, Removed
@@ -10,6 +11,7 @@ from twisted_kvs.core.names import parse_name
 FRESH = parse_name("10.0.0.99:8080")
 
 
+@slow
 class ViewTests(ClusterCase):
     """Members that come and go (R16)."""
 
@@ -301,6 +303,7 @@ class SuccessorTests(ClusterCase):
         self.assertFalse(reader.stale)
 
 
+@slow
 class LateSuccessorTests(ClusterCase):
     """What a successor lacks it never denies: it flags its answers until it has it."""
 
@@ -370,6 +373,7 @@ class LateSuccessorTests(ClusterCase):
         self.assert_sure_with_all(one)
 
 
+@slow
 class LastMemberTests(ClusterCase):
     """A view always has a member, whatever was removed on which side of a cut."""
 

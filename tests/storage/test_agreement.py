@@ -18,6 +18,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.core.causality import (
     Actor,
     Dot,
@@ -461,6 +462,7 @@ REINDEXING = st.sampled_from((schema._index_by_liveness, lambda _: None))
 """A store keeps the index of format 6 if its disk has no room for the new one."""
 
 
+@slow
 class AgreementTests(SynchronousTestCase):
     """Runs both stores through drawn histories."""
 

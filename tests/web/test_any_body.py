@@ -8,6 +8,7 @@ from typing import Any
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from tests.web.fakes import RawClient, Received, match_of
 from twisted_kvs.web.bulk.lines import BulkLine
@@ -65,6 +66,7 @@ def writes(draw: st.DrawFn) -> Any:
     return {"key": "k", "value": 1} | write if draw(st.booleans()) else write
 
 
+@slow
 class AnyBodyTests(ClusterCase):
     """Random bodies, sent to a real node."""
 

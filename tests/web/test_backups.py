@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from twisted.internet.defer import ensureDeferred
 
 from tests.resp.redis_case import RedisCase
+from tests.selection import slow
 from tests.web.fakes import RawClient, Received, match_of
 from twisted_kvs.core.causality import COUNTER_MAX
 from twisted_kvs.core.crdt.contents import ValueKind, content_of, kind_of, plain_of
@@ -168,6 +169,7 @@ def _content(version: Version | None) -> tuple[bytes | None, int]:
     return value.replace(b"\r", b" ").replace(b"\n", b" "), version.expires
 
 
+@slow
 class LawTests(BackupCase):
     """Whatever is stored returns."""
 
@@ -449,6 +451,7 @@ class NameTests(BackupCase):
             self.assertIn(words, self.load(REPLICA, text)["msg"])
 
 
+@slow
 class SizeTests(BackupCase):
     """The largest values of Redis clients."""
 

@@ -11,6 +11,7 @@ from treq.testing import StubTreq
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs
 
+from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from tests.web.fakes import ClientApiTestCase, RawClient, match_of
 from tests.web.test_parsing import json_texts, keys, texts
@@ -429,6 +430,7 @@ class HangUpTests(ClientApiTestCase):
         self.assertEqual(len(self.flushLoggedErrors(RuntimeError)), 1)
 
 
+@slow
 class AnyBytesTests(ClientApiTestCase):
     """Whatever a client sends gets a proper answer."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from tests.selection import slow
 from tests.web import test_backups
 from tests.web.test_backups import JSON, PROXY, RED, REPLICA, line
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
@@ -54,6 +55,7 @@ class KindCase(test_backups.BackupCase):
 class ReadTests(KindCase):
     """What reads show."""
 
+    @slow
     def test_everywhere_the_same(self) -> None:
         """Reads, lists, the feed and versions have the same JSON and kind."""
         for (command, *words), kind, value in SHOWN:

@@ -6,6 +6,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs
 
+from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from tests.web.fakes import RawClient, Received
 from twisted_kvs.core.messages.codec import Codec
@@ -263,6 +264,7 @@ class RequestTests(MetricsCase):
         self.assertEqual(self.value("kvs_requests_in_flight", "clients"), 0)
 
 
+@slow
 class ReplicationTests(MetricsCase):
     """Metrics about replication."""
 

@@ -14,6 +14,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.certificates import write_certificate
 from tests.groups.machines import MachinesCase
 from tests.pages import PROJECT
+from tests.selection import slow
 from tests.test_documentation import anchors
 
 ALERTS = PROJECT / "deploy/monitoring/alerts.yaml"
@@ -38,6 +39,7 @@ def dashboard_queries() -> Iterator[tuple[str, str]]:
             yield target["expr"], target["legendFormat"]
 
 
+@slow
 class MonitoringTests(MachinesCase):
     """Alerts and dashboard use only metrics that nodes have."""
 

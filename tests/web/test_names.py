@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from twisted.internet.defer import ensureDeferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import Forbidden
 from twisted_kvs.core.keys import stored_key
@@ -51,6 +52,7 @@ class DoorTests(SynchronousTestCase):
             self.assertRaises(Forbidden, token.check_key, *listed_names(query))
 
 
+@slow
 class DatabaseTests(BackupCase):
     """The same names are in databases 0 and 3."""
 

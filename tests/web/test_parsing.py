@@ -10,6 +10,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.core.errors import (
     BadRequest,
     KVSError,
@@ -174,6 +175,7 @@ class JSONTests(SynchronousTestCase):
     def assert_refused(self, text: str | bytes) -> None:
         self.assertRaises(BadRequest, _json, text)
 
+    @slow
     @given(json_texts(), st.sampled_from(["", " ", "\r\n\t"]))
     def test_values_are_kept_as_received(self, text: str, blank: str) -> None:
         """The JSON text of a value is what was sent, to the byte."""

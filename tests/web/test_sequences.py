@@ -6,6 +6,7 @@ import json
 from urllib.parse import quote
 
 from tests.resp.test_lists import internal_keys, jobs
+from tests.selection import slow
 from tests.web.fakes import RawClient, match_of
 from tests.web.test_backups import JSON, PROXY, REPLICA, line
 from tests.web.test_kinds import KindCase
@@ -128,6 +129,7 @@ class LongListTests(KindCase):
             self.assert_refused(self.ask(command, receipt), "unknown command")
 
 
+@slow
 class LostAnswerTests(KindCase):
     """A pop whose client leaves before the answer loses nothing."""
 

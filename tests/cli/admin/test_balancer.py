@@ -9,6 +9,7 @@ from typing import Any
 from tests.cli.machines import CommandsCase
 from tests.client.memory import MemoryClient
 from tests.groups.machines import PORT, Machine, key_in
+from tests.selection import slow
 from twisted_kvs.cli.admin import balancer
 from twisted_kvs.replication.standing import OwnStanding
 
@@ -51,6 +52,7 @@ class _WithKeys(CommandsCase):
         self.client_type = Watched
 
 
+@slow
 class MoveTests(_WithKeys):
     """All members answer."""
 
@@ -128,6 +130,7 @@ class MoveTests(_WithKeys):
         self.assertIn("was not removed; replicas cannot move: another command", said)
 
 
+@slow
 class ObstacleTests(_WithKeys):
     """Not all members answer, or the command asks the wrong port."""
 
@@ -199,6 +202,7 @@ class ObstacleTests(_WithKeys):
         self.assertEqual(removed, f"removed {second.name}; 1 nodes are alive\n")
 
 
+@slow
 class OneGroupTests(_WithKeys):
     """``kvs remove`` in a cluster without groups."""
 

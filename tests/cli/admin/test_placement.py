@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.cli.admin.placement import ReplicaMove, loads, plan
 from twisted_kvs.slots import COUNTS
 
@@ -55,6 +56,7 @@ def clusters(draw: st.DrawFn) -> Placed:
     )
 
 
+@slow
 class PlanTests(SynchronousTestCase):
     """For any views."""
 

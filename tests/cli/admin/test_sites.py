@@ -11,6 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.cli.admin.test_placement import Placed, clusters
 from tests.cli.machines import CommandsCase
 from tests.groups.machines import PORT, Machine
+from tests.selection import slow
 from twisted_kvs.cli.admin.placement import (
     holders,
     lasting_sites,
@@ -22,6 +23,7 @@ from twisted_kvs.cli.admin.placement import (
 class PlanTests(SynchronousTestCase):
     """For any views and sites."""
 
+    @slow
     @given(clusters(), st.text("abcd-", min_size=16, max_size=16))
     def test_plan(self, cluster: Placed, letters: str) -> None:
         """Each move replaces one replica; sites end even, and so do their machines."""

@@ -17,6 +17,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.cli.admin.certificate_authority import (
     CA_LIFE,
     load_key,
@@ -34,6 +35,7 @@ from twisted_kvs.service.env_file import read_env_file
 from twisted_kvs.service.options import Configuration, Options
 
 
+@slow
 class InitTests(SynchronousTestCase):
     """A directory whose name a shell would split."""
 

@@ -16,6 +16,7 @@ import apsw
 
 from tests.cli.machines import CommandsCase
 from tests.groups.machines import Machine, key_in
+from tests.selection import slow
 from twisted_kvs.cli.commands import backup as command
 from twisted_kvs.cli.transfer import backup_index, capped_restore, resumed_loads
 from twisted_kvs.cli.transfer.backup_files import increment_head
@@ -79,6 +80,7 @@ TUESDAY: list[Line] = [
 """New values precede the deletes, expiries and smaller values that make room."""
 
 
+@slow
 class RestoreTests(CommandsCase):
     """``kvs import`` into one machine."""
 

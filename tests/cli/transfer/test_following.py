@@ -8,6 +8,7 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.client.memory import MemoryClient, World
+from tests.selection import slow
 from twisted_kvs.cli.transfer import audit, following
 from twisted_kvs.cli.transfer.cluster_store import ClusterStore
 from twisted_kvs.cli.transfer.comparison import Comparison
@@ -63,6 +64,7 @@ def numbers(count: int) -> str:
     return " ".join(map(str, range(count)))
 
 
+@slow
 class FollowTests(SynchronousTestCase):
     """The source changes at the worst moments."""
 

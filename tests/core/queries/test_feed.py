@@ -10,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.core.replica_case import ReplicaCase, Station
+from tests.selection import slow
 from twisted_kvs.core.auth.secrets import Secrets
 from twisted_kvs.core.payload import Checkpoint, PayloadCodec
 from twisted_kvs.core.queries.feed import Feed, FeedPage
@@ -408,6 +409,7 @@ class RoamingTests(ReplicaCase):
         max_size=80,
     )
 
+    @slow
     @given(HISTORIES, st.sampled_from(["", "a/"]), st.integers(1, 3), st.booleans())
     def test_copy_is_what_the_replica_shows(
         self, steps: list[Step], prefix: str, examined_max: int, small: bool

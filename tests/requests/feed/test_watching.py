@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 from twisted.internet.defer import Deferred, ensureDeferred
 
+from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.errors import BadCheckpoint, NotServing
 from twisted_kvs.core.messages.requests import NOW, WatchOptions
@@ -119,6 +120,7 @@ class WatchTests(ClusterCase):
             self.assertEqual(reader.copy, {"a/1": 1})
             reader.pieces.close()
 
+    @slow
     def test_reader_gets_a_checkpoint_every_ten_seconds(self) -> None:
         """Checkpoints arrive even if no key changes."""
         self.start()

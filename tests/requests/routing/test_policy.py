@@ -9,9 +9,11 @@ from hypothesis import settings
 from twisted.internet.defer import Deferred
 
 from tests.requests.write.test_writes import NO_VALUE, PUT, ChangeCase, header
+from tests.selection import slow
 from twisted_kvs.core.messages.requests import Write
 
 
+@slow
 class RaceTests(ChangeCase):
     """Several nodes get conditional writes for the same key at the same time."""
 

@@ -15,6 +15,7 @@ from tests.requests.write.test_writes import (
     ChangeCase,
     header,
 )
+from tests.selection import slow
 from twisted_kvs.core.messages.requests import (
     Operation,
     RequestOptions,
@@ -28,6 +29,7 @@ from twisted_kvs.web.answers import EXPIRES, Answers
 HOUR_US = 3600 * 1_000_000
 
 
+@slow
 class ExpiryTests(ChangeCase):
     """Values with a time to live."""
 
@@ -134,6 +136,7 @@ class ExpiryTests(ChangeCase):
         self.assertLessEqual(len(looked), 20)
 
 
+@slow
 class PaceTests(ChangeCase):
     """A store that is written faster than slices with pauses could clean it."""
 

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 from twisted.internet.defer import Deferred
 
+from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Name, leq
 from twisted_kvs.core.errors import NotServing, PeerTimedOut, Unanswered
@@ -204,6 +205,7 @@ class DeleteTests(ChangeCase):
         self.assertEqual(self.value(0, "k"), 1)
 
 
+@slow
 class RepeatedTests(ChangeCase):
     """Requests with an id, which are executed only once."""
 

@@ -8,6 +8,7 @@ from typing import NoReturn
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from tests.simulation.excuses.test_excuses import ExcuseCase
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.errors import Overloaded, Removed, SlowDisk, Unanswered
@@ -212,6 +213,7 @@ class ListTests(ExcuseCase):
 class CountTests(ExcuseCase):
     """Each checker counts its cases."""
 
+    @slow
     def test_all_checkers_count(self) -> None:
         """One that counts nothing could not fail the gate."""
         self.older = True

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from tests.protocol.written import play
+from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Moment, Runtime
@@ -152,6 +153,7 @@ class TwoWinnersTests(ExcuseCase):
             self.simulation.clients.race_compare_and_set(0, 0)
 
 
+@slow
 class OutdatedValueTests(ExcuseCase):
     """Only the nodes that the guarantees name may bring back what was removed."""
 
@@ -207,6 +209,7 @@ class OutdatedValueTests(ExcuseCase):
             self.injector.heal()
 
 
+@slow
 class DestructionTests(ClusterCase):
     """Only a lost write or a stale node ends the strict part of a history."""
 

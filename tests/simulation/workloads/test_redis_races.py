@@ -7,6 +7,7 @@ import math
 from hypothesis import settings
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.simulation.histories import SPREAD
 from twisted_kvs.simulation.model.linearizability import (
     SUMS_FROM,
@@ -19,6 +20,7 @@ RACES = 5
 """In each cluster; the checks of a history get slower with every write."""
 
 
+@slow
 class HealthyTests(SynchronousTestCase):
     """Three replicas and a proxy."""
 

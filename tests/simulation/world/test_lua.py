@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from twisted_kvs.simulation.model.linearizability import LUA, SUMS_FROM
 from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.testbed import Testbed
@@ -62,6 +63,7 @@ class WorkTests(SynchronousTestCase):
 class OverloadTests(SynchronousTestCase):
     """A busy node is slow, not wrong."""
 
+    @slow
     def test_thirty_clients_with_scripts_of_100_ms(self) -> None:
         """At all nodes, and all at the primary: one order, and no node seems dead."""
         for draw in (0, 5):

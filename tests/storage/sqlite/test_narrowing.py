@@ -11,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from tests.storage.commits import (
     NAME,
     A,
@@ -91,6 +92,7 @@ def shown(store: Storage, keys: frozenset[str]) -> list[object]:
 class HalvesTests(SynchronousTestCase):
     """Cuts both stores in two, wherever a drawn history has left them."""
 
+    @slow
     @settings(max_examples=settings().max_examples // 3)
     @given(
         steps=drawn_steps() | drawn_steps(SMALL_STEPS),

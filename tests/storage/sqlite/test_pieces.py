@@ -10,6 +10,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
+from tests.selection import slow
 from tests.storage.commits import A, B, hash_of, listed, unsettled, version
 from twisted_kvs.core.errors import DiskFull, ValueDamaged
 from twisted_kvs.core.gc.usage import usage_of
@@ -26,6 +27,7 @@ T = TypeVar("T")
 OLD, NEW = (b"\0x\0" + Random(seed).randbytes(2 * MIB + 5) for seed in (1, 2))
 
 
+@slow
 class PieceTests(SqliteCase):
     """A store with one large value."""
 

@@ -12,6 +12,7 @@ import apsw
 from msgspec import msgpack, structs
 from twisted.internet.task import Clock
 
+from tests.selection import slow
 from tests.storage.commits import (
     NAME,
     A,
@@ -68,6 +69,7 @@ class _Room(test_sqlite.SqliteCase):
         return (self.path / "kvs.sqlite").stat().st_size
 
 
+@slow
 class GiveBackTests(_Room):
     """A file that shrinks."""
 

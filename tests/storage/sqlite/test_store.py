@@ -21,6 +21,7 @@ from twisted.logger import LogEvent, globalLogPublisher
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from tests.selection import slow
 from tests.storage import changes, contract, deletes, listings
 from tests.storage.commits import (
     NAME,
@@ -458,6 +459,7 @@ class FullDiskTests(SqliteCase):
         self.assertEqual(len(self.visible()), 12)
 
 
+@slow
 class LogTests(SqliteCase):
     """The log that snapshots keep from being cut."""
 

@@ -10,6 +10,7 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from tests.web.fakes import FakeOperations, RawClient, Received, gate_of, match_of
 from twisted_kvs.core.auth.access_tokens import AccessToken
@@ -131,6 +132,7 @@ class LoadTests(BulkCase):
         self.cluster.advance(5)
         self.assertIsNone(self.value("short"))
 
+    @slow
     def test_sorted_windows(self) -> None:
         """Sorting keeps the order within a key, and all lines before a bad one."""
         self.patch(load_window, "WINDOW_SHARE", 1)
@@ -187,12 +189,14 @@ class LoadTests(BulkCase):
         self.assertEqual(values, ["x", 2, "x"])
 
 
+@slow
 class ReplicaTests(LoadTests):
     """The same loads, sent to the replica."""
 
     loads_at = 0
 
 
+@slow
 class RestoreTests(BulkCase):
     """Lines of a backup, on a node that limits new values to 1000 bytes."""
 

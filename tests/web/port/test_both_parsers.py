@@ -14,6 +14,7 @@ from twisted.internet.testing import StringTransport
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.peers.peer_case import ANSWER, ASK, KEY
+from tests.selection import slow
 from tests.web.fakes import TAG, FakeOperations, match_of
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.codec import Codec
@@ -156,6 +157,7 @@ def messages(draw: st.DrawFn) -> bytes:
 class BothParsersTests(SynchronousTestCase):
     """The same requests, read by each of the two parsers."""
 
+    @slow
     @given(
         st.lists(requests() | batches() | messages(), min_size=1, max_size=3),
         st.lists(st.integers(0, 400), max_size=2),

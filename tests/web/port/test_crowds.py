@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from twisted.internet.task import Clock
 
+from tests.selection import slow
 from twisted_kvs.limits import admission
 from twisted_kvs.limits.connection_limit import SURPLUS_MAX
 from twisted_kvs.web.port.connection import SURPLUS_S
@@ -113,6 +114,7 @@ class ConnectionTests(CrowdCase):
 class MemoryTests(CrowdCase):
     """Memory for requests that clients do not finish and answers they do not read."""
 
+    @slow
     def test_unfinished_heads_are_bounded(self) -> None:
         """All unfinished heads have one limit; a head over the limit gets 503."""
         head = b"GET /kv-store/k HTTP/1.1\r\nX: " + b"x" * (HEAD_BYTES_MAX // 2)

@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.memory_network import MemoryTransport
+from tests.selection import slow
 from tests.web.port.site_case import (
     BODY_MAX,
     CHUNKED,
@@ -132,6 +133,7 @@ class OverloadTests(ServerCase):
         self.assertEqual(Answer(client.heard).status, 503)
         self.assertEqual(self.site.state.clients.body_bytes.used, 260_000)
 
+    @slow
     @given(st.data())
     def test_counters_return_to_zero(self, data: st.DataObject) -> None:
         """After any sequence of client actions, no request or byte is still counted."""

@@ -8,6 +8,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.internet.defer import Deferred, succeed
 
+from tests.selection import slow
 from tests.web.port.site_case import (
     BODY_MAX,
     CHUNKED,
@@ -318,6 +319,7 @@ class RefusalTests(ServerCase):
             self.assertEqual(self.site.state.clients.requests.used, 0)
         self.assertEqual(self.resource.seen, [])
 
+    @slow
     @given(
         st.lists(
             st.binary(max_size=40)

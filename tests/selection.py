@@ -1,0 +1,71 @@
+"""
+Which tests ``trial tests`` runs: the quick ones, unless ``TEST_SET`` says otherwise.
+
+``TEST_SET=slow`` runs those with the mark :func:`slow`, and ``TEST_SET=all`` both
+kinds.  Tests that are turned off, such as those with real processes, are only counted.
+Any other name, such as ``tests.core`` or that of one test, runs all that it names.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from collections.abc import Callable, Iterator
+from types import ModuleType
+from typing import TypeVar
+from unittest import TestCase, TestSuite
+
+from twisted.trial.runner import ErrorHolder, TestLoader
+
+Marked = TypeVar("Marked", bound=Callable[..., object])
+CHOICES = {"quick": {"quick"}, "slow": {"slow"}, "all": {"quick", "slow", "lint"}}
+LINT = "tests.test_house_rules."
+"""The gate runs these with the linters."""
+_load_whole_package = TestLoader.loadPackage
+
+
+def slow(test: Marked) -> Marked:
+    """Mark a test, or a class and its subclasses, as too costly for the README."""
+    test.marked_slow = True  # type: ignore[attr-defined] # as trial's own marks
+    return test
+
+
+def _flatten(suite: TestSuite) -> Iterator[TestCase]:
+    for test in suite:
+        yield from _flatten(test) if isinstance(test, TestSuite) else [test]
+
+
+def _kind_of(test: TestCase | ErrorHolder) -> str:
+    if isinstance(test, ErrorHolder):
+        return "broken"
+    if getattr(test, "skip", None):
+        return "off"
+    if test.id().startswith(LINT):
+        return "lint"
+    method = getattr(test, test.id().rpartition(".")[2])
+    marked = hasattr(test, "marked_slow") or hasattr(method, "marked_slow")
+    return "slow" if marked else "quick"
+
+
+def select(suite: TestSuite, choice: str) -> list[TestCase]:
+    """Return the chosen tests, and the errors of modules that cannot be imported."""
+    if choice not in CHOICES:
+        raise ValueError(f"TEST_SET is {choice!r}; expected quick, slow or all")
+    kinds = {"broken", *CHOICES[choice]}
+    return [test for test in _flatten(suite) if _kind_of(test) in kinds]
+
+
+def load_package(
+    loader: TestLoader, package: ModuleType, recurse: bool = False
+) -> TestSuite:
+    """Load a package as trial does, but only the chosen tests of ``tests`` itself."""
+    suite: TestSuite = _load_whole_package(loader, package, recurse)
+    if package.__name__ != "tests":
+        return suite
+    counts = Counter(map(_kind_of, _flatten(suite)))
+    print(
+        f"{counts['quick']} tests are quick and {counts['slow']} slow; "
+        f"TEST_SET=all runs both.\n{counts['off']} more need real processes or "
+        "other software; see CONTRIBUTING.md."
+    )
+    return loader.suiteFactory(select(suite, os.environ.get("TEST_SET", "quick")))

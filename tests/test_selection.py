@@ -1,0 +1,57 @@
+"""The quick and the slow tests together are all tests, and a named test always runs."""
+
+from __future__ import annotations
+
+from unittest import TestSuite
+
+from twisted.trial.runner import TestLoader
+from twisted.trial.unittest import SynchronousTestCase
+
+from .selection import select, slow
+
+
+def load_samples() -> TestSuite:
+    """Return a test of each kind, and a module that cannot be imported."""
+
+    class Mixed(SynchronousTestCase):
+        def test_plain(self) -> None:
+            """A sample, which is never run."""
+
+        @slow
+        def test_marked(self) -> None:
+            """A sample, which is never run."""
+
+    class Off(Mixed):
+        skip = "needs other software"
+
+    @slow
+    class Marked(SynchronousTestCase):
+        def test_of_class(self) -> None:
+            """A sample, which is never run."""
+
+    loader = TestLoader()
+    missing = loader.loadByName("tests.missing")
+    return TestSuite([*map(loader.loadClass, (Mixed, Off, Marked)), missing])
+
+
+class SelectionTests(SynchronousTestCase):
+    """No test gets lost between the README's command and the gate."""
+
+    def test_sets(self) -> None:
+        """A test is either quick or slow, and a broken module fails every set."""
+        for choice, wanted in (
+            ("quick", "test_plain missing"),
+            ("slow", "test_marked test_of_class missing"),
+            ("all", "test_marked test_plain test_of_class missing"),
+        ):
+            names = [t.id().rpartition(".")[2] for t in select(load_samples(), choice)]
+            self.assertEqual(names, wanted.split())
+
+    def test_unknown_set(self) -> None:
+        """A misspelled set is an error, not an empty run."""
+        self.assertRaises(ValueError, select, load_samples(), "fast")
+
+    def test_named(self) -> None:
+        """A folder or module that is named keeps its slow tests."""
+        for name in "tests.simulation", "tests.simulation.test_mutations":
+            self.assertNotEqual(select(TestLoader().loadByName(name), "slow"), [])
