@@ -350,6 +350,7 @@ def failover(session: nox.Session) -> None:
     test = "tests.apps.test_cluster_failover"
     run_tests(session, *AS_ROOT, "env", *chosen, python, *TRIAL, test)
     run_tests(session, "env", chosen[0], python, *TRIAL, "tests.apps.test_shards")
+    run_tests(session, "env", chosen[0], python, *TRIAL, "tests.apps.test_django_page")
 
 
 @with_tools
