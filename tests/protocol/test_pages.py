@@ -281,6 +281,38 @@ class EndedTreeTests(PagesCase):
         self.assert_members("a", "b", "c", "late", "new", *MANY)
 
 
+@slow
+class ShiftingPartitionTests(PagesCase):
+    """R46: the second node carries values to the last, which the first never hears."""
+
+    def setUp(self, **tuned: object) -> None:
+        super().setUp(data_bytes_max=10**6, eviction_policy="allkeys-lru")
+
+    def isolate(self, *places: int) -> None:
+        self.injector.heal()
+        for at in places:
+            self.injector.partition(1 << at)
+        self.cluster.advance(7)
+
+    def test_an_eviction_tears_nothing(self) -> None:
+        """Rows wait for an absent member even if they were written after it left."""
+        self.isolate(2)
+        self.add(0, *"abcd")
+        self.ask(0, "RPUSH list" + " job" * 200)
+        self.cluster.advance(1)
+        self.isolate(0)
+        self.isolate(0, 2)
+        self.isolate(2)
+        self.assertTrue(self.node(0).evictor.evict({"k": inf, "list": inf}))
+        self.node(0).committer.kick()
+        self.add(2, "late")
+        self.ask(2, "RPUSH list job")
+        self.cluster.advance(SWEPT_S)
+        self.heal()
+        self.assert_members(*"abcd", "late")
+        self.assert_everywhere("LRANGE list 0 -1", [b"job"] * 201)
+
+
 class SummaryTests(PagesCase):
     """Summaries of tiny pages take several turns to build."""
 

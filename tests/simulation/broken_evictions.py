@@ -193,8 +193,8 @@ EVICTIONS = (
     ),
     _whole(
         "the rows of an evicted list wait for no member",
-        "absence is not None and number > absence.since_us",
-        "absence is not None",
+        "leq(found_at, stable) and all",
+        "all",
         "WholeKeyTests.test_long_partition",
     ),
     _counted(

@@ -56,15 +56,9 @@ PAGES = (
     ),
     _broken(
         "the sweeper seals an empty page that is not stable",
-        "elif self._end_wait(key, key, EMPTY, 0, gone) and over:",
+        "elif self._end_wait(key, key, EMPTY, gone) and over:",
         "elif gone.append(key) or over:",
         "SweepTests.test_a_member_is_away",
-    ),
-    _broken(
-        "the empty pages of a new tree do not wait for an absent member",
-        "elif self._end_wait(key, key, EMPTY, 0, gone) and over:",
-        "elif self._end_wait(key, key, EMPTY, 2**62, gone) and over:",
-        "SweepTests.test_a_tree_begins_while_it_is_away",
     ),
     _broken(
         "the sweeper seals an empty page that hides an item of a page over it",

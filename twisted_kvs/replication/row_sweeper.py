@@ -28,7 +28,6 @@ from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, VersionVector, leq
-from twisted_kvs.core.crdt.cells import STAMP_BYTES
 from twisted_kvs.core.crdt.consumer_groups import (
     GROUP_ROW,
     incarnations_of,
@@ -305,7 +304,7 @@ class RowSweeper:
                 unused.append(key)  # The list has had this row, and has emptied it.
             elif runs and not has_expired:
                 # A row that returns (R28) may arrive before the value that names it.
-                self._end_wait(key, own, EMPTY, number, unused)
+                self._end_wait(key, own, EMPTY, unused)
             else:
                 orphan, may_go = self._orphan(own, name), not (hurries or is_named)
                 if self._sweep_orphan(key, size, orphan, unused, may_go=may_go):
@@ -335,17 +334,11 @@ class RowSweeper:
         if not (was_counted := key <= orphan.counted):
             self._count(orphan, self._durable_bytes(key, size))
             orphan.counted = key
-        _, number = _parse(key[len(own) :])
-        goes = may_go and self._end_wait(key, own, orphan.found_at, number, gone)
+        goes = may_go and self._end_wait(key, own, orphan.found_at, gone)
         return was_counted and not goes
 
     def _sweep_page(self, key: str, pages: PageTree, gone: list[str]) -> None:
-        """
-        Add a page to ``gone`` if it shows no item, and hides none of another.
-
-        It waits for absent members even if its tree is new: it may hide what they have
-        in a tree that was deleted.
-        """
+        """Add a page to ``gone`` if it shows no item, and hides none of another."""
         replica, (_, path) = (
             self._replica_set.replica,
             parse_page_name(key[len(rows_of(pages.key)) :]),
@@ -362,7 +355,7 @@ class RowSweeper:
             written_us = max([one.ts for one in replica.antichains.applied(key)])
             if written_us >= replica.editor.kept_from_us or not replica.may_seal:
                 self._note(key, replica.durable.vv)
-            elif self._end_wait(key, key, EMPTY, 0, gone) and over:
+            elif self._end_wait(key, key, EMPTY, gone) and over:
                 # The pages over it may be leaves now.
                 self._note(rows_of(pages.key), replica.durable.vv)
 
@@ -399,27 +392,19 @@ class RowSweeper:
         return self._orphans.setdefault(prefix, {}).setdefault(name, _Orphan(vv))
 
     def _end_wait(
-        self,
-        key: str,
-        prefix: str,
-        found_at: VersionVector,
-        number: int,
-        gone: list[str],
+        self, key: str, prefix: str, found_at: VersionVector, gone: list[str]
     ) -> bool:
         """
         Add a row that no sibling names to ``gone`` if none can come that does, and
         return whether; otherwise look at its list again later.
         """
-        replica, absence = self._replica_set.replica, self._absence
-        # The numbers of a lane begin at a stamp: no absent member has this lane.
-        is_new = absence is not None and number > absence.since_us
-        stable = absence.stable if absence and is_new else self._stable
+        replica, stable = self._replica_set.replica, self._stable
         if leq(found_at, stable) and all(
             leq(one.upto, stable) for one in replica.antichains.applied(key)
         ):
             gone.append(key)
             return True
-        if absence and not is_new:
+        if self._absence:
             self._waiting.setdefault(prefix, replica.durable.vv)
         else:
             self._note(prefix, replica.durable.vv)
@@ -452,11 +437,11 @@ class RowSweeper:
 
 
 def _parse(text: str) -> tuple[bytes, int]:
-    """Return the lane, tree or group of a row, and its first number or their stamp."""
+    """Return the lane, tree or group of a row, and its first number in a lane."""
     if text[0] not in _NO_LANE:
         return parse_row_name(text)
     tree = parse_page_name(text)[0] if text[0] == PAGE else parse_group_row(text)
-    return tree, int.from_bytes(tree[:STAMP_BYTES])
+    return tree, 0
 
 
 def _trees(value: bytes | None) -> tuple[bytes, ...]:
