@@ -118,6 +118,31 @@ class SweepTests(PagesCase):
         self.assert_everywhere("KEYS *", [])
         self.assertEqual([n.committer.waiting_bytes for n in self.nodes()], [0] * 3)
 
+    def test_two_trees_without_members(self) -> None:
+        """The key goes, although no write merges the trees of the two sides."""
+        self.add(0, "a", "b")
+        self.cut_off()
+        for at, removed in (0, "a"), (2, "b"):
+            self.add(at, "c")
+            self.ask(at, f"SREM k c {removed}")
+        self.heal()
+        self.cluster.advance(SWEPT_S)
+        self.assert_everywhere("KEYS *", [])
+        self.assertIsNone(self.simulation.monitor.pages.unswept())
+
+    def test_two_trees_hide_each_other(self) -> None:
+        """Each tree has a member that the other one has removed; neither returns."""
+        self.add(0, "a", "b")
+        self.cut_off()
+        for at, removed in (0, "a"), (2, "b"):
+            self.add(at, *MANY)
+            self.ask(at, f"SREM k {removed}")
+        self.heal()
+        self.cluster.advance(SWEPT_S)
+        self.assertEqual(self.trees(), 2)
+        self.assert_members(*MANY)
+        self.assertIsNone(self.simulation.monitor.pages.unswept())
+
     def test_a_page_over_it_has_the_member(self) -> None:
         """That is the root: the other side has only renewed the small value."""
         self.add(0, "a", "b")

@@ -211,8 +211,8 @@ EVICTIONS = (
     ),
     _counted(
         "the rows of an expired list count for the cap",
-        "self.orphaned_bytes += size",
-        "pass",
+        "return self._orphans.size",
+        "return 0",
         "UnreadTests.test_expired_list",
     ),
     _counted(

@@ -11,6 +11,12 @@ def _broken(says: str, old: str, new: str, test: str = "") -> Mutation:
 
 
 PAGES = (
+    Mutation(
+        "R45",
+        "an ended tree is counted from the page that the sweeper meets first",
+        (("not numbers and first > (uncounted", "False and first > (uncounted"),),
+        test="tests.eviction.test_waiting_rows.WaitingTests.test_one_key",
+    ),
     _broken(
         "a change does not push down the pages that overlap",
         "while not self.is_leaf(path):",
@@ -56,9 +62,21 @@ PAGES = (
     ),
     _broken(
         "the sweeper seals an empty page that is not stable",
-        "elif self._end_wait(key, key, EMPTY, gone) and over:",
-        "elif gone.append(key) or over:",
+        "self._end_wait(key, key, join(*[v.upto for v in versions]), gone)",
+        "rows",
         "SweepTests.test_a_member_is_away",
+    ),
+    _broken(
+        "the sweeper skips a value with two trees",
+        "own = pages.at(path)",
+        "own = len(pages.trees) == 1 and pages.at(path)",
+        "SweepTests.test_two_trees_without_members",
+    ),
+    _broken(
+        "the sweeper seals a page without that of the other tree",
+        "gone += rows",
+        "self._seal(gone, None)",
+        "SweepTests.test_two_trees_hide_each_other",
     ),
     _broken(
         "the sweeper seals an empty page that hides an item of a page over it",

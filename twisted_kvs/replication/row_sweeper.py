@@ -18,7 +18,6 @@ import math
 from bisect import bisect_right
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from itertools import groupby
 from operator import attrgetter
 from typing import NamedTuple
@@ -27,7 +26,7 @@ from twisted.internet.defer import ensureDeferred
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import EMPTY, VersionVector, leq
+from twisted_kvs.core.causality import EMPTY, VersionVector, join, leq
 from twisted_kvs.core.crdt.consumer_groups import (
     GROUP_ROW,
     incarnations_of,
@@ -47,7 +46,7 @@ from twisted_kvs.core.crdt.lanes import (
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import DiskFull, ValueDamaged
 from twisted_kvs.core.gc.usage import readable_bytes, value_bytes
-from twisted_kvs.core.pages.paths import PAGE, is_empty_page, parse_page_name
+from twisted_kvs.core.pages.paths import PAGE, is_empty_page, pages_of, parse_page_name
 from twisted_kvs.core.pages.tree import NotReady, PageTree
 from twisted_kvs.core.replica.eviction import empty_head, seal
 from twisted_kvs.core.replica.state import Commit
@@ -56,6 +55,7 @@ from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import Version, has_any_value, visible
 
 from .absences import Absence
+from .orphans import Orphan, Orphans
 from .replica_set import ReplicaSet
 
 SLICE_ROWS, SEEK_ROWS = 200, 4
@@ -66,17 +66,8 @@ ROW_BYTES = 20_000
 _NO_LANE = PAGE, GROUP_ROW
 NOTED_MAX = 50_000
 """With more changed lists than this, the sweeper goes through all rows instead."""
-
-
-@dataclass(slots=True)
-class _Orphan:
-    """An orphaned lane."""
-
-    found_at: VersionVector
-    """Covers the write that has orphaned the lane."""
-    size: int = 0
-    counted: str = ""
-    """The key of the last row in ``size``."""
+WAITING_MAX = 1000
+"""The same for the lists that wait for an absent member, when that has returned."""
 
 
 class _Head(NamedTuple):
@@ -123,12 +114,15 @@ class RowSweeper:
         """The same for the rows that wait for all members."""
         self._hurried = {ROWS: ROWS}
         """The same for ``hurry``, which waits for no member."""
-        self._orphans: dict[str, dict[bytes, _Orphan]] = {}
-        self.orphaned_bytes = 0
-        """The size of the orphaned rows that were found so far."""
+        self._orphans = Orphans()
         self._expiring: dict[str, int] = {}
         """When the lists expire that ``hurry`` has examined, by their prefixes."""
         self._next_expiry = math.inf
+
+    @property
+    def orphaned_bytes(self) -> int:
+        """The size of the orphaned rows that were found so far."""
+        return self._orphans.size
 
     def committed(self, commit: Commit) -> None:
         """Note the lists whose rows a durable commit may have left unused."""
@@ -168,12 +162,17 @@ class RowSweeper:
             self._note(prefix, commit.state.vv)
         elif sign > 0 and (not commit.lone or is_empty_page(row.value or b"")):
             self._note(row.key, commit.state.vv)
-        if orphans := self._orphans.get(prefix):
+        if self._orphans.may_have(prefix):
+            if sign > 0:
+                self._orphans.row_added(prefix, row.key)
             name, _ = _parse(row.key[len(prefix) :])
-            if (orphan := orphans.get(name)) and row.key <= orphan.counted:
-                self._count(orphan, sign * value_bytes(row.key, len(row.value or b"")))
-                if orphan.size <= 0:
-                    self._adopt(prefix, name)
+            orphan = self._orphans.get(prefix, name)
+            if orphan and row.key <= orphan.counted:
+                size = orphan.size + sign * value_bytes(row.key, len(row.value or b""))
+                if size > 0:
+                    self._orphans.put(prefix, name, orphan._replace(size=size))
+                else:
+                    self._orphans.discard(prefix, name)
 
     def _is_named(self, page: str) -> bool:
         """Return whether a head names a page's tree; that may have ended on its way."""
@@ -185,24 +184,15 @@ class RowSweeper:
     def _note(self, prefix: str, vv: VersionVector) -> None:
         self._due[prefix] = self._due.get(prefix, (vv,))[0], prefix
 
-    def _count(self, orphan: _Orphan, size: int) -> None:
-        orphan.size += size
-        self.orphaned_bytes += size
-
-    def _adopt(self, prefix: str, name: bytes) -> None:
-        """Forget that a lane was orphaned."""
-        self.orphaned_bytes -= self._orphans[prefix].pop(name).size
-        if not self._orphans[prefix]:
-            del self._orphans[prefix]
-
     def changed(self, head: str) -> None:
         """Note for ``hurry`` that a list may have lost or regained elements."""
-        if len(self._hurried) > NOTED_MAX:
+        # Going through all rows takes a seek for each orphan.
+        if len(self._hurried) > max(NOTED_MAX, len(self._orphans)):
             self._hurried = {ROWS: ROWS}
         elif self._runtime.settings.data_bytes_max:
             self._hurried.setdefault(rows_of(head), rows_of(head))
         self._expiring.pop(rows_of(head), None)
-        if rows_of(head) in self._orphans:
+        if self._orphans.may_have(rows_of(head)):
             self._read_head(rows_of(head))
 
     def hurry(self) -> bool:
@@ -219,6 +209,7 @@ class RowSweeper:
         room = SLICE_ROWS
         while self._hurried and room > 0:
             prefix, first = self._hurried.popitem()
+            first = max(first, self._orphans.shortcut(prefix))
             rest, examined = self._examine(prefix, first, hurries=True)
             room -= examined
             if rest is not None:
@@ -245,6 +236,9 @@ class RowSweeper:
                 if first is None:
                     prefix = prefixes.pop()
                     first = self._due.pop(prefix, (EMPTY, prefix))[1]
+                    if self._absence and first < self._orphans.shortcut(prefix):
+                        first = self._orphans.shortcut(prefix)
+                        self._defer(prefix)
                 first, examined = self._examine(prefix, first, hurries=False)
                 replica_set.committer.kick()
                 if (room := room - examined) <= 0:
@@ -276,7 +270,7 @@ class RowSweeper:
                 rest = key
                 break
             if not own:
-                head = self._read_head(own := rows_of(head_of(key)))
+                head, first_row = self._read_head(own := rows_of(head_of(key))), key
                 has_expired = self._note_expiry(own, head, hurries=hurries)
             size = value_bytes(key, max([one.length for one in siblings]))
             count += 1 + size // ROW_BYTES
@@ -305,11 +299,16 @@ class RowSweeper:
             elif runs and not has_expired:
                 # A row that returns (R28) may arrive before the value that names it.
                 self._end_wait(key, own, EMPTY, unused)
-            else:
-                orphan, may_go = self._orphan(own, name), not (hurries or is_named)
-                if self._sweep_orphan(key, size, orphan, unused, may_go=may_go):
-                    rest = orphan.counted + "\0"
-                    break
+            elif not numbers and first > (uncounted := self._uncounted(key, name)):
+                # This slice began inside the tree, whose rows are counted in order.
+                rest = uncounted
+                break
+            elif rest := self._sweep_orphan(
+                key, name, size, unused, may_go=not (hurries or is_named)
+            ):
+                if key == first_row:
+                    self._orphans.passed(own, first, rest)
+                break
         del rows
         self._seal(unused, head)
         return rest, count
@@ -317,47 +316,62 @@ class RowSweeper:
     def _seal(self, unused: list[str], head: _Head | None) -> None:
         replica = self._replica_set.replica
         applied = replica.antichains.applied
-        unused = [key for key in unused if has_any_value(applied(key))]
+        unused = [key for key in dict.fromkeys(unused) if has_any_value(applied(key))]
         self.sealed += len(seal(replica, unused))
         if unused and head and head.pages and head.pages.paging.may_be_empty:
             self._end_head(head.pages.key)
 
+    def _uncounted(self, key: str, name: bytes) -> str:
+        """Return where the rows of a tree or group begin that its size lacks."""
+        own = rows_of(head_of(key))
+        orphan = self._orphans.get(own, name)
+        return orphan.counted + "\0" if orphan else key[: len(own) + 1] + name.hex()
+
     def _sweep_orphan(
-        self, key: str, size: int, orphan: _Orphan, gone: list[str], *, may_go: bool
-    ) -> bool:
+        self, key: str, name: bytes, size: int, gone: list[str], *, may_go: bool
+    ) -> str | None:
         """
         Count an orphaned row, and add it to ``gone`` if its time has come.
 
-        :returns: whether the rows that were counted before need no look now.
+        :returns: where to go on, if the rows that were counted before need no look.
         """
-        own = rows_of(head_of(key))
+        own, vv = rows_of(head_of(key)), self._replica_set.replica.applied.vv
+        orphan = self._orphans.get(own, name) or Orphan(vv)
         if not (was_counted := key <= orphan.counted):
-            self._count(orphan, self._durable_bytes(key, size))
-            orphan.counted = key
+            size = orphan.size + self._durable_bytes(key, size)
+            self._orphans.put(own, name, Orphan(orphan.found_at, size, key))
         goes = may_go and self._end_wait(key, own, orphan.found_at, gone)
-        return was_counted and not goes
+        return orphan.counted + "\0" if was_counted and not goes else None
 
     def _sweep_page(self, key: str, pages: PageTree, gone: list[str]) -> None:
-        """Add a page to ``gone`` if it shows no item, and hides none of another."""
+        """
+        Add a page to ``gone`` if it shows no item, and hides none of a page over it.
+
+        The pages of all trees at its path go together: one may hide another's items.
+        """
         replica, (_, path) = (
             self._replica_set.replica,
             parse_page_name(key[len(rows_of(pages.key)) :]),
         )
         with suppress(ValueDamaged, NotReady):
             own = pages.at(path)
-            if not own or len(pages.trees) > 1:
+            if not own:
                 return
             over = pages.over(path)
             if pages.join(own + over).items or pages.join(over).items:
                 return
             if not pages.is_leaf(path):
                 return
-            written_us = max([one.ts for one in replica.antichains.applied(key)])
+            rows = [pages_of(pages.key, tree) + path for tree in pages.trees]
+            versions = [one for row in rows for one in replica.antichains.applied(row)]
+            written_us = max([one.ts for one in versions])
             if written_us >= replica.editor.kept_from_us or not replica.may_seal:
                 self._note(key, replica.durable.vv)
-            elif self._end_wait(key, key, EMPTY, gone) and over:
-                # The pages over it may be leaves now.
-                self._note(rows_of(pages.key), replica.durable.vv)
+            elif self._end_wait(key, key, join(*[v.upto for v in versions]), gone):
+                gone += rows
+                if over:
+                    # The pages over it may be leaves now.
+                    self._note(rows_of(pages.key), replica.durable.vv)
 
     def _end_head(self, key: str) -> None:
         """Empty a head whose items were all removed, but not all at one node."""
@@ -387,10 +401,6 @@ class RowSweeper:
             return stored_bytes
         return readable_bytes(antichains.durable(row), 0)
 
-    def _orphan(self, prefix: str, name: bytes) -> _Orphan:
-        vv = self._replica_set.replica.applied.vv
-        return self._orphans.setdefault(prefix, {}).setdefault(name, _Orphan(vv))
-
     def _end_wait(
         self, key: str, prefix: str, found_at: VersionVector, gone: list[str]
     ) -> bool:
@@ -404,11 +414,18 @@ class RowSweeper:
         ):
             gone.append(key)
             return True
-        if self._absence:
-            self._waiting.setdefault(prefix, replica.durable.vv)
-        else:
-            self._note(prefix, replica.durable.vv)
+        self._defer(prefix)
         return False
+
+    def _defer(self, prefix: str) -> None:
+        """Look at rows again when all members have what this node has now."""
+        vv = self._replica_set.replica.durable.vv
+        if not self._absence:
+            self._note(prefix, vv)
+        elif len(self._waiting) >= WAITING_MAX:
+            self._waiting = {ROWS: vv}
+        elif ROWS not in self._waiting:
+            self._waiting.setdefault(prefix, vv)
 
     def _read_head(self, prefix: str) -> _Head | None:
         """Read a list's key, and adopt the lanes that it shows; None if unreadable."""
@@ -427,10 +444,12 @@ class RowSweeper:
         if shown and is_paged(shown.value):
             state, rows = State.of(shown.value), antichains.applied_rows
             pages = PageTree(shown.key, state, antichains.applied, rows)
-        if not 0 < expires <= self._runtime.wall_us():
-            names = {*lanes, *groups, *(pages.trees if pages else ())}
-            for name in names & self._orphans.get(prefix, {}).keys():
-                self._adopt(prefix, name)
+        if (
+            self._orphans.may_have(prefix)
+            and not 0 < expires <= self._runtime.wall_us()
+        ):
+            for name in (*lanes, *groups, *(pages.trees if pages else ())):
+                self._orphans.discard(prefix, name)
         if DAMAGED in values:
             return None
         return _Head(lanes, states, expires, pages, groups)

@@ -192,7 +192,7 @@ class PageChecks:
                 continue
             if tree not in named:
                 return f"the page {path!r} of an ended tree"
-            if pages and pages.trees == [tree] and pages.is_leaf(path):
+            if pages and tree in pages.trees and pages.is_leaf(path):
                 over = pages.over(path)
                 if not (
                     pages.join(over).items or pages.join(pages.at(path) + over).items
