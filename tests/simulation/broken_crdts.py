@@ -56,6 +56,26 @@ MERGES = (
         "if alive]",
     ),
     _broken(
+        "R32",
+        "a string that has lost has a say in the TTL",
+        "any(s.history.strict_ttl for s in states)",
+        "False",
+    ),
+    _broken(
+        "R29",
+        "a string is marked for the join of protocol 8 beside an older member",
+        "self._protocol() >= STRICT_TTL_PROTOCOL",
+        "True",
+        test="tests.releases.test_joins.UpgradeTests",
+    ),
+    _broken(
+        "R45",
+        "a join takes the lowest generation",
+        "generation=max([history",
+        "generation=min([history",
+        test="tests.core.crdt.test_join.GenerationTests",
+    ),
+    _broken(
         "R33",
         "an increment without an answer is sent to a second replica",
         "once=routing.needs is Needs.MERGES,",

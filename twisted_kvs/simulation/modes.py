@@ -157,6 +157,7 @@ MERGING = Mode(
     kinds=(1, 2, 3, 3, 4, 4),
     scenarios=(
         form("change_on_both_sides", NODE, DRAW, needs="partition", weight=5),
+        form("race_ttls", NODE, DRAW, needs="partition", weight=5),
         form("empty_from_both_sides", NODE, needs="partition", weight=5),
         form("grow_on_both_sides", NODE, DRAW, needs="partition", weight=5),
         form("change_before_pages_arrive", NODE, DRAW, needs="partition", weight=5),

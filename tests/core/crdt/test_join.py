@@ -295,6 +295,23 @@ class StrangerTests(SynchronousTestCase):
         self.assertEqual(shown(self.world.values()[0]), {b"a": 32, b"b": 1})
 
 
+class GenerationTests(SynchronousTestCase):
+    """R45: a process that has evicted a value writes under another id."""
+
+    def test_a_join_keeps_the_new_id(self) -> None:
+        """Else its next change would remove its field that only a third site has."""
+        one = Decimal(1)
+        world = World(ValueKind.HASH)
+        world.run([("put", 0, b"a", one), ("pull", 1, 0), ("put", 1, b"c", one)])
+        world.run([("put", 0, b"b", one), ("pull", 2, 0), ("put", 2, b"d", one)])
+        site = world.sites[0]
+        site.siblings = (sibling(9, site.editor.forgetting(site.siblings[0])),)
+        world.pull(site, 1)
+        world.put(site, b"e", one)
+        world.pull(site, 2)
+        self.assertEqual(b"".join(sorted(shown(world.values()[0]))), b"abcde")
+
+
 class DamageTests(SynchronousTestCase):
     """One of two siblings cannot be read."""
 

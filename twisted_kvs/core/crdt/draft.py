@@ -193,6 +193,7 @@ class Draft:
         """
         if forgets:
             self.state.forget_removed(self.writer)
+        self.state.history.strict_ttl &= self.kind.is_string and bool(self.shown)
         value = self.state.pack()
         if len(value) > VALUE_BYTES_MAX:
             raise TooLarge(

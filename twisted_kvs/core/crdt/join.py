@@ -121,11 +121,22 @@ def _has_ended(state: State, dated: list[tuple[State, int]]) -> bool:
             bool(lifetime.tag)
             and lifetime != state.history.lifetime
             and not _supersedes(state, other)
+            and not _hides(state, other)
         )
         at = other.history.born if renews else ts
         if other is not state and 0 < state.expires <= at:
             return True
     return False
+
+
+def _hides(text: State, counter: State) -> bool:
+    """Return whether a string that is no number hides a counter, and so its TTL."""
+    if text.kind is not ValueKind.STRING or counter.kind is not ValueKind.COUNTER:
+        return False
+    cell = text.cell(ONLY)
+    is_text = cell.base(text.kind) is None
+    is_strict = text.history.strict_ttl or counter.history.strict_ttl
+    return is_strict and is_text and cell.entries[:1] > counter.cell(ONLY).entries[:1]
 
 
 def _supersedes(one: State, other: State) -> bool:
@@ -293,7 +304,10 @@ def _join_lifetimes(joined: State, kept: Items, states: list[State]) -> None:
     """
     if joined.kind.is_string and is_hyperloglog(joined.items.get(ONLY, b"")):
         alive = [s for s in states if is_hyperloglog(s.items.get(ONLY, b""))]
+    elif joined.kind.is_string and any(s.history.strict_ttl for s in states):
+        alive = [state for state in states if _contributes(state.cell(ONLY), joined)]
     elif joined.kind.is_string:
+        # Nodes of protocol 7 may join the same siblings, and must show the same.
         shown = joined.cell(ONLY).entries[:1]
         cells = [(state, state.cell(ONLY)) for state in states if state.items]
         alive = [s for s, cell in cells if cell.shares or cell.entries[:1] == shown]
@@ -311,6 +325,24 @@ def _join_lifetimes(joined: State, kept: Items, states: list[State]) -> None:
         default=Lifetime(),
     )
     joined.history.born = min([state.history.born for state in alive], default=0)
+
+
+def _contributes(cell: Cell, joined: State) -> bool:
+    """Return whether a joined string shows a write or an increment of a sibling."""
+    shown, horizon = joined.cell(ONLY), joined.history.horizon
+    if shown.entries and shown.entries[0] in cell.entries:
+        return True
+    if shown.base(joined.kind) is None:
+        return False
+    left = {w: one for w, one in shown.shares.items() if one.last > one.spent_at}
+    # Either may have folded a writer that the other one lists.
+    has_old = any(one.began <= horizon for one in left.values())
+    return any(
+        (has_old and share.last <= horizon)
+        or (w in left and share.last >= max(left[w].began, left[w].spent_at + 1))
+        for w, share in cell.shares.items()
+        if share.last > share.spent_at
+    )
 
 
 def _doubted(histories: list[History]) -> list[int]:

@@ -78,7 +78,11 @@ class AppliedState:
         self.staging = Staging(self._commits, rng)
         """The multi-part deltas being received; ``finish_stage`` makes one visible."""
         self.executed = ExecutedRequests()
-        self.editor = CrdtEditor(lambda: self.actor, evicts=evicts)
+        self.editor = CrdtEditor(
+            lambda: self.actor,
+            evicts=evicts,
+            protocol=lambda: self.membership.durable.protocol,
+        )
         self._load(stored)
         self.durable_commit = 0
 

@@ -22,8 +22,15 @@ from twisted_kvs.core.crdt.cells import TAG_BYTES, is_process, make_tag
 from twisted_kvs.core.crdt.contents import content_of
 from twisted_kvs.core.crdt.draft import Draft
 from twisted_kvs.core.crdt.lanes import writer_of_lane
-from twisted_kvs.core.crdt.state import History, Lifetime, State, Sweep
+from twisted_kvs.core.crdt.state import (
+    STRICT_TTL_PROTOCOL,
+    History,
+    Lifetime,
+    State,
+    Sweep,
+)
 from twisted_kvs.core.errors import TooLarge, ValueDamaged
+from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import Antichain, Version, doubted, winner
@@ -64,12 +71,19 @@ class CrdtEditor:
     and drops history that is no longer needed.
     """
 
-    def __init__(self, actor: Callable[[], Actor], *, evicts: bool = False) -> None:
+    def __init__(
+        self,
+        actor: Callable[[], Actor],
+        *,
+        evicts: bool = False,
+        protocol: Callable[[], int] = lambda: PROTOCOL_VERSION,
+    ) -> None:
         """
         :param actor: returns an actor under which the process writes now.
         :param evicts: whether any new value may follow an eviction that is gone (R46).
+        :param protocol: returns the version that all members are known to speak (R29).
         """
-        self._actor, self._evicts = actor, evicts
+        self._actor, self._evicts, self._protocol = actor, evicts, protocol
         self._stamp = 2**32
         """The last stamp; never goes back.  Starts at 2**32: with lower stamps a packed
         cell could be as short as a tag, and the two are told apart by length."""
@@ -159,6 +173,7 @@ class CrdtEditor:
         self._stamp = max(wall_us, self._stamp + 1, floor + 1)
         if self._evicts and _is_new(history):
             history.generation = self._stamp
+        history.strict_ttl = self._protocol() >= STRICT_TTL_PROTOCOL
         writer = writer_of(self._actor(), history.generation)
         return Draft(state, self._tick, writer, wall_us)
 

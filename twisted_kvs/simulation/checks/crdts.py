@@ -24,6 +24,7 @@ from twisted_kvs.core.causality import (
     both_actors,
 )
 from twisted_kvs.core.crdt.contents import is_paged
+from twisted_kvs.core.crdt.state import STRICT_TTL_PROTOCOL
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import Antichain, Version, visible
@@ -122,10 +123,7 @@ class CrdtChecks:
             self._ahead.update(both_actors(write.actor))
         if write.key not in KEYS:
             return
-        entry = ModelVersion(write, latest_us=self._cluster.latest_us[process.name])
-        entry.is_behind = now < self._oracle.latest_us() - TIE_US
-        if write.actor in self._ahead:
-            entry.latest_us = self._oracle.latest_us()
+        entry = self._new_entry(process, write, now)
         for old in siblings:
             entry.take(self._entry(old.dot))
         replica, had = process.node.replica, set(entry.added)
@@ -165,6 +163,15 @@ class CrdtChecks:
         self._take_ttl(entry, ttls_after(run, before, write, now))
         self._add(entry)
         self._events["merged"] += len(siblings) > 1
+
+    def _new_entry(self, process: Process, write: Write, now: int) -> ModelVersion:
+        entry = ModelVersion(write, latest_us=self._cluster.latest_us[process.name])
+        entry.is_behind = now < self._oracle.latest_us() - TIE_US
+        if write.actor in self._ahead:
+            entry.latest_us = self._oracle.latest_us()
+        if write.key == COUNTER and write.expires != EMPTIED and not is_plain(write):
+            entry.has_strict_ttl = process.node.protocol.agreed >= STRICT_TTL_PROTOCOL
+        return entry
 
     def answered(
         self,
@@ -227,7 +234,9 @@ class CrdtChecks:
         joins = known if len(siblings) > 1 else ()
         ignored = {one.write for one in joins if self._may_be_ignored(one, known)}
         entries = [self._entry(v.dot) for v in siblings]
-        return allowed_ttls(entries, bounds, ignored, self._lingering(entries))
+        may_fold = self._has_many_writers(one.write for one in joins)
+        lingering = self._lingering(entries)
+        return allowed_ttls(entries, bounds, ignored, lingering, may_fold=may_fold)
 
     def _lingering(self, siblings: Sequence[ModelVersion]) -> list[ModelVersion]:
         """

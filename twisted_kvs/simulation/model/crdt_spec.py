@@ -91,6 +91,8 @@ class ModelVersion:
     sources: set[ModelVersion] = field(default_factory=set, repr=False)
     """The versions that it was made from, directly or not."""
     is_eviction: bool = False
+    has_strict_ttl: bool = False
+    """Whether it is a CRDT string that was written under protocol 8 or later."""
     missed: set[ModelVersion] = field(default_factory=set)
     """The versions that became stable at a node that lacked this one.  That node may
     have dropped the history that is needed to join them with it."""
@@ -144,6 +146,12 @@ class Bounds(NamedTuple):
     must: set[Effect]
     may: set[Effect]
 
+    def may_win(self, cell: str) -> list[Effect]:
+        """Return the writes of a cell that no later one is certain to beat."""
+        must, may = ([e for e in s if e.cell == cell and not e.counts] for s in self)
+        since = max([e.origin.ts for e in must], default=0)
+        return [e for e in may if e.latest_us >= since - TIE_US]
+
     def demand(self, shown: Numbers) -> None:
         """
         Check that each number results from all of ``must`` and some of ``may``.
@@ -157,10 +165,7 @@ class Bounds(NamedTuple):
                 continue
             assert may, f"{cell!r} shows {shown[cell]}, and was removed"
             written = [e for e in must if not e.counts]
-            since = max([e.origin.ts for e in written], default=0)
-            bases = [
-                e.number for e in may if not e.counts and e.latest_us >= since - TIE_US
-            ]
+            bases = [e.number for e in self.may_win(cell)]
             left = shown[cell] - sum(e.number for e in must if e.counts)
             spare = [e.number for e in may if e.counts and e not in must]
             assert any(

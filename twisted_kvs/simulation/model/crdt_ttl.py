@@ -3,7 +3,8 @@ The specification of a CRDT's TTL, in terms of the commands that made the value 
 
 A version has the TTL that its commands have set, else that of the versions before it.
 Of siblings, the longest TTL holds that no other one has seen and changed.  A sibling of
-which nothing is left has no say, nor has one that never got a TTL.
+which nothing is left has no say, nor has one that never got a TTL.  From protocol 8 on,
+nothing is left of a string that has lost against a later one.
 
 As in ``crdt_spec.py``, no code is shared with ``core/crdt``.
 """
@@ -47,6 +48,8 @@ def allowed_ttls(
     bounds: Bounds,
     ignored: Collection[Write] = (),
     lingering: Collection[ModelVersion] = (),
+    *,
+    may_fold: bool = False,
 ) -> set[Ttl]:
     """
     Return the TTLs that a CRDT with these siblings may have; several only after a
@@ -54,12 +57,19 @@ def allowed_ttls(
 
     :param ignored: writes that a merge may ignore as too old (R34).
     :param lingering: siblings that may have a say without any item left (R47).
+    :param may_fold: whether the increments of old writers may be summed up (R34).
     """
     joined = joined_siblings(siblings)
     if len(joined) < 2:
         return set(joined[0].ttls) if joined else {NO_TTL}
     cells = {effect.cell for effect in bounds.may}
     may_count = [one for one in joined if cells & _cells(one) or one in lingering]
+    if any(one.has_strict_ttl for one in joined):
+        counted = {effect for effect in bounds.may if effect.counts}
+        if may_fold and counted:
+            counted |= {e for one in joined for e in one.live if e.counts}
+        shown = counted.union(bounds.may_win(""))
+        may_count = [one for one in may_count if shown & (one.live | one.unsure)]
     must_count = [one for one in may_count if _is_left(one, bounds)]
     found = {
         ttl
@@ -94,9 +104,8 @@ def _is_left(sibling: ModelVersion, bounds: Bounds) -> bool:
     must its TTL count.
     """
     # Of concurrent writes of a string, only the later one is shown.
-    strings = [e for e in bounds.may if not (e.cell or e.counts)]
     return any(
-        effect not in strings or len(strings) == 1
+        effect.cell or effect.counts or bounds.may_win("") == [effect]
         for effect in sibling.live & bounds.must
     )
 

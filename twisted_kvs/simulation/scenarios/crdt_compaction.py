@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from twisted_kvs.simulation.checks.crdts import SET
+from random import Random
+
+from twisted_kvs.simulation.checks.crdts import COUNTER, SET
 from twisted_kvs.simulation.faults.injector import FaultInjector
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.crdt_clients import NAMES, CrdtClients
@@ -40,6 +42,31 @@ class CrdtScenarios:
         for offset in range(1, 4):
             self._crdt_clients.change_crdts_at_all(draw + offset)
         self._injector.heal()
+
+    @operation
+    def race_ttls(self, node: int, draw: int) -> None:
+        """The sides of a partition overwrite, reset or renew a counter."""
+        rng = Random(draw)
+        for _ in range(3):
+            self._race_ttls(node, rng)
+
+    def _race_ttls(self, node: int, rng: Random) -> None:
+        ask = self._crdt_clients.ask
+        count, write = "INCRBY key power", "SET key number"
+        ask(node, count, COUNTER)
+        self._advance(HEARD_S)
+        self._cut_off(node)
+        # Mostly the earlier side has the longer TTL, which must go with its value.
+        sides = rng.sample((node, node + 1), 2)
+        for side, ttl_ms in zip(sides, (10**7, 10**6), strict=True):
+            forms = rng.choice([[write]] * 3 + [[count], ["DEL key", count], []])
+            if not forms or rng.random() < 0.8:
+                forms.append(f"PEXPIRE key {rng.choice((900, ttl_ms, ttl_ms))}")
+            for form in forms:
+                ask(side, form, COUNTER)
+            self._advance(0.01)  # The model lets either of two close writes win.
+        self._injector.heal()
+        self._advance(PULLED_S)
 
     @operation
     def empty_from_both_sides(self, node: int) -> None:
