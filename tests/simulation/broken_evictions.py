@@ -40,37 +40,9 @@ ABSENCES = (
     ),
     _absent(
         "R46",
-        "a value that an absent member has is freed when it expires",
-        "_born(won) > made_after_us",
-        "True",
-        "AbsenceTests.test_renewal_at_the_member",
-    ),
-    _absent(
-        "R46",
-        "an expired value waits for a member that is back",
-        "absence.since_us < self._freed_since_us",
-        "False",
-        "AbsenceTests.test_second_member_returns",
-    ),
-    _absent(
-        "R46",
-        "a value is freed before the report of a member that is back",
-        "max([self._since_us, *self._left_us.values()])",
-        "max([0, *self._left_us.values()])",
-        "AbsenceTests.test_second_member_returns",
-    ),
-    _absent(
-        "R46",
         "a delete of a value that was freed writes nothing",
         "one.evicted or is_evicting(one)",
         "is_evicting(one)",
-        "AbsenceTests.test_delete_after_expiry",
-    ),
-    _absent(
-        "R46",
-        "a value is passed before it has expired for the absent member",
-        "enumerate(ends_us)",
-        "enumerate(ends_us[:1])",
         "AbsenceTests.test_delete_after_expiry",
     ),
     _absent(
@@ -83,17 +55,9 @@ ABSENCES = (
     _absent(
         "R46",
         "a side whose clocks are ahead frees the values of the other",
-        "won.is_over(absent_clock_us)",
-        "True",
+        "*map(self._clock_us, absence.members)",
+        "inf",
         "AbsenceTests.test_clocks_ahead",
-    ),
-    Mutation(
-        "R46",
-        "a value is freed before it expires",
-        (
-            ("not (won and won.is_over(passed_us))", "not won"),
-            ("if one.expires <= end_us", "if True"),
-        ),
     ),
     _absent(
         "R34",

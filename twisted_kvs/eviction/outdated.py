@@ -100,13 +100,13 @@ class OutdatedWrites:
 
     async def _evict_arrived(self, bypass: Bypass) -> None:
         replica = self.replica_set.replica
-        is_over = self.absences.has_heard_bypassed()
+        rest = self.absences.unheard(bypass)
         # Under a new actor, earlier evictions may have been rolled back (R6).
         state = bypass, replica.actor
         done = self._done[1] if self._done[0] == state else EMPTY
         self._done = state, await self._evict_all(bypass, done, self._look_up)
-        if is_over and replica.bypass is bypass:
-            replica.set_bypass(None)
+        if rest != bypass and replica.bypass is bypass:
+            replica.set_bypass(rest, replica.forgotten if rest else b"")
 
     async def _look_up(self, keys: list[str]) -> list[str]:
         return self.answer(AskEvicted(keys)).keys

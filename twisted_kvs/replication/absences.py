@@ -1,10 +1,9 @@
 """
 The compaction that goes on while members are away, without them (R46).
 
-An absent member must still learn of deletes, so their tombstones stay.  It needs
-neither seals nor expired values, except CRDTs that it may have renewed.  The
-tombstones of evictions stay until they exceed their budget; then a filter of their keys
-takes their place.
+An absent member may have any version, so all that a join can need stays.  Seals go, and
+the bytes of expired plain values.  The tombstones of evicted plain values stay until
+they exceed their budget; then a filter of their keys takes their place.
 """
 
 from __future__ import annotations
@@ -22,6 +21,7 @@ from twisted_kvs.core.gc.key_filter import add_key
 from twisted_kvs.core.gc.usage import usage_of
 from twisted_kvs.core.messages.peer import Bypass
 from twisted_kvs.core.replica.eviction import (
+    FREED_BYTES_MIN,
     free_expired,
     is_evicting,
     seal,
@@ -40,25 +40,20 @@ EVICTIONS_SHARE, FILTER_SHARE = 4, 64
 size of the filter."""
 FILTER_BYTES_MIN, FILTER_BYTES_MAX = 4096, 16 * 2**20
 """A byte holds about one key with 2 % of false positives."""
-_FIRST = Expiry(EMPTIED, END)
 
 
 class Absence(NamedTuple):
     """The members that are away, and what the others have reported."""
 
     members: frozenset[Name]
-    since_us: int
-    """The absent members have no write with a later timestamp."""
     stable: VersionVector
     """What all other members have reported (R12)."""
     passed_us: int
-    """The clocks of the other members had passed this time before their reports."""
-    absent_clock_us: int
-    """The slowest clock of the absent members, if they have kept going; 0: unknown."""
+    """A time that the clocks of the other members have passed."""
 
 
 class AbsenceCompaction:
-    """Finds the absent members, and removes what they do not need."""
+    """Removes what no join with the versions of absent members can need."""
 
     _log = Logger()
 
@@ -68,17 +63,14 @@ class AbsenceCompaction:
         self._runtime, self._members, self._replica_set = runtime, members, replica_set
         settings = runtime.settings
         self._cap = (settings.data_bytes_max or 0) if settings.evicts else 0
-        self._left_us: dict[Name, int] = {}
-        """For each member that is believed dead: the latest wall clock when it was."""
-        self._since_us = 0
-        """The latest of these times, also of members that are back without a report."""
-        self._passed_us, self._passing = 0, (runtime.now(), 0)
-        self._bypassed_at = runtime.now()
+        self._dead: frozenset[Name] = frozenset()
+        self._bypassed_at: dict[Name, float] = {}
+        """When this process last forgot evictions without each member."""
         self._begin()
 
     def _begin(self) -> None:
         self._actor = self._replica_set.replica.actor
-        self._freed, self._freed_since_us = [_FIRST, _FIRST], 0
+        self._freed = Expiry(EMPTIED, END)
         self._walked: VersionVector = EMPTY
         self._forgotten: VersionVector = EMPTY
         self._filter: bytearray | None = None
@@ -87,47 +79,15 @@ class AbsenceCompaction:
         """The size of the tombstones of evictions between ``_forgotten`` and
         ``_walked``, and their latest timestamp."""
 
-    def beat(self, passed_us: int) -> None:
-        """
-        Record since when each dead member is absent; call it in every round of gossip.
+    def note(self, dead: frozenset[Name]) -> None:
+        """Note the members that are believed dead; call it in every round of gossip."""
+        self._dead = dead
 
-        :param passed_us: a time that the clocks of all live members have passed.
-        """
-        of, now = self._replica_set.of, self._runtime.now()
-        peers, alive = self._members.peers, self._members.alive()
-        live = [of(name) for name in peers & alive]
-        latest_us = max([self._runtime.wall_us(), *[peer.wall_us for peer in live]])
-        self._left_us = {n: self._left_us.get(n, latest_us) for n in peers - alive}
-        # A renewal that a member made before that time has arrived with its report.
-        if all(peer.reported_at > self._passing[0] for peer in live):
-            self._passed_us, self._passing = self._passing[1], (now, passed_us)
-            self._since_us = 0
-        self._since_us = max([self._since_us, *self._left_us.values()])
-
-    @property
-    def dead(self) -> frozenset[Name]:
-        return frozenset(self._left_us)
-
-    def find(self, blocking: set[Name], stable: VersionVector) -> Absence | None:
-        """
-        Return the absence of the dead members, if one of them blocks compaction.
-
-        :param stable: what the live members have reported.
-        """
-        is_absent = not blocking.isdisjoint(self._left_us)
+    def prepare(self) -> None:
+        """Drop the progress that a new pass cannot build on."""
         # Under a new actor, earlier slices may have been rolled back (R6).
-        if not self._left_us or self._actor != self._replica_set.replica.actor:
+        if not self._dead or self._actor != self._replica_set.replica.actor:
             self._begin()
-        if not is_absent:
-            return None
-        clock_us = min(map(self._clock_us, self.dead))
-        return Absence(self.dead, self._since_us, stable, self._passed_us, clock_us)
-
-    def _clock_us(self, name: Name) -> int:
-        told_us = self._replica_set.of(name).wall_us
-        silent_s = self._runtime.now() - self._members.peer(name).heard_at
-        # A message that came before the view named its sender has no time.
-        return told_us and told_us + int(silent_s * 1e6) if silent_s < inf else 0
 
     def slices(self, absence: Absence, *, seals: bool) -> Iterator[int]:
         """
@@ -164,41 +124,31 @@ class AbsenceCompaction:
 
     def committed(self, commit: Commit) -> None:
         """Note the evictions that another replica has sealed while members are away."""
-        if self._left_us and self._cap and (gone := commit.removed):
+        if self._dead and self._cap and (gone := commit.removed):
             sealed = {one.key for one in commit.insert if one.is_seal}
             evictions = [v for v in gone if v.key in sealed and is_evicting(v)]
             self._remember(evictions)
             self._were_sealed |= bool(evictions)
 
     def _free_expired(self, absence: Absence) -> Iterator[int]:
-        replica_set = self._replica_set
-        if absence.since_us < self._freed_since_us:
-            # A member is back, and the values that waited for it can go.
-            self._freed = [_FIRST, _FIRST]
-        self._freed_since_us, freed = absence.since_us, self._freed
-        # A second scan follows for the values that wait for the absent members' clocks.
-        ends_us = absence.passed_us, min(absence.passed_us, absence.absent_clock_us)
-        for scan, end_us in enumerate(ends_us):
-            while replica_set.replica.may_seal and (
-                due := [
-                    one
-                    for one in replica_set.storage.by_expiry(freed[scan])
-                    if one.expires <= end_us
-                ]
-            ):
-                freed[scan] = Expiry(due[-1].expires, due[-1].cursor)
-                self.free(list({one.key: None for one in due if one.length}), absence)
-                yield len(due)
+        replica, storage = self._replica_set.replica, self._replica_set.storage
+        passed_us = int(min(absence.passed_us, *map(self._clock_us, absence.members)))
+        while replica.may_seal and (
+            due := [v for v in storage.by_expiry(self._freed) if v.expires <= passed_us]
+        ):
+            self._freed = Expiry(due[-1].expires, due[-1].cursor)
+            large = {one.key: None for one in due if one.length >= FREED_BYTES_MIN}
+            self.free(list(large), passed_us)
+            yield len(due)
 
-    def free(self, keys: list[str], absence: Absence) -> list[Version]:
+    def _clock_us(self, name: Name) -> float:
+        """Return a member's last known clock plus the time since; infinite if none."""
+        silent_s = self._runtime.now() - self._members.peer(name).heard_at
+        return (self._replica_set.of(name).wall_us or inf) + silent_s * 1e6
+
+    def free(self, keys: list[str], passed_us: int) -> list[Version]:
         """Free the space of the expired values among ``keys``; return the writes."""
-        made = free_expired(
-            self._replica_set.replica,
-            keys,
-            made_after_us=absence.since_us,
-            passed_us=absence.passed_us,
-            absent_clock_us=absence.absent_clock_us,
-        )
+        made = free_expired(self._replica_set.replica, keys, passed_us)
         self._replica_set.committer.expect(made)
         return made
 
@@ -212,8 +162,7 @@ class AbsenceCompaction:
         keys = {
             one.key: None
             for one in found
-            if one.ts != SEAL_TS and not is_internal(one.key)
-            if one.expires == EMPTIED or not one.length
+            if one.ts != SEAL_TS and not is_internal(one.key) and not one.length
         }
         antichains.prepare(keys)
         return [
@@ -255,13 +204,21 @@ class AbsenceCompaction:
             Bypass(members=last.members + new, had=last.had | had, until_us=until_us),
             bytes(self._filter or b""),
         )
-        self._bypassed_at, self._were_sealed = self._runtime.now(), False
+        self._bypassed_at |= dict.fromkeys(absence.members, self._runtime.now())
+        self._were_sealed = False
 
-    def has_heard_bypassed(self) -> bool:
+    def unheard(self, bypass: Bypass) -> Bypass | None:
         """
-        Whether this node has all that bypassed members wrote meanwhile: each has
-        reported since.
+        Return the record without the members that have reported since they were
+        bypassed: this node has all that those wrote meanwhile.  None if none is left.
         """
-        bypass, of = self._replica_set.replica.bypass, self._replica_set.of
-        names = self._members.peers.intersection(bypass.members if bypass else ())
-        return all(of(name).reported_at > self._bypassed_at for name in names)
+        names = [
+            name
+            for name in bypass.members
+            if name in self._members.peers
+            if self._replica_set.of(name).reported_at
+            <= self._bypassed_at.get(name, -inf)
+        ]
+        had = {a: n for a, n in bypass.had.items() if actor_name(a) in names}
+        rest = Bypass(members=names, had=had, until_us=bypass.until_us)
+        return rest if names else None

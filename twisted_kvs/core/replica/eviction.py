@@ -19,7 +19,7 @@ from twisted_kvs.core.crdt.contents import is_paged
 from twisted_kvs.core.crdt.heads import trees_of
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import ValueDamaged
-from twisted_kvs.core.values import EMPTIED, merges
+from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import (
     SEAL_TS,
     Antichain,
@@ -33,6 +33,7 @@ from twisted_kvs.core.versions import (
 
 from .replica import Replica
 
+FREED_BYTES_MIN = 256
 _Removal: TypeAlias = tuple[tuple[str, bytes | None, int], int, Evicted]
 """A write that removes a value, its timestamp, and the versions that it names."""
 
@@ -64,37 +65,14 @@ def _may_tear(replica: Replica, shown: Version) -> bool:
     return False
 
 
-def free_expired(
-    replica: Replica,
-    keys: list[str],
-    *,
-    made_after_us: int,
-    passed_us: int,
-    absent_clock_us: int,
-) -> list[Version]:
-    """
-    Replace values that have expired by tombstones, and return these (R27).
-
-    :param made_after_us: an absent member may have the older values.  Such a CRDT
-        stays, since emptying it would take the items from a concurrent renewal.
-    :param absent_clock_us: such a plain value stays if it outlasts this time.
-    :param passed_us: no other member renews a value that had expired by then.
-    """
+def free_expired(replica: Replica, keys: list[str], passed_us: int) -> list[Version]:
+    """Replace the plain values that had expired by a time; return the writes (R46)."""
     removals: list[_Removal] = []
     replica.antichains.prepare(keys)
     for siblings in map(replica.antichains.applied, keys):
         won = visible(siblings)
-        if not (won and won.is_over(passed_us)):
-            continue
-        is_new = _born(won) > made_after_us
-        if not has_crdt(siblings):
-            if is_new or won.is_over(absent_clock_us):
-                removals.append(
-                    ((won.key, None, EMPTIED), won.ts - 1, _names(siblings))
-                )
-        elif is_new:
-            emptied = replica.editor.replacing(siblings, None, 0, won.ts)
-            removals.append(((won.key, *emptied), won.ts - 1, ()))
+        if won and won.is_over(passed_us) and not has_crdt(siblings):
+            removals.append(((won.key, None, EMPTIED), won.ts - 1, _names(siblings)))
     return _remove(replica, removals)
 
 
@@ -139,12 +117,6 @@ def _names(siblings: Antichain) -> Evicted:
     return tuple(sorted({one for v in siblings for one in stands_for(v, siblings)}))
 
 
-def _born(shown: Version) -> int:
-    with suppress(ValueDamaged):
-        return State.of(shown.value).history.born if merges(shown.value) else shown.ts
-    return 0
-
-
 def is_evicting(version: Version) -> bool:
     """
     Return whether an eviction has written a version.
@@ -161,9 +133,14 @@ def is_evicting(version: Version) -> bool:
 
 
 def winning_eviction(siblings: Antichain) -> Version | None:
-    """Return the winner of a key if it has no value, and only evictions and seals."""
-    won = winner(siblings)
-    if won is None or won.is_seal or not won.is_over(0):
+    """
+    Return the winner of a key that has only seals and evictions of plain values.
+
+    The eviction of a CRDT must stay: without its generation, a process could use an old
+    writer id again.
+    """
+    won = None if has_crdt(siblings) else winner(siblings)
+    if won is None or won.is_seal:
         return None
     return won if all(one.is_seal or is_evicting(one) for one in siblings) else None
 

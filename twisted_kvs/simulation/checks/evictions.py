@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Iterable
 from functools import partial
 
 from twisted_kvs.core.causality import VersionVector
-from twisted_kvs.core.versions import Antichain, Version, visible
+from twisted_kvs.core.versions import Antichain, Version, has_crdt, visible
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import CONVERGE_S
 from twisted_kvs.simulation.model.oracle import after, covered
@@ -94,9 +94,7 @@ class EvictionChecks:
         passed_us = min(self._cluster.latest_us.get(name, 0) for name in live)
         with checking("eviction"):
             assert shown and 0 < shown.expires <= passed_us, f"{shown} has not expired"
-        if version.key in KEYS and version.value and self._verdicts.judges("eviction"):
-            with checking("merging"):
-                self._merges.made(process, version.dot, before, [("DEL", version.key)])
+            assert not has_crdt(before), f"the CRDT {shown} was freed"
 
     def _evicted(
         self, process: Process, version: Version, before: Antichain, vv: VersionVector
