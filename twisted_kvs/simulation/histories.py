@@ -13,6 +13,7 @@ from zope.interface import implementer
 from twisted_kvs.core.settings import PageSize, Settings
 
 from .fault_kinds import Op
+from .knobs import Knobs, turned
 from .model.jobs import ID_KEYS
 from .modes import GROUPS, MERGING, PLAIN
 from .scenarios.evictions import CAP_BYTES
@@ -104,6 +105,7 @@ class Plan:
     keys: int = 1
     settings: str = "ordinary"
     """A name in ``SETTINGS``."""
+    knobs: Knobs = ()
     policy: str = ""
     """The eviction policy; empty if the nodes have no cap."""
     page_items: int = 0
@@ -142,6 +144,7 @@ class Plan:
         head += self.settings, self.policy, str(self.sites or "")
         head.append(f"pages of {self.page_items}" if self.page_items else "")
         head.append(" ".join(f"{pattern} ordered" for pattern in self.ordered_keys))
+        head.append(f"{len(self.knobs)} knobs" if self.knobs else "")
         head += "of the last release" * self.older, f"seed {self.seed}"
         return [", ".join(filter(None, head)), *(f"  {spell(o)}" for o in self.history)]
 
@@ -164,7 +167,7 @@ def run(plan: Plan, observe: Callable[[str], None] | None = None) -> Simulation:
     if plan.page_items:
         size = PageSize(items=plan.page_items, summarized=SUMMARIZED)
         settings = replace(settings, page_size=size)
-    with _no_failures():
+    with _no_failures(), turned(plan.knobs, settings) as settings:
         simulation = Simulation(
             settings,
             seed=plan.seed,

@@ -1,0 +1,23 @@
+"""Histories draw their thresholds."""
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.simulation.knobs import KNOBS, turned
+from twisted_kvs.storage.sqlite import fresh, writing
+
+
+class KnobTests(SynchronousTestCase):
+    def test_all_exist(self) -> None:
+        """Each knob names a setting or a constant."""
+        knobs = tuple((name, values[0]) for name, values in KNOBS.items())
+        with turned(knobs, Settings()) as settings:
+            self.assertEqual(settings.fold_versions, 1)
+
+    def test_for_one_history(self) -> None:
+        """A constant also changes where it is imported, until the history fails."""
+        usual, knobs = fresh.SMALL_ROWS, (("storage.sqlite.fresh.SMALL_ROWS", 2),)
+        with self.assertRaises(KeyError), turned(knobs, Settings()):
+            self.assertEqual([vars(m)["SMALL_ROWS"] for m in (fresh, writing)], [2, 2])
+            raise KeyError
+        self.assertEqual({vars(m)["SMALL_ROWS"] for m in (fresh, writing)}, {usual})

@@ -1,0 +1,118 @@
+"""
+The thresholds that each history draws, so that little data reaches the paths for much.
+
+A *knob*, as in FoundationDB, is a field of ``Settings``, or a constant that is named
+with its module.  No promise may depend on its value.  The simulator replaces a constant
+while a history runs, so real nodes pay nothing.  The code must then read it at each
+use: a default argument or a derived constant keeps the usual value.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
+from functools import cache
+from importlib import import_module
+from random import Random
+from types import ModuleType
+from typing import Any, TypeAlias
+
+from twisted_kvs.core.settings import Settings
+
+Knobs: TypeAlias = tuple[tuple[str, float], ...]
+"""Names and values; all other knobs are as usual."""
+
+_FEW = (1, 2, 5)
+_BYTES = (1, 100, 1000)
+KNOBS: Mapping[str, tuple[float, ...]] = {
+    "delta_part_versions_max": (3, 10),
+    "delta_part_bytes_max": (300, 2000),
+    "delta_part_dots_max": (2, 10),
+    "push_batch_versions_max": (2, 5),
+    "push_batch_bytes_max": (300, 2000),
+    "fold_versions": _FEW,
+    "compact_versions": _FEW,
+    "compact_bytes": _BYTES,
+    "graves_min": _FEW,
+    "writers_kept": (1, 2),
+    "tombstone_bytes_min": (1, 500),
+    "compact_held_s": (1.0, 3.0),
+    "core.messages.codec.COMPRESS_ABOVE_BYTES": (300,),
+    "core.messages.forwards.GETS_MAX": (1, 2),
+    "core.messages.forwards.GETS_BYTES_MAX": (1, 100),
+    "core.pages.summaries._STAGED_MAX": _FEW,
+    "core.queries.listing.DELETED_MAX": (1, 2),
+    "core.replica.pending.CACHE_BYTES_MAX": (1, 2000, 10_000),
+    "core.replica.pending.LARGE_CACHE_BYTES_MAX": (1, 2000),
+    "core.replica.pending._SEARCHED_AT_ONCE": (2, 5),
+    "core.replica.recent_reads.READS_MAX": (2, 5),
+    "eviction.evictor.SLICE_KEYS": _FEW,
+    "eviction.evictor.PENDING_MAX": _FEW,
+    "eviction.outdated._ASKED_BYTES": (1, 100),
+    "eviction.victims.POOL_MAX": (2, 5),
+    "replication.compaction_pass.RANGE_MAX": _FEW,
+    "replication.lost_writes.EXAMINED_MAX": _FEW,
+    "replication.lost_writes.BYTES_MAX": (1, 100),
+    "replication.orphans.MANY": (1, 2),
+    "replication.row_sweeper.SLICE_ROWS": (5, 10),
+    "replication.row_sweeper.NOTED_MAX": _FEW,
+    "replication.row_sweeper.WAITING_MAX": _FEW,
+    "requests.pubsub.BATCH_BYTES_MAX": (1, 2000),
+    "requests.steps.SHARED_BYTES_MAX": (1, 100),
+    "requests.write.batch.SHARED_BYTES_MAX": (1, 100),
+    "storage.sqlite.fresh.FRESH_MAX": (2, 12, 40),
+    "storage.sqlite.fresh.BACKLOG_MAX": (3, 20),
+    "storage.sqlite.fresh.LARGE_STORE_ROWS": (1, 20),
+    "storage.sqlite.fresh.SMALL_ROWS": _FEW,
+    "storage.sqlite.key_counts.DECIDED_MAX": _FEW,
+    "storage.sqlite.listed.DROPPED_AT_ONCE": (1, 2),
+    "storage.sqlite.marks.MARKED_MAX": _FEW,
+    "storage.sqlite.narrowing.SLICE_ROWS": _FEW,
+    "storage.sqlite.queries.KEYS_AT_ONCE": _FEW,
+    "storage.sqlite.writing.SWEEP_ROWS": _FEW,
+    "storage.sqlite.writing.SLICE_BYTES": _BYTES,
+    "storage.sqlite.writing.EXAMINED_PER_REMOVED": (1, 2),
+    "storage.sqlite.writing.ROWS_AT_ONCE": _FEW,
+}
+"""The unusual values of each knob."""
+_SHARES = (0, 0.2, 0.5, 0.5, 0.8)
+"""How many of the knobs a history turns.  One tiny limit can hide the next one."""
+
+
+def draw_knobs(rng: Random) -> Knobs:
+    """Return unusual values for a random subset of the knobs."""
+    share, salt = rng.choice(_SHARES), rng.random()
+    # A generator for each, so that a new knob leaves the others of a seed as they are.
+    chances = {name: Random(f"{salt} {name}") for name in KNOBS}
+    return tuple(
+        (name, own.choice(KNOBS[name]))
+        for name, own in chances.items()
+        if own.random() < share
+    )
+
+
+@contextmanager
+def turned(knobs: Knobs, settings: Settings) -> Iterator[Settings]:
+    """Set the constants for all nodes in this process; yield the settings to use."""
+    fields: dict[str, Any] = {name: to for name, to in knobs if "." not in name}
+    # All imports come first: a module would keep the value that it has imported.
+    places = [(at, to) for name, to in knobs if "." in name for at in _places(name)]
+    with ExitStack() as undo:
+        for (module, name), value in places:
+            undo.callback(setattr, module, name, getattr(module, name))
+            setattr(module, name, value)
+        yield replace(settings, **fields)
+
+
+@cache
+def _places(knob: str) -> list[tuple[ModuleType, str]]:
+    """Return the module of a constant, and those that import it, each with its name."""
+    path, _, name = knob.rpartition(".")
+    usual = getattr(import_module(f"twisted_kvs.{path}"), name)
+    return [
+        (module, name)
+        for path, module in list(sys.modules.items())
+        if path.startswith("twisted_kvs.") and vars(module).get(name) is usual
+    ]
