@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.simulation.mutation import Mutation
 
+_ANY = "tests.protocol.test_absent_versions."
 _TESTS = "tests.eviction.test_replicas."
 
 
@@ -31,6 +32,82 @@ def _absent(rule: str, says: str, old: str, new: str, test: str) -> Mutation:
 
 
 ABSENCES = (
+    Mutation(
+        "R46",
+        "a freed value is left out of a join",
+        (("siblings = _restored(stored)", "siblings = {v: v for v in stored}"),),
+        test=_ANY + "ExpiredTests.test_merges_as_after_a_short_partition",
+    ),
+    Mutation(
+        "R46",
+        "a freed value is no twin of its renewal",
+        (("fingerprint(one) == mark", "False"),),
+        test="tests.core.test_freed.JoinTests.test_concurrent_renewals",
+    ),
+    Mutation(
+        "R46",
+        "a counter prolongs a value without bytes",
+        (("if lacks_bytes or any(", "if any("),),
+        test="tests.core.test_freed.JoinTests.test_counter_with_a_longer_ttl",
+    ),
+    Mutation(
+        "R46",
+        "a freed value beats its overwrite by a slow clock",
+        (("elif not _is_replaced(one, siblings):", "else:"),),
+        test="tests.core.test_freed.JoinTests.test_slow_overwrite",
+    ),
+    Mutation(
+        "R46",
+        "an expired CRDT is freed",
+        ((" and may_free(won.value)", ""),),
+        test=_ANY + "ExpiredTests.test_crdt_waits_whole",
+    ),
+    Mutation(
+        "R46",
+        "values are freed under any protocol",
+        ((" and protocol >= FREED_PROTOCOL", ""),),
+        test=_ANY + "ExpiredTests.test_older_protocol",
+    ),
+    Mutation(
+        "R46",
+        "rows wait only for the members that are present",
+        (
+            (
+                "self.rows.start(goal.stable,",
+                "self.rows.start((absence or goal).stable,",
+            ),
+        ),
+        test=_ANY + "EvictedTests.test_carried_by_a_third_member",
+    ),
+    Mutation(
+        "R46",
+        "the eviction of a CRDT is forgotten",
+        (
+            ("None if has_crdt(siblings) else winner", "winner"),
+            ("(one.key) and not one.length", "(one.key)"),
+        ),
+        test=_ANY + "EvictedTests.test_eviction_of_a_crdt_stays",
+    ),
+    Mutation(
+        "R46",
+        "a member stays bypassed until all are back",
+        (("return rest if names", "return bypass if names"),),
+        test=_ANY + "EvictedTests.test_record_ends_member_by_member",
+    ),
+    Mutation(
+        "R46",
+        "a restart discards the filter",
+        (("self._replica_set.replica.forgotten or size", "size"),),
+        test=_ANY + "EvictedTests.test_filter_survives_a_restart",
+    ),
+    Mutation(
+        "R46",
+        "a value is freed before it expires",
+        (
+            ("won.value and won.is_over(passed_us)", "won.value"),
+            ("if v.expires <= passed_us", "if True"),
+        ),
+    ),
     _absent(
         "R46",
         "seals wait for absent members",
@@ -48,8 +125,8 @@ ABSENCES = (
     _absent(
         "R46",
         "an expired value is freed by a seal",
-        "won.ts - 1, _names(siblings)",
-        "SEAL_TS, ()",
+        "(freed, won.ts, _names(siblings))",
+        "((won.key, None, 0), SEAL_TS, ())",
         "AbsenceTests.test_expired_values_free_their_space",
     ),
     _absent(

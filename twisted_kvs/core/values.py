@@ -6,6 +6,7 @@ text     a JSON string
 JSON     any other JSON text, in UTF-8, as its client has sent it
 binary   NUL, a media type, NUL, and any bytes
 CRDT     the byte ``CRDT``, then what ``crdt/contents.py`` describes
+freed    the byte ``FREED``, then what ``freed.py`` describes
 ======== ==========================================================
 """
 
@@ -39,9 +40,11 @@ byte."""
 
 CRDT = b"\1"
 """The first byte of a stored CRDT value."""
+FREED = b"\xff"
+"""The first byte of a freed value, which no client is shown.  UTF-8 never has it."""
 EMPTIED = 1
-"""The expiry time given to a CRDT without items.  It lies in the past, so the key
-counts as deleted and compaction removes it."""
+"""The expiry time given to a CRDT without items, and to a freed value.  It lies in the
+past, so the key counts as deleted and compaction removes it."""
 
 DAMAGED = _BINARY
 """Placeholder for a stored value that fails its checksum; equal to no valid value."""

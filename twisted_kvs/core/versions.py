@@ -20,9 +20,10 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from functools import lru_cache
 from operator import attrgetter
-from typing import Annotated, TypeAlias
+from typing import Annotated, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -35,13 +36,17 @@ from .causality import (
     actor_name,
     covers,
 )
+from .crdt.cells import TAG_BYTES
+from .crdt.contents import ONLY, kind_of
 from .crdt.join import Dated, join_values
+from .crdt.state import State
 from .databases import STORED_KEY_MAX
 from .errors import ValueDamaged
+from .freed import fingerprint, unpack_freed
 from .names import name_order
 from .rows import ADDED_MAX
 from .settings import LARGE_BYTES
-from .values import DAMAGED, EMPTIED, Value, merges
+from .values import DAMAGED, EMPTIED, FREED, Value, merges
 from .wire import Counter, WireVector
 
 SEAL_TS = -1
@@ -92,7 +97,8 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
     until then (R28).  ``is_evicting`` has one more use."""
     evicted: Evicted = ()
     """For the tombstone of an eviction: the evicted versions.  Against concurrent
-    writes, the tombstone ranks just below these (R45)."""
+    writes, the tombstone ranks just below these (R45).  For a freed value: the version
+    whose place it keeps (R46)."""
     sampled: bool = False
     """Whether ``version_hash`` covers only samples of this version's large value."""
 
@@ -104,6 +110,11 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
     def is_seal(self) -> bool:
         """Whether this is a seal, which never wins against a concurrent value (R9)."""
         return self.ts == SEAL_TS
+
+    @property
+    def is_freed(self) -> bool:
+        """Whether this is an expired plain value without its bytes (R46)."""
+        return self.expires == EMPTIED and (self.value or b"").startswith(FREED)
 
     def is_over(self, wall_us: int) -> bool:
         return self.value is None or 0 < self.expires <= (wall_us or EMPTIED)
@@ -168,12 +179,68 @@ def winner(siblings: Antichain) -> Version | None:
 
     Among concurrent TTL changes of one write, the one that expires last wins (R31).  If
     a sibling is a CRDT, the result is the merge of the siblings, which is not stored
-    (R32).  An eviction competes with its ``effective_ts`` (R45).
+    (R32).  An eviction competes with its ``effective_ts`` (R45), and a freed value as
+    the whole one would (R46).
     """
     if len(siblings) < 2:
         return siblings[0] if siblings else None
     if has_crdt(siblings):
-        return _merged(siblings)[0]
+        return _merged(siblings).won
+    restored = _restored(siblings)
+    return restored[_last_writer(tuple(restored))]
+
+
+def _restored(siblings: Antichain) -> dict[Version, Version]:
+    """
+    Return the versions that the key would have if none were freed, each with the
+    sibling that stands for it.
+    """
+    found = {}
+    for one in siblings:
+        if not one.is_freed:
+            found[one] = one
+        elif not _is_replaced(one, siblings):
+            found[_whole(one, siblings)] = one
+    # Pasts that name lost writes (R28) may say that each has replaced the other.
+    return found or {one: one for one in siblings}
+
+
+def _is_replaced(freed: Version, siblings: Antichain) -> bool:
+    """Whether a sibling comes after the value, or has freed it with a higher rank."""
+    return any(
+        rank(one) > rank(freed)
+        if one.is_freed and one.evicted == freed.evicted
+        else covers(one.past, named[:2]) and not one.is_seal
+        for named in freed.evicted
+        for one in siblings
+    )
+
+
+def _whole(freed: Version, siblings: Antichain) -> Version:
+    """Return the version that was freed: with its bytes if a renewal has them."""
+    mark, expires = unpack_freed(freed.value or b"")
+    values = [one.value for one in siblings if one.value and one.ts == freed.ts]
+    for one in siblings:
+        if one.value and merges(one.value) and kind_of(one.value).is_string:
+            with suppress(ValueDamaged, msgspec.DecodeError):
+                values += [
+                    e[TAG_BYTES:] for e in State.of(one.value).cell(ONLY).entries
+                ]
+    value = next((one for one in values if fingerprint(one) == mark), mark)
+    dot = freed.evicted[0][:2] if freed.evicted else freed.dot
+    return Version(*dot, freed.key, value, freed.ts, freed.past, expires)
+
+
+def is_freed_early(siblings: Antichain, wall_us: int) -> bool:
+    """Return whether a key shows nothing only because a value was freed (R46)."""
+    if not has_eviction(siblings) or visible(siblings):
+        return False
+    if has_crdt(siblings):
+        return not 0 < _merged(siblings).expires <= wall_us
+    return not _last_writer(tuple(_restored(siblings))).is_over(wall_us)
+
+
+def _last_writer(siblings: Antichain) -> Version:
     if has_eviction(siblings):
         last = max([effective_ts(one, siblings) for one in siblings])
         siblings = tuple(v for v in siblings if effective_ts(v, siblings) == last)
@@ -181,7 +248,7 @@ def winner(siblings: Antichain) -> Version | None:
 
 
 def has_eviction(versions: Sequence[Version]) -> bool:
-    """Return whether any version is a tombstone that names evicted ones (R45)."""
+    """Return whether any version names evicted or freed ones (R45, R46)."""
     return any(map(_evicted, versions))
 
 
@@ -211,6 +278,8 @@ def effective_ts(version: Version, siblings: Antichain) -> int:
     """
     if not version.evicted:
         return version.ts
+    if version.is_freed:
+        return SEAL_TS if _is_replaced(version, siblings) else version.ts
     stamps = [max(ts - 1, 0) for *_, ts in stands_for(version, siblings)]
     return max(stamps, default=SEAL_TS)
 
@@ -228,12 +297,20 @@ def doubted(siblings: Antichain) -> list[Dot]:
     Return the dots of the CRDT siblings whose changes the merge may have ignored,
     because another sibling has compacted its history past them (R34).
     """
-    return _merged(siblings)[1] if len(siblings) > 1 and has_crdt(siblings) else []
+    return _merged(siblings).doubted if len(siblings) > 1 and has_crdt(siblings) else []
+
+
+class _Merged(NamedTuple):
+    won: Version
+    doubted: list[Dot]
+    expires: int
+    """The expiry that ``won`` would have if no value were freed."""
 
 
 # Siblings stay until the next write, and a request asks several times.
 @lru_cache(maxsize=16)
-def _merged(siblings: Antichain) -> tuple[Version, list[Dot]]:
+def _merged(stored: Antichain) -> _Merged:
+    siblings = _restored(stored)
     ranked = [version for version in siblings if merges(version.value)]
     plain = tuple(v for v in siblings if not merges(v.value) and not v.is_seal)
     # An eviction must not take the start value from a counter (R45).
@@ -242,15 +319,22 @@ def _merged(siblings: Antichain) -> tuple[Version, list[Dot]]:
     ranked.sort(key=rank, reverse=True)
     damaged = msgspec.structs.replace(ranked[0], value=DAMAGED, expires=0)
     if any(version.value == DAMAGED for version in plain):
-        return damaged, []
+        return _Merged(damaged, [], 0)
     if len(ranked) == 1:
-        return ranked[0], []
+        return _Merged(ranked[0], [], ranked[0].expires)
     try:
         state, places = join_values([Dated(v.value, v.ts, v.expires) for v in ranked])
     except (ValueDamaged, msgspec.DecodeError):
-        return damaged, []
+        return _Merged(damaged, [], 0)
+    expires, history = state.expires, state.history
+    lacks_bytes = state.kind.is_string and state.items.get(ONLY, b"").startswith(FREED)
+    # The TTL of a freed value has ended by every clock, as the store assumes.
+    if lacks_bytes or any(
+        siblings[v].is_freed and v.expires == expires for v in ranked
+    ):
+        history.lifetime = history.lifetime._replace(expires=EMPTIED)
     won = msgspec.structs.replace(ranked[0], value=state.pack(), expires=state.expires)
-    return won, [ranked[at].dot for at in places]
+    return _Merged(won, [ranked[at].dot for at in places], expires)
 
 
 def _plain_winner(siblings: Antichain) -> Version:

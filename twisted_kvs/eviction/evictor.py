@@ -85,8 +85,7 @@ class Evictor:
             evict=lambda keys: self.evict(keys),  # noqa: PLW0108  # the simulator wraps it
             is_able=lambda: self._able,
         )
-        self.evicted = 0
-        """How many keys this node has evicted since its start."""
+        self._evicted = 0
         self._debt = 0
         """The bytes of this node's writes for which it has not made room yet.  If they
         grow too many, further writes are refused as overload."""
@@ -104,6 +103,11 @@ class Evictor:
         """Whether evictions may be gone that an absent member has not seen."""
         self._logged_caps: dict[Name, Cap] = {}
         self._logged_at = -math.inf
+
+    @property
+    def evicted(self) -> int:
+        """How many keys this node has evicted or found freed early since its start."""
+        return self._evicted + self.compactor.absences.freed_early
 
     @property
     def data_bytes(self) -> int:
@@ -135,7 +139,7 @@ class Evictor:
 
     def may_have_evicted(self, siblings: Antichain) -> bool:
         """Whether a key without a value may have one at a node that has renewed it."""
-        # The tombstone of an expired value names versions, too (R46).
+        # A freed value names a version, too (R46).
         marks = [one.evicted or is_evicting(one) for one in siblings]
         return any(marks) if siblings else self._has_forgotten
 
@@ -219,7 +223,7 @@ class Evictor:
         stable = self.compactor.stable if replica.holds_all else EMPTY
         made = evict(replica, shown, stable)
         committer.expect(made)
-        self.evicted += len(made)
+        self._evicted += len(made)
         return made
 
     @property

@@ -17,11 +17,11 @@ from twisted.logger import Logger
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, VersionVector, actor_name, join, leq
+from twisted_kvs.core.freed import FREED_BYTES_MIN, FREED_PROTOCOL
 from twisted_kvs.core.gc.key_filter import add_key
 from twisted_kvs.core.gc.usage import usage_of
 from twisted_kvs.core.messages.peer import Bypass
 from twisted_kvs.core.replica.eviction import (
-    FREED_BYTES_MIN,
     free_expired,
     is_evicting,
     seal,
@@ -29,8 +29,8 @@ from twisted_kvs.core.replica.eviction import (
 )
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.rows import is_internal
-from twisted_kvs.core.values import EMPTIED
-from twisted_kvs.core.versions import SEAL_TS, Version
+from twisted_kvs.core.values import EMPTIED, merges
+from twisted_kvs.core.versions import SEAL_TS, Version, has_eviction, is_freed_early
 from twisted_kvs.storage.api import END, Expiry, Outline, outlines_between
 
 from .replica_set import ReplicaSet
@@ -63,6 +63,8 @@ class AbsenceCompaction:
         self._runtime, self._members, self._replica_set = runtime, members, replica_set
         settings = runtime.settings
         self._cap = (settings.data_bytes_max or 0) if settings.evicts else 0
+        self.freed_early = 0
+        """How many keys this node would have shown if their values were not freed."""
         self._dead: frozenset[Name] = frozenset()
         self._bypassed_at: dict[Name, float] = {}
         """When this process last forgot evictions without each member."""
@@ -95,7 +97,8 @@ class AbsenceCompaction:
 
         :param seals: whether this node is the one that writes seals (R9).
         """
-        if seals:
+        protocol = self._replica_set.replica.membership.durable.protocol
+        if seals and protocol >= FREED_PROTOCOL:
             yield from self._free_expired(absence)
         settings, storage = self._runtime.settings, self._replica_set.storage
         budget = self._cap // EVICTIONS_SHARE or settings.tombstone_bytes_min
@@ -123,12 +126,34 @@ class AbsenceCompaction:
             self._record(absence, budget)
 
     def committed(self, commit: Commit) -> None:
-        """Note the evictions that another replica has sealed while members are away."""
+        """Note the changes of a durable commit."""
+        if not commit.lone or has_eviction(commit.insert):
+            self._count_freed_early(commit)
+        if self._dead:
+            self._rewind(commit)
+        # Another replica may have forgotten evictions.
         if self._dead and self._cap and (gone := commit.removed):
             sealed = {one.key for one in commit.insert if one.is_seal}
             evictions = [v for v in gone if v.key in sealed and is_evicting(v)]
             self._remember(evictions)
             self._were_sealed |= bool(evictions)
+
+    def _count_freed_early(self, commit: Commit) -> None:
+        durable = self._replica_set.replica.antichains.durable
+        keys = {
+            one.key: None for one in commit.insert if one.is_freed or merges(one.value)
+        }
+        for key in keys:
+            self.freed_early += is_freed_early(durable(key), self._runtime.wall_us())
+
+    def _rewind(self, commit: Commit) -> None:
+        """Let the scan return to the values that arrive after their expiry."""
+        if commit.validate is not None:
+            self._freed = Expiry(EMPTIED, END)
+        for one in commit.insert:
+            is_late = EMPTIED < one.expires <= self._freed.expires
+            if is_late and len(one.value or b"") >= FREED_BYTES_MIN:
+                self._freed = Expiry(one.expires - 1, END)
 
     def _free_expired(self, absence: Absence) -> Iterator[int]:
         replica, storage = self._replica_set.replica, self._replica_set.storage

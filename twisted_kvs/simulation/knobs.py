@@ -39,6 +39,7 @@ KNOBS: Mapping[str, tuple[float, ...]] = {
     "writers_kept": (1, 2),
     "tombstone_bytes_min": (1, 500),
     "compact_held_s": (1.0, 3.0),
+    "core.freed.FREED_BYTES_MIN": (1,),
     "core.messages.codec.COMPRESS_ABOVE_BYTES": (300,),
     "core.messages.forwards.GETS_MAX": (1, 2),
     "core.messages.forwards.GETS_BYTES_MAX": (1, 100),

@@ -110,7 +110,7 @@ class Codec:
         for version in _versions(message):
             if version.is_seal and version.value is not None:
                 raise BadPeerMessage(f"seal of {version.actor[:80]!r} has a value")
-            if version.evicted and version.value is not None:
+            if version.evicted and version.value is not None and not version.is_freed:
                 raise BadPeerMessage(f"eviction of {version.actor[:80]!r} has a value")
         for actor in _actors(message):
             # Reject it here: otherwise a client's request fails later, when a payload

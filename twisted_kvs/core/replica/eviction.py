@@ -19,12 +19,14 @@ from twisted_kvs.core.crdt.contents import is_paged
 from twisted_kvs.core.crdt.heads import trees_of
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import ValueDamaged
+from twisted_kvs.core.freed import may_free, pack_freed
 from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import (
     SEAL_TS,
     Antichain,
     Evicted,
     Version,
+    count_siblings,
     has_crdt,
     stands_for,
     visible,
@@ -33,7 +35,6 @@ from twisted_kvs.core.versions import (
 
 from .replica import Replica
 
-FREED_BYTES_MIN = 256
 _Removal: TypeAlias = tuple[tuple[str, bytes | None, int], int, Evicted]
 """A write that removes a value, its timestamp, and the versions that it names."""
 
@@ -66,13 +67,18 @@ def _may_tear(replica: Replica, shown: Version) -> bool:
 
 
 def free_expired(replica: Replica, keys: list[str], passed_us: int) -> list[Version]:
-    """Replace the plain values that had expired by a time; return the writes (R46)."""
+    """
+    Free the plain values that had expired by a time, and return the writes (R46).
+
+    A value with siblings stays, because the write would replace these, too.
+    """
     removals: list[_Removal] = []
     replica.antichains.prepare(keys)
     for siblings in map(replica.antichains.applied, keys):
-        won = visible(siblings)
-        if won and won.is_over(passed_us) and not has_crdt(siblings):
-            removals.append(((won.key, None, EMPTIED), won.ts - 1, _names(siblings)))
+        won = visible(siblings) if count_siblings(siblings) == 1 else None
+        if won and won.value and won.is_over(passed_us) and may_free(won.value):
+            freed = won.key, pack_freed(won.value, won.expires), EMPTIED
+            removals.append((freed, won.ts, _names(siblings)))
     return _remove(replica, removals)
 
 
@@ -122,7 +128,7 @@ def is_evicting(version: Version) -> bool:
     Return whether an eviction has written a version.
 
     Its seal has an expiry, unlike those of compaction.  Its tombstone names versions,
-    and lacks the expiry ``EMPTIED`` with which ``free_expired`` marks its own.
+    and lacks the expiry ``EMPTIED`` with which 0.5.0 marks those of expired values.
     """
     if version.value is None:
         is_marked = version.expires == EMPTIED
@@ -147,4 +153,4 @@ def winning_eviction(siblings: Antichain) -> Version | None:
 
 def is_eviction(shown: Version, removal: Version) -> bool:
     """Return whether the removal of an unexpired value is an eviction, not a delete."""
-    return removal.is_seal or removal.ts == shown.ts - 1
+    return removal.is_seal or removal.is_freed or removal.ts == shown.ts - 1

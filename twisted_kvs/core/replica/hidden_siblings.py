@@ -40,7 +40,7 @@ def hidden_versions(siblings: Antichain) -> tuple[list[Version], int]:
     alike = {
         (version.ts, version.value): version
         for version in sorted(siblings, key=lambda one: (not one.expires, one.expires))
-        if not version.is_seal
+        if not (version.is_seal or version.is_freed)
     }
     if merges(won.value):
         # Only values of another type have lost; the others are part of the join (R32).

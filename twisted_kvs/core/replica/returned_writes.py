@@ -53,10 +53,10 @@ class ReturnedWrites:
             if (whole, place) not in self._writers:
                 self._writers[whole, place] = self._draw()
             writer = self._writers[whole, place]
-            write = version.key, version.value, version.expires
             upto = join(past, writer.upto)
             # All copies come after the evicted versions, so none names these (R45).
             ts = effective_ts(version, siblings)
+            write = key, None if ts == SEAL_TS else version.value, version.expires
             copies.append(writer.mint(write, ts=ts, past=upto))
             replica.add_concurrent(copies[-1])
         return copies

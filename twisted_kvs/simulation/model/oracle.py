@@ -105,7 +105,8 @@ def _ts_among(write: Write, live: Sequence[Write]) -> int:
         actor, counter, ts = named
         others = [w for w in live if w.ts >= 0 and named not in w.evicted]
         if all(w.past.get(actor, 0) < counter for w in others):
-            stamps.append(max(ts - 1, 0))
+            # A freed value keeps its timestamp (R46).
+            stamps.append(ts if write.value else max(ts - 1, 0))
     return max(stamps)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from random import Random
 
+from twisted_kvs.core.freed import FREED_BYTES_MIN
 from twisted_kvs.simulation.faults.injector import FaultInjector
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.clients import Clients
@@ -71,7 +72,8 @@ class AbsenceScenarios:
 
     def _put(self, node: int, rng: Random) -> None:
         self._clients.forget(0)
-        self._clients.put_with_ttl(0, node, rng.randrange(3), rng.choice((1, 3600)))
+        key, ttl_s = self._clients.key(rng.randrange(3)), rng.choice((1, 3600))
+        self._clients.cache(0, node, key, ttl_s=ttl_s, size=FREED_BYTES_MIN)
         self._clients.until_answered(self._clients.sessions[0])
 
     def _change(self, node: int, rng: Random) -> None:
