@@ -11,7 +11,7 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
-from twisted_kvs.core.values import merges
+from twisted_kvs.core.values import FREED, merges
 from twisted_kvs.core.versions import Version
 
 
@@ -207,7 +207,16 @@ class Oracle:
         self, key: str, vector: VersionVector, *, seals: bool = True
     ) -> Write | None:
         """Return what a read shows of ``live``; None if the key has no value."""
-        return shown_of(self.live(key, vector, seals=seals))
+        live = self.live(key, vector, seals=seals)
+        # A freed value competes as the whole one, which it names (R46).
+        freeing = [write for write in live if write.value and write.evicted]
+        whole = [self.writes[write.evicted[0][:2]] for write in freeing]
+        if freeing:
+            others = [w for w in live if w.ts >= 0 and w not in freeing]
+            live = _not_replaced(list(dict.fromkeys(others + whole)))
+        shown = shown_of(live)
+        is_copy = shown and shown.value and shown.value.startswith(FREED)  # R28
+        return None if shown in whole or is_copy else shown
 
     def beats(self, one: Write, other: Write) -> bool:
         """Return whether ``one`` may win against its sibling ``other``."""
