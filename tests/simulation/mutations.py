@@ -27,6 +27,7 @@ from tests.simulation.broken_consumer_groups import CONSUMER_GROUPS
 from tests.simulation.broken_crdts import MERGES
 from tests.simulation.broken_evictions import ABSENCES, EVICTIONS
 from tests.simulation.broken_groups import GROUPS
+from tests.simulation.broken_hiding import HIDING
 from tests.simulation.broken_pages import PAGES
 from tests.simulation.broken_preloads import PRELOADS
 from tests.simulation.broken_pushes import PACING
@@ -52,6 +53,7 @@ MUTATIONS = (
     *TRACKING,
     *MERGES,
     *PAGES,
+    *HIDING,
     *GROUPS,
     *SITES,
     *SITE_KEYS,

@@ -51,6 +51,9 @@ OVERSHOOT_SHARE = 4
 behind writes.  Writes that wait for the disk come on top."""
 PENDING_MAX = 2000
 """Eviction in the background pauses while this many keys wait for the disk."""
+HIDDEN_AGE_US, BLOCKED_AGE_US = 60_000_000, 1_000_000
+"""How long after its expiry a value is hidden from listings: so late that compaction
+usually saves this work, or soon if compaction is blocked."""
 LOG_INTERVAL_S = 60.0
 _REFUSED = "command not allowed when used memory > 'maxmemory': "
 """The words by which clients of Redis recognize the error."""
@@ -181,6 +184,9 @@ class Evictor:
         self._sharing.beat()
         self._log_trouble()
         self.outdated.beat()
+        if not self.replica_set.committer.full:
+            age_us = BLOCKED_AGE_US if self.compactor.blocked_by() else HIDDEN_AGE_US
+            self.replica_set.storage.hide_expired(self.runtime.wall_us(), age_us=age_us)
         if self._cap or self.compactor.blocked_by():
             self._count_expired()
         if not self._cap:

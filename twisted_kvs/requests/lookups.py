@@ -146,11 +146,11 @@ class Lookups:
                 examined.append(found[1])
                 yield found
 
-        def search(prefix: str, choose: KeyFilter) -> Iterator[_Found]:
+        def search(prefix: str, choose: KeyFilter, wall_us: int) -> Iterator[_Found]:
             nonlocal vector
             # A search jumps over deleted keys (R24).
             vector = join(vector, replica.durable.clock)
-            return replica.antichains.search(prefix, choose)
+            return replica.antichains.search(prefix, choose, wall_us)
 
         store_view = StoreView(
             node=self._node,

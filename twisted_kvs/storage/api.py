@@ -65,7 +65,7 @@ class Readable(NamedTuple):
     keys: KeyCounts = {}  # never modified
 
 
-STORE_FORMAT = 7
+STORE_FORMAT = 8
 """Version of the store's on-disk format; incremented when older releases could not read
 it.  A store gets a newer format than that of the last release only once the cluster
 uses this program's protocol version (R29)."""
@@ -254,7 +254,8 @@ class Storage(VersionReader, Protocol):
         """
         Iterate over the values from the key ``first`` on; use it as ``listed``.
 
-        Tombstones, emptied CRDTs and staged versions are left out, and take no time.
+        Tombstones, emptied CRDTs, hidden values and staged versions are left out, and
+        take no time.
         """
 
     def by_expiry(self, after: Expiry) -> list[Outline]:
@@ -348,6 +349,13 @@ class Storage(VersionReader, Protocol):
             Fails with ``DiskFull`` if nothing was stored; the store remains usable.
             After any other failure the node must stop.
         """
+
+    def hide_expired(self, wall_us: int, *, age_us: int) -> None:
+        """
+        Begin to hide the values that expired at least ``age_us`` ago from lists of
+        keys, in slices between commits.  If the clock was set back, show values again.
+        """
+        return
 
     async def prefetch(self, key: str) -> None:
         """Load the large values of a key on another thread, for a read that follows."""

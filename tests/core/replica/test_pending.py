@@ -34,6 +34,9 @@ class Disk:
         """Read a key."""
         return self.state.get(key, ())
 
+    def hides_readable(self, wall_us: int) -> bool:
+        return False
+
     def versions_of(self, keys: Sequence[str]) -> Mapping[str, Antichain]:
         """Read several keys."""
         return {key: self.versions(key) for key in keys}

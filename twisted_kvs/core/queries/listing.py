@@ -32,7 +32,7 @@ READ_BYTES_MAX = 4 * 2**20
 EXAMINED_MAX = 2000
 """Limit for the keys and folders that one page examines, deleted keys included."""
 DELETED_MAX = 16
-"""After so many keys without a value, a page jumps over the deleted ones."""
+"""After so many keys without a value, a page jumps over deleted and expired ones."""
 _STATE_BYTES = 250
 """The most bytes that the metadata of one listed key takes in an answer."""
 _CODE_POINT_BYTES = 4
@@ -100,7 +100,7 @@ def find_page(
     examined: list[Antichain] = []
     listed = antichains.lister(values=selection.values)
     room, read, last, deleted = bytes_max, 0, selection.after, ""
-    unseen = 0
+    unseen, may_jump = 0, not antichains.hides_readable(wall_us)
 
     def page(following: str | None) -> KeyPage:
         upto = join_upto(examined) if unseen < DELETED_MAX else None
@@ -134,7 +134,7 @@ def find_page(
                     deleted = key  # As ``next`` it would skip the whole folder.
                 else:
                     last = key
-                if (unseen := unseen + 1) == DELETED_MAX:
+                if may_jump and (unseen := unseen + 1) == DELETED_MAX:
                     listed = antichains.lister(values=selection.values, deleted=False)
                     first = key + "\0"
                     break

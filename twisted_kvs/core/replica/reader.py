@@ -36,9 +36,16 @@ class VersionReader(Protocol):
     def keys(self, first: str, count: int) -> list[str]:
         """
         Return up to ``count`` sorted keys from ``first`` on, without reading their
-        versions.  Those with only tombstones or emptied CRDTs are left out, and take no
-        time; some may have no siblings.
+        versions.  Those with only tombstones, emptied CRDTs or hidden values are left
+        out, and take no time; some may have no siblings.
         """
+
+    def hides_readable(self, wall_us: int) -> bool:
+        """
+        Whether ``keys`` may lack a key that has a value at this time: the store has
+        hidden expired values, and then the clock was set back.
+        """
+        return False
 
     def listed(
         self, first: str, *, values: bool = True, deleted: bool = True

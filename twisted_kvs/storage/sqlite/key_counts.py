@@ -29,7 +29,7 @@ from .columns import ActorNumbers, AllColumns, Columns
 from .fresh import select_stored
 from .liveness import ANY_LIVENESS
 from .pieces import IS_CRDT, LENGTH
-from .queries import EXPIRING, KEYS_AT_ONCE, OF_KEY, json_list
+from .queries import EXPIRED, EXPIRING, KEYS_AT_ONCE, OF_KEY, json_list
 
 PASSED_ROWS, PASSED_BYTES = 2000, 64 * 2**20
 """Limits for the values whose expiry one commit takes into account."""
@@ -50,13 +50,6 @@ _OF_KEYS = (
         ANY_LIVENESS + " AND key IN (SELECT value FROM json_each(?1))",  # noqa: S608  # constant
     )
     + ")"
-)
-_EXPIRY = f"expires, dot, key, {LENGTH}"
-_EXPIRED = (
-    select_stored(_EXPIRY, "expires != 0 AND expires = ?1 AND dot > ?2")
-    + " UNION ALL "
-    + select_stored(_EXPIRY, "expires != 0 AND expires > ?1 AND expires <= ?3")
-    + " ORDER BY expires, dot"
 )
 _SEVERAL = """SELECT CAST(key AS BLOB) FROM (
 SELECT key FROM version GROUP BY key HAVING count(*) > 1 UNION SELECT key FROM fresh)"""
@@ -116,7 +109,7 @@ class ReadableRows:
         if is_back:
             found = self._execute(EXPIRING, (expires, min(dot + 1, END), -1))
         else:
-            found = self._execute(_EXPIRED, (expires, dot, wall_us))
+            found = self._execute(EXPIRED, (expires, dot, wall_us))
         keys, room = set[str](), PASSED_BYTES
         for expires, dot, key, length in found:
             if is_back and expires <= wall_us:

@@ -33,6 +33,7 @@ from twisted_kvs.storage.tally import ActiveFence, Tally
 
 from .columns import HASH_MASK
 from .fresh import select_stored
+from .liveness import KEY_HASH
 from .pieces import copy_pieces
 from .schema import (
     START_BUSY_MS,
@@ -51,7 +52,7 @@ CACHE_KIB = 64 * 1024
 """SQLite's page cache for all target databases of a split together.  It is large
 because keys reach their index in random order."""
 
-_COLUMNS = "dot, CAST(key AS BLOB), key_hash, stage, hash"
+_COLUMNS = f"dot, CAST(key AS BLOB), {KEY_HASH}, stage, hash"
 _SLICE = select_stored(_COLUMNS, "dot > ?1") + " ORDER BY dot LIMIT ?2"
 _AMONG = "IN (SELECT value FROM json_each(?1))"
 _ROWS = " UNION ALL ".join(

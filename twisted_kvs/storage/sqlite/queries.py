@@ -30,6 +30,12 @@ EXPIRING = (
     + select_stored(_EXPIRY, "expires != 0 AND expires < ?1")
     + " ORDER BY expires DESC, dot DESC LIMIT ?3"
 )
+EXPIRED = (
+    select_stored(_EXPIRY, "expires != 0 AND expires = ?1 AND dot > ?2")
+    + " UNION ALL "
+    + select_stored(_EXPIRY, "expires != 0 AND expires > ?1 AND expires <= ?3")
+    + " ORDER BY expires, dot"
+)
 FoundRow: TypeAlias = tuple[int, bytes | int, int, bytes | None, int, int | None, int]
 _COLUMNS = "dot, value, ts, past, expires, hash, stage"
 OF_KEY = select_stored(_COLUMNS, f"{ANY_LIVENESS} AND key = ?1")

@@ -105,6 +105,9 @@ FORMAT_BY_PROTOCOL = {PROTOCOL_VERSION: STORE_FORMAT}
 Until then the node can be rolled back."""
 
 _BY_LIVENESS = f"CREATE INDEX version_key ON version ({IS_DEAD}, key)"
+_INDEX_OF_FORMAT_7 = (
+    "CREATE INDEX version_key ON version ((length(value) = 0 OR expires = 1), key)"
+)
 _STATEMENTS_MAX = 128
 """Prepared statements that a connection keeps; a commit has one for each size."""
 _ALONE = "mode=rw&vfs=unix-excl"
@@ -212,6 +215,8 @@ def bring_up_to_date(connection: apsw.Connection) -> None:
     [(format_,)] = connection.execute("PRAGMA user_version")
     if format_ < FORMAT_KEPT:
         _convert(connection, format_)
+    if _has_index(connection, _INDEX_OF_FORMAT_7):
+        _redefine_index(connection)
     try:
         _index_by_liveness(connection)
     except apsw.Error as error:
@@ -263,16 +268,35 @@ def follow_protocol(connection: apsw.Connection, version: int) -> None:
         connection.execute(f"PRAGMA user_version = {wanted}")
 
 
+def _redefine_index(connection: apsw.Connection) -> None:
+    """
+    Give the index of format 7 the current definition, without reading a row.
+
+    Both have the same entries while no row is hidden.  SQLite's manual describes the
+    procedure under ALTER TABLE.  After a rollback, release 0.5.0 rebuilds its index.
+    """
+    connection.execute("BEGIN IMMEDIATE; PRAGMA writable_schema = ON")
+    connection.execute(
+        "UPDATE sqlite_master SET sql = ? WHERE name = 'version_key'", (_BY_LIVENESS,)
+    )
+    connection.pragma("schema_version", connection.pragma("schema_version") + 1)
+    connection.execute("COMMIT; PRAGMA writable_schema = RESET")
+
+
 def _index_by_liveness(connection: apsw.Connection) -> None:
-    """Replace the index of keys by that of format 7, unless that is done."""
+    """Replace an index that has only the keys."""
     if not is_indexed_by_liveness(connection):
         connection.execute(f"BEGIN; DROP INDEX version_key; {_BY_LIVENESS}; COMMIT")
 
 
 def is_indexed_by_liveness(connection: apsw.Connection) -> bool:
-    """Whether the index of keys is that of format 7."""
+    """Whether the index of keys has the dead rows apart."""
+    return _has_index(connection, _BY_LIVENESS)
+
+
+def _has_index(connection: apsw.Connection, definition: str) -> bool:
     query = "SELECT 1 FROM sqlite_master WHERE sql = ?"
-    return bool(connection.execute(query, (_BY_LIVENESS,)).fetchall())
+    return bool(connection.execute(query, (definition,)).fetchall())
 
 
 class _StateOfFormat2(msgspec.Struct):

@@ -34,12 +34,13 @@ from twisted_kvs.storage.tally import Tally
 from .columns import Columns
 from .damage import DatabaseReader, reads
 from .fresh import select_stored
+from .liveness import KEY_HASH
 from .pieces import LENGTH
 from .schema import Record
 
 # A large value is read only when it is known to fit into the part.
 _SMALL = f"CASE WHEN {LENGTH} <= {LARGE_BYTES} THEN value END"
-_COLUMNS = f"key, dot, {_SMALL}, ts, past, expires, hash, key_hash"
+_COLUMNS = f"key, dot, {_SMALL}, ts, past, expires, hash, {KEY_HASH}"
 _VALUE = select_stored("value", "dot = ?1")
 
 

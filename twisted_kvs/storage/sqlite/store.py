@@ -37,8 +37,9 @@ from twisted_kvs.core.errors import DiskFull, StoreRefused
 from twisted_kvs.core.gc.usage import Usage
 from twisted_kvs.core.replica.reader import Change
 from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaState
+from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import Antichain, Version, maximal
-from twisted_kvs.storage.api import Cursor, Expiry, Outline, Readable, Storage
+from twisted_kvs.storage.api import END, Cursor, Expiry, Outline, Readable, Storage
 from twisted_kvs.storage.faults import explain, is_damage
 from twisted_kvs.storage.tally import Tally
 
@@ -46,6 +47,7 @@ from .columns import ActorNumbers, Columns
 from .damage import reads
 from .directory import StoreDirectory
 from .file_space import WAL_BYTES_MAX, Due, checkpoint_log
+from .hiding import has_unhidden
 from .pieces import Prefetched, read_values_of
 from .queries import (
     CHANGED,
@@ -193,6 +195,7 @@ class SqliteStorage(Storage):
             raise
         self._broken = None
         self._first_stage, self._marks = self._writer.first_stage, self._writer.marks
+        self._hidden_us, self._is_hiding = self._writer.front.expires, False
         self._known: tuple[bytes, Record] | None = None
         # By stage, the live lists of unfinished full joins: the writer's, and that of a
         # stage which the commit in progress makes valid.
@@ -319,6 +322,9 @@ class SqliteStorage(Storage):
     @reads
     def keys(self, first: str, count: int) -> list[str]:
         return [key for (key,) in self._reader.execute(KEYS, (first, count))]
+
+    def hides_readable(self, wall_us: int) -> bool:
+        return max(wall_us, EMPTIED) < self._hidden_us
 
     def listed(
         self, first: str, *, values: bool = True, deleted: bool = True
@@ -501,6 +507,29 @@ class SqliteStorage(Storage):
             self._actors.offer({})
             end = partial(self._writer.pieces.end_preload, value)
             self._thread.run(end).addErrback(self._maintenance_failed)
+
+    def hide_expired(self, wall_us: int, *, age_us: int) -> None:
+        if self._writer is not None and not self._is_hiding:
+            hiding = ensureDeferred(self._hide(self._writer, wall_us, age_us))
+            hiding.addErrback(self._maintenance_failed)
+
+    async def _hide(self, writer: CommitWriter, wall_us: int, age_us: int) -> None:
+        goal = Expiry(max(wall_us - age_us, EMPTIED), END)
+        is_back = self.hides_readable(wall_us)
+        if not (is_back or has_unhidden(self._reader, writer.front, goal.expires)):
+            return
+        # Reads see a slice before this thread learns of it.  On the way back, its keys
+        # may lack their marks until then.
+        self._hidden_us, self._is_hiding = END if is_back else goal.expires, True
+        try:
+            while writer.front != goal and self._writer is writer and not self._broken:
+                self._maintain(await self._thread.run(partial(writer.move_front, goal)))
+        except DiskFull:
+            pass  # Listings are only slower, and the next call tries again.
+        finally:
+            self._hidden_us, self._is_hiding = writer.front.expires, False
+        if self._writer is writer:
+            self._schedule_rest()
 
     def rest(self) -> None:
         """

@@ -31,8 +31,8 @@ from twisted_kvs.core.replica.stage_changes import StagePart, ValidateStage
 from twisted_kvs.core.replica.state import Commit, GraveyardChanges, ReplicaState
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import DAMAGED
-from twisted_kvs.core.versions import Version, has_eviction, version_hash
-from twisted_kvs.storage.api import STORED_COUNTER_MAX
+from twisted_kvs.core.versions import Version, has_eviction, key_hash, version_hash
+from twisted_kvs.storage.api import STORED_COUNTER_MAX, Expiry
 from twisted_kvs.storage.faults import report_full_disk
 from twisted_kvs.storage.tally import Tally
 
@@ -49,6 +49,7 @@ from .fresh import (
     prepare_arrivals,
     store_small,
 )
+from .hiding import hide_late, move_front, read_front
 from .key_counts import ReadableRows, changed_alone
 from .listed import drop_listed, listed_stages, read_fence, store_listed
 from .marks import KeyMarks
@@ -124,6 +125,7 @@ class CommitWriter:
         self.pieces = PieceWriter(connection, self.space.count_piece)
         prepare_arrivals(connection)
         self.marks = KeyMarks(connection)
+        self.front = read_front(connection)
 
     def apply(self, commit: Commit) -> Record:
         """
@@ -141,6 +143,17 @@ class CommitWriter:
         Write one piece for ``preload``; return whether more follow, and what is due.
         """
         return self._in_transaction(lambda: next(steps, False)), self.due
+
+    def move_front(self, goal: Expiry) -> Due:
+        """Hide or show one slice of expired values; return what is due."""
+        old = self.front
+        self.front, keys = self._in_transaction(
+            lambda: move_front(self._connection, old, goal)
+        )
+        if goal < old:
+            self.marks.mark([*map(key_hash, keys)])
+        self.space.count(_COMMIT_PAGES + 3 * self._scattered(len(keys)))
+        return self.due
 
     def close(self) -> None:
         """Close the connection; if it is the last one, SQLite checkpoints the log."""
@@ -378,7 +391,7 @@ class CommitWriter:
 
     def _renew_marks(self) -> None:
         if not self._tally.filling:
-            self.marks.renew(self._tally.usage.tombstones)
+            self.marks.renew()
 
     def _store_meta(self, name: str, value: bytes) -> None:
         row = name, value
@@ -588,8 +601,10 @@ class CommitWriter:
         if has_eviction(versions):
             self._unsettled.note_evictions()
         packed = [self._actors.pack(version, stage) for version in versions]
-        if not lone:
-            self.marks.mark(packed)
+        # Until a stage is folded, a key without siblings may have dominated rows.
+        if not lone or self._tally.valid:
+            self.marks.mark([row[8] for row in packed])
+        packed = hide_late(packed, self.front)
         # A version may be there twice; keep one row per dot.
         return list({row[0]: row for row in packed}.values())
 
