@@ -71,6 +71,7 @@ AS_ROOT = () if os.getuid() == 0 else ("sudo", "-n")
 TRIAL = ("-m", "twisted.trial", "--random=0")
 SIMULATE = (TOOLS / "kvs", "simulate", "--jobs=2", "--min-judged=50")
 """A checker that excuses most of its cases proves little."""
+SEARCH = (f"--minutes={os.environ.get('MINUTES', '30')}", "--keep-going")
 TWO_AT_ONCE = (*TRIAL, "-j2")
 """For tests that mostly wait, or promise nothing about how long they take."""
 
@@ -225,8 +226,15 @@ def simulation(session: nox.Session) -> None:
 @with_tools
 def search(session: nox.Session) -> None:
     """Simulate new histories for ``MINUTES``; more options follow ``--``."""
-    minutes = f"--minutes={os.environ.get('MINUTES', '30')}"
-    session.run(*SIMULATE, minutes, "--keep-going", *session.posargs)
+    session.run(*SIMULATE, *SEARCH, *session.posargs)
+
+
+@nox.session(venv_backend="micromamba|venv", reuse_venv=True)
+def reach(session: nox.Session) -> None:
+    """Search on conda-forge's newest Python, and list the lines that never ran."""
+    session.install("-e", ".[test]", "coverage >=7.10, <8")
+    options = (*SIMULATE[2:], *SEARCH, *session.posargs)
+    session.run("python", "-m", "tests.simulation.reach", *options)
 
 
 @with_tools
