@@ -4,21 +4,25 @@ Draws the plan of a history from a seed.
 A history has a random subset of the modes and of the faults: if all were mixed evenly,
 the rare sequences that matter would become even rarer (Groce et al., "Swarm testing",
 2012).  Most histories are short, so that many can be run.  Those of plain values, alone
-or with CRDTs, are long, and each of their faults must happen.
+or with CRDTs, are long, and each of their faults must happen.  In a *shifting* history,
+three replicas go through a series of partitions, and one key gets most commands.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
+from dataclasses import replace
 from random import Random
 
-from .fault_kinds import FAULTS, Form, Op
+from .fault_kinds import FAULTS, NODE, Form, Op, form
 from .histories import SETTINGS, Plan
+from .knobs import draw_knobs
 from .modes import (
     EVICTIONS,
     MERGING,
     MODES,
     PLAIN,
+    QUEUES,
     QUIET_PERIOD,
     SITES,
     Mode,
@@ -31,6 +35,10 @@ from .world.sites import FAR_S, Sites
 DESTRUCTIVE = "destructive"
 """Allowed like a kind of fault, in the histories that may lose an only copy."""
 DESTRUCTIVE_SHARE = 0.2
+SHIFTING_SHARE = 0.2
+_SHIFT = form("shift_partition", range(12), (*["alone"] * 4, "too", "pair", "bridge"))
+_GAP = form("advance", (3, 10, 50, 300))
+_RESTART = form("restart", NODE)
 _LONG_SETTINGS = (*["ordinary", "small limits"] * 2, "spread", "local")
 _SHORT_SETTINGS = (
     *["brisk"] * 8,
@@ -55,6 +63,58 @@ def draw(
     :param modes: those that it must have; see ``draw_modes``.
     :param allowed: the kinds of faults that it may have.
     """
+    rng = Random(f"rare paths {seed}")
+    plan = replace(draw_usual(seed, modes, allowed), knobs=draw_knobs(rng))
+    # Sites have their own layouts, and groups need their splits.
+    may_shift = all(MODES[name].commands for name in modes) and "partition" in allowed
+    if may_shift and rng.random() < SHIFTING_SHARE:
+        return _shifting(rng, plan, modes, restarts="restart" in allowed)
+    if plan.sites and plan.sites.round_trip_ms / 1000 > FAR_S:
+        # As with small limits, so little for each round trip would overload the link.
+        kept = [one for one in plan.knobs if not one[0].startswith(("delta", "push"))]
+        return replace(plan, knobs=tuple(kept))
+    return plan
+
+
+def _shifting(
+    rng: Random, usual: Plan, given: Collection[str], *, restarts: bool
+) -> Plan:
+    """Return a shifting history with the seed, knobs and pages of a plan."""
+    modes = [MODES[name] for name in usual.modes]
+    if not given:
+        modes = rng.choices((PLAIN, MERGING, QUEUES), (4, 4, 1))
+        modes += [EVICTIONS] * (rng.random() < 0.7)
+    forms = [one for mode in modes for one in mode.commands]
+
+    def commands() -> list[Op]:
+        some = drawn(rng, forms, rng.randint(2, 6))
+        return [op for command in some for op in (command, _GAP.draw(rng))]
+
+    history = [one.draw(rng) for mode in modes for one in mode.opening]
+    for number in range(rng.randint(2, 4)):
+        history += _SHIFT.draw(rng), *commands()
+        if restarts and rng.random() < 0.1:
+            history.append(_RESTART.draw(rng))
+        if not number or rng.random() < 0.5:
+            history += ("await_absence",), *commands()
+        history.append(("advance", rng.choice((50, 700, 1500))))
+    return Plan(
+        seed=usual.seed,
+        modes=tuple(mode.name for mode in modes),
+        nodes=rng.choice((3, 3, 3, 4)),
+        k=3,
+        settings=rng.choice(("brisk", "brisk", "brisk and local")),
+        knobs=usual.knobs,
+        policy=rng.choice(_POLICIES) if EVICTIONS in modes else "",
+        page_items=usual.page_items,
+        history=tuple(history),
+    )
+
+
+def draw_usual(
+    seed: int, modes: Collection[str] = (), allowed: Collection[str] = tuple(FAULTS)
+) -> Plan:
+    """Return a short or long plan without knobs; see ``draw``."""
     rng = Random(seed)
     chosen = draw_modes(rng, modes)
     is_long = chosen in ((PLAIN,), (PLAIN, MERGING))

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
-from functools import cache
+from functools import lru_cache
 from importlib import import_module
 from random import Random
 from types import ModuleType
@@ -26,6 +26,7 @@ Knobs: TypeAlias = tuple[tuple[str, float], ...]
 
 _FEW = (1, 2, 5)
 _BYTES = (1, 100, 1000)
+_LARGE, _BUFFERED = "core.settings.LARGE_BYTES", "storage.sqlite.fresh.SMALL_BYTES"
 KNOBS: Mapping[str, tuple[float, ...]] = {
     "delta_part_versions_max": (3, 10),
     "delta_part_bytes_max": (300, 2000),
@@ -44,36 +45,47 @@ KNOBS: Mapping[str, tuple[float, ...]] = {
     "core.messages.forwards.GETS_MAX": (1, 2),
     "core.messages.forwards.GETS_BYTES_MAX": (1, 100),
     "core.pages.summaries._STAGED_MAX": _FEW,
+    "core.pages.summaries.BYTES_MAX": (1, 6000),
+    "core.pages.tree._LISTED_MAX": (1, 2),
     "core.queries.listing.DELETED_MAX": (1, 2),
     "core.replica.pending.CACHE_BYTES_MAX": (1, 2000, 10_000),
     "core.replica.pending.LARGE_CACHE_BYTES_MAX": (1, 2000),
     "core.replica.pending._SEARCHED_AT_ONCE": (2, 5),
     "core.replica.recent_reads.READS_MAX": (2, 5),
+    _LARGE: (300, 9000),
     "eviction.evictor.HIDDEN_AGE_US": (1, 500_000),
     "eviction.evictor.SLICE_KEYS": _FEW,
     "eviction.evictor.PENDING_MAX": _FEW,
     "eviction.outdated._ASKED_BYTES": (1, 100),
     "eviction.victims.POOL_MAX": (2, 5),
     "replication.compaction_pass.RANGE_MAX": _FEW,
+    "replication.large_values.PIECE_BYTES": (6000,),
     "replication.lost_writes.EXAMINED_MAX": _FEW,
     "replication.lost_writes.BYTES_MAX": (1, 100),
     "replication.orphans.MANY": (1, 2),
-    "replication.row_sweeper.SLICE_ROWS": (5, 10),
+    "replication.row_sweeper.SLICE_ROWS": (10, 20),  # A tenth must be a row.
     "replication.row_sweeper.NOTED_MAX": _FEW,
     "replication.row_sweeper.WAITING_MAX": _FEW,
     "requests.pubsub.BATCH_BYTES_MAX": (1, 2000),
+    "requests.queues.redelivery._ASKED_MAX": (2, 5),
     "requests.steps.SHARED_BYTES_MAX": (1, 100),
     "requests.write.batch.SHARED_BYTES_MAX": (1, 100),
+    "storage.api.EXAMINED_PER_LISTED": (1,),
+    "storage.api.OUTLINES_MAX": (2, 5),
+    "storage.api.OUTLINED_BYTES_MAX": (100, 1000),
     "storage.sqlite.fresh.FRESH_MAX": (2, 12, 40),
     "storage.sqlite.fresh.BACKLOG_MAX": (3, 20),
     "storage.sqlite.fresh.LARGE_STORE_ROWS": (1, 20),
     "storage.sqlite.fresh.SMALL_ROWS": _FEW,
     "storage.sqlite.hiding.SLICE_ROWS": _FEW,
     "storage.sqlite.key_counts.DECIDED_MAX": _FEW,
+    "storage.sqlite.key_counts.PASSED_ROWS": _FEW,
     "storage.sqlite.listed.DROPPED_AT_ONCE": (1, 2),
     "storage.sqlite.marks.DEAD_ROWS_MAX": _FEW,
     "storage.sqlite.marks.MARKED_MAX": _FEW,
     "storage.sqlite.narrowing.SLICE_ROWS": _FEW,
+    "storage.sqlite.pieces.PIECE_BYTES": (4000,),
+    "storage.sqlite.pieces.SPARE_BYTES": (1,),
     "storage.sqlite.queries.KEYS_AT_ONCE": _FEW,
     "storage.sqlite.writing.SWEEP_ROWS": _FEW,
     "storage.sqlite.writing.SLICE_BYTES": _BYTES,
@@ -101,6 +113,8 @@ def draw_knobs(rng: Random) -> Knobs:
 def turned(knobs: Knobs, settings: Settings) -> Iterator[Settings]:
     """Set the constants for all nodes in this process; yield the settings to use."""
     fields: dict[str, Any] = {name: to for name, to in knobs if "." not in name}
+    # The write buffer takes no large value.
+    knobs += tuple((_BUFFERED, to) for name, to in knobs if name == _LARGE)
     # All imports come first: a module would keep the value that it has imported.
     places = [(at, to) for name, to in knobs if "." in name for at in _places(name)]
     with ExitStack() as undo:
@@ -110,7 +124,7 @@ def turned(knobs: Knobs, settings: Settings) -> Iterator[Settings]:
         yield replace(settings, **fields)
 
 
-@cache
+@lru_cache(maxsize=1000)
 def _places(knob: str) -> list[tuple[ModuleType, str]]:
     """Return the module of a constant, and those that import it, each with its name."""
     path, _, name = knob.rpartition(".")

@@ -42,6 +42,8 @@ class Mode:
     """The same, but a short history causes that fault by one of these."""
     aftermath: tuple[Form, ...] = ()
     """What follows each other cause of a fault in a short history."""
+    commands: tuple[Form, ...] = ()
+    """Cheap operations, of which a key gets many while partitions shift."""
     kinds: Sequence[int] = (4,)
     """How many kinds of faults a short history has; the least draw of its modes."""
     own_faults: Callable[[Random, Forms], Iterable[Run]] = lambda rng, forms: ()
@@ -66,6 +68,7 @@ _PUBLISH = form("publish", DRAW)
 _COMPARE_AND_SET = form("race_compare_and_set", CLIENT, KEY)
 _BATCH = form("batch", CLIENT, NODE, KEY)
 _ONE_TURN = form("write_in_one_turn", CLIENT, NODE, DRAW)
+_PADDED = partial(form, "put_padded", NODE, KEY, (1, 1, 5, 3600), (400, 400, 10_000))
 QUIET_PERIOD = form("suspend_faults"), _RACE, _COMPARE_AND_SET
 """Lets the excuses of a long history run out, and then races."""
 
@@ -76,6 +79,7 @@ PLAIN = Mode(
     workloads=(
         form("put", CLIENT, NODE, KEY),
         form("put_with_ttl", CLIENT, NODE, KEY, (1, 5, 3600)),
+        _PADDED(),
         form("get", CLIENT, NODE, KEY),
         form("list", CLIENT, NODE, KEY),
         form("get_with_max_staleness", CLIENT, NODE, KEY),
@@ -102,6 +106,14 @@ PLAIN = Mode(
         form("advance", (1, 3, 10, 50, 200, 700, 2500, 5000)),
     ),
     counts=range(4, 10),
+    commands=(
+        form("put", CLIENT, NODE, KEY, weight=3),
+        _PADDED(weight=4),
+        form("delete", CLIENT, NODE, KEY, weight=2),
+        form("get", CLIENT, NODE, KEY, weight=2),
+        form("list", CLIENT, NODE, KEY),
+        form("forget", CLIENT, weight=2),
+    ),
     kinds=(1, 2, 3, 3, 3),
     scenarios=(
         form("send_only_vectors", NODE, NODE, needs="one-way-cut"),
@@ -154,6 +166,10 @@ MERGING = Mode(
         form("advance", (1, 3, 50, 700, 2500)),
     ),
     counts=range(4, 10),
+    commands=(
+        form("change_crdt", NODE, DRAW, weight=12),
+        form("overwrite_crdt", NODE, KEY),
+    ),
     kinds=(1, 2, 3, 3, 4, 4),
     scenarios=(
         form("change_on_both_sides", NODE, DRAW, needs="partition", weight=5),
@@ -199,6 +215,10 @@ QUEUES = Mode(
         _PAUSE,
     ),
     counts=range(1, 4),
+    commands=(
+        form("produce", NODE, DRAW, weight=3),
+        form("clear_queue", NODE, range(4)),
+    ),
     kinds=(0, 1, 1, 1, 1, 2, 2, 3),
     scenarios=(
         *_absences("stay_away_at_work", weight=3),
@@ -237,6 +257,7 @@ EVICTIONS = Mode(
         form("evict_beside_slow_clock", NODE, KEY, needs="partition skew"),
     ),
     counts=range(2, 7),
+    commands=(form("evict_all", NODE, weight=3),),
     checkers=("eviction",),
 )
 

@@ -26,7 +26,7 @@ from typing import TypeAlias
 
 from twisted.logger import globalLogBeginner
 
-from .drawing import draw
+from .drawing import draw, draw_usual
 from .excuses.events import Event
 from .fault_kinds import FAULTS, MODE_FAULTS, Op
 from .histories import Plan, checker_of, run
@@ -310,7 +310,7 @@ def first_caught(
     _settle()
     number = 0
     for number, seed in enumerate(seeds, 1):
-        plan = draw(seed, modes)
+        plan = (draw_usual if history else draw)(seed, modes)
         if history:
             plan = replace(plan, nodes=4, k=2, faults=(), history=tuple(history))
         checker = checker_of(plan)

@@ -33,6 +33,7 @@ from .faults.moves import Moves
 from .faults.primary_changes import PrimaryChanges
 from .faults.queue_faults import QueueFaults
 from .faults.quiet_periods import QuietPeriods
+from .faults.shifting_partitions import ShiftingPartitions
 from .faults.site_faults import SiteFaults
 from .model.oracle import Write
 from .scenarios.absences import AbsenceScenarios
@@ -129,6 +130,7 @@ class Simulation:
         )
         self.group_splits = GroupSplits(testbed, self.clients, self.injector)
         self.moves = Moves(testbed, self.clients, self.injector)
+        self.shifting_partitions = ShiftingPartitions(testbed, self.injector)
         self.quiet_periods = QuietPeriods(testbed, self.injector)
         self.primary_changes = PrimaryChanges(
             testbed,

@@ -84,6 +84,12 @@ class Clients:
         """A client writes a value that expires soon."""
         self.cache(client, node, self.key(key), ttl_s=seconds)
 
+    @operation
+    def put_padded(self, node: int, key: int, seconds: int, size: int) -> None:
+        """A client writes a value with a TTL that may count as large, and waits."""
+        self.cache(node, node, self.key(key), ttl_s=seconds, size=size)
+        self.until_answered(self.sessions[node % len(self.sessions)])
+
     def cache(
         self, client: int, node: int, key: str, *, ttl_s: int, size: int = 0
     ) -> None:
