@@ -3,6 +3,7 @@
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.core.settings import Settings
+from twisted_kvs.replication import row_sweeper
 from twisted_kvs.simulation.drawing import draw
 from twisted_kvs.simulation.knobs import KNOBS, turned
 from twisted_kvs.storage.sqlite import fresh, writing
@@ -24,6 +25,12 @@ class KnobTests(SynchronousTestCase):
         self.assertIn((), [plan.knobs for plan in plans])
         capped = [plan.history for plan in plans if plan.policy and plan.k == 3]
         self.assertGreater(sum(("await_absence",) in one for one in capped), 3)
+
+    def test_same_name(self) -> None:
+        """The constant of another module stays as it is."""
+        usual = row_sweeper.SLICE_ROWS
+        with turned((("storage.sqlite.hiding.SLICE_ROWS", 1),), Settings()):
+            self.assertEqual(row_sweeper.SLICE_ROWS, usual)
 
     def test_for_one_history(self) -> None:
         """A constant also changes where it is imported, until the history fails."""

@@ -9,12 +9,14 @@ use: a default argument or a derived constant keeps the usual value.
 
 from __future__ import annotations
 
+import ast
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import lru_cache
 from importlib import import_module
+from inspect import getsource
 from random import Random
 from types import ModuleType
 from typing import Any, TypeAlias
@@ -128,9 +130,21 @@ def turned(knobs: Knobs, settings: Settings) -> Iterator[Settings]:
 def _places(knob: str) -> list[tuple[ModuleType, str]]:
     """Return the module of a constant, and those that import it, each with its name."""
     path, _, name = knob.rpartition(".")
-    usual = getattr(import_module(f"twisted_kvs.{path}"), name)
-    return [
-        (module, name)
+    home = import_module(f"twisted_kvs.{path}")
+    importers = [
+        module
         for path, module in list(sys.modules.items())
-        if path.startswith("twisted_kvs.") and vars(module).get(name) is usual
+        if path.startswith("twisted_kvs.") and module is not home
+        if vars(module).get(name) is getattr(home, name)
+        if _imports(module, home, name)
     ]
+    return [(module, name) for module in (home, *importers)]
+
+
+def _imports(module: ModuleType, home: ModuleType, name: str) -> bool:
+    # An unrelated constant can have the same name and the same value.
+    return any(
+        home.__name__.endswith(str(one.module)) and name in [a.name for a in one.names]
+        for one in ast.parse(getsource(module)).body
+        if isinstance(one, ast.ImportFrom)
+    )
