@@ -107,6 +107,7 @@ ABSENCES = (
             ("won.value and won.is_over(passed_us)", "won.value"),
             ("if v.expires <= passed_us", "if True"),
         ),
+        test="tests.protocol.test_absences.AbsenceTests.test_clocks_ahead",
     ),
     _absent(
         "R46",
