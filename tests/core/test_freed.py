@@ -129,6 +129,13 @@ class JoinTests(SynchronousTestCase):
         """A write that has replaced the value wins with an earlier timestamp."""
         self.compare([("text", {0}, START_US, 0)])
 
+    def test_later_change(self) -> None:
+        """An increment writes the same over a freed value as over the whole one."""
+        whole = write(("text", set(), START_US, START_US + 1), [], strict=True)
+        step: Step = "count", {0}, START_US + 2, 0
+        made = [write(step, [one], strict=True) for one in (whole, _free(whole, 9))]
+        self.assertEqual(made[0].value, made[1].value)
+
     def test_bytes_that_a_join_needs(self) -> None:
         """Numbers of any length and HyperLogLogs wait whole."""
         for value in b'"%b"' % (b"1" * 999), to_value(bytes(REGISTERS)), DAMAGED:

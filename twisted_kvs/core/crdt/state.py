@@ -19,8 +19,7 @@ import msgspec
 
 from twisted_kvs.core.causality import Dot
 from twisted_kvs.core.errors import ValueDamaged
-from twisted_kvs.core.freed import unpack_freed
-from twisted_kvs.core.values import EMPTIED, FREED, merges
+from twisted_kvs.core.values import EMPTIED, merges
 
 from .cells import (
     PLAIN,
@@ -170,11 +169,7 @@ class State(Content):
         items, tag = content.items, make_tag(ts, PLAIN)
         history = History(seen={PLAIN: ts} if ts else {}, born=ts)
         if items:
-            # A change of a freed value has seen the TTL of the whole one (R46).
-            freed = (
-                value if expires == EMPTIED and value and value[:1] == FREED else b""
-            )
-            writer = writer_of_expiry(unpack_freed(freed)[1] if freed else expires)
+            writer = writer_of_expiry(expires)
             history.lifetime = Lifetime(make_tag(ts, writer), expires)
             history.seen[writer] = ts
         state = cls(content.kind, items, dict.fromkeys(items, tag), history)

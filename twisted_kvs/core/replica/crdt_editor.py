@@ -18,7 +18,12 @@ from twisted_kvs.core.causality import (
     VersionVector,
     covers,
 )
-from twisted_kvs.core.crdt.cells import TAG_BYTES, is_process, make_tag
+from twisted_kvs.core.crdt.cells import (
+    TAG_BYTES,
+    is_process,
+    make_tag,
+    writer_of_expiry,
+)
 from twisted_kvs.core.crdt.contents import content_of
 from twisted_kvs.core.crdt.draft import Draft
 from twisted_kvs.core.crdt.lanes import writer_of_lane
@@ -30,6 +35,7 @@ from twisted_kvs.core.crdt.state import (
     Sweep,
 )
 from twisted_kvs.core.errors import TooLarge, ValueDamaged
+from twisted_kvs.core.freed import unpack_freed
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.values import DAMAGED, merges
@@ -131,6 +137,10 @@ class CrdtEditor:
             raise ValueDamaged("a value is damaged on the disk of this node")
         state = State.of(won.value, won.ts, won.expires)
         history, kept = state.history, self._known.writers_kept
+        if won.value and won.is_freed:
+            # The change has seen the TTL of the whole value (R46).
+            writer = writer_of_expiry(unpack_freed(won.value)[1])
+            history.seen[writer] = history.seen.pop(writer_of_expiry(won.expires))
         if not (won.expires or merges(won.value)):
             # A plain value without an expiry most likely never had a TTL, so a
             # concurrent TTL holds.
