@@ -25,6 +25,7 @@ from .world.sites import Sites
 _CLIENTS = {one.name for mode in (PLAIN, MERGING, GROUPS) for one in mode.workloads}
 _AGAIN = {*_CLIENTS, "busy"} - {
     "advance",
+    "count_distinct",
     "delete_and_compact",
     "reconnect_and_read",
     "take_ids",

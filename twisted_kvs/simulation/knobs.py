@@ -60,6 +60,7 @@ KNOBS: Mapping[str, tuple[float, ...]] = {
     "eviction.evictor.PENDING_MAX": _FEW,
     "eviction.outdated._ASKED_BYTES": (1, 100),
     "eviction.victims.POOL_MAX": (2, 5),
+    "replication.absences.EVICTIONS_SHARE": (10_000,),
     "replication.compaction_pass.RANGE_MAX": _FEW,
     "replication.large_values.PIECE_BYTES": (6000,),
     "replication.lost_writes.EXAMINED_MAX": _FEW,
@@ -68,6 +69,7 @@ KNOBS: Mapping[str, tuple[float, ...]] = {
     "replication.row_sweeper.SLICE_ROWS": (10, 20),  # A tenth must be a row.
     "replication.row_sweeper.NOTED_MAX": _FEW,
     "replication.row_sweeper.WAITING_MAX": _FEW,
+    "requests.feed.watching.PIECE_BYTES": (1, 100),
     "requests.pubsub.BATCH_BYTES_MAX": (1, 2000),
     "requests.queues.redelivery._ASKED_MAX": (2, 5),
     "requests.steps.SHARED_BYTES_MAX": (1, 100),

@@ -50,6 +50,7 @@ from .violation import checking
 from .workloads.caching_clients import CachingClients
 from .workloads.clients import PATIENCE_S, Clients
 from .workloads.crdt_clients import CrdtClients
+from .workloads.feed_streams import FeedStreams
 from .workloads.overload import Overload
 from .workloads.pubsub import PubSubClients
 from .workloads.queue_clients import QueueClients
@@ -110,6 +111,7 @@ class Simulation:
         self.reconnecting = ReconnectingClients(testbed, self.clients)
         self.pubsub = PubSubClients(testbed, self.redis_races)
         self.caching_clients = CachingClients(testbed, self.clients)
+        self.feed_streams = FeedStreams(testbed, self.clients)
         self.overload = Overload(testbed, self.clients, self.redis_races)
         self.injector = FaultInjector(testbed, self.clients)
         self.scenarios = Scenarios(testbed, self.clients, self.injector)

@@ -73,6 +73,8 @@ RACED_KEYS = "m.r0", "m.r1"
 """The counters of races, whose replies ``model/linearizability.py`` checks."""
 RACED_SETS = "m.s0", "m.s1"
 """The sets of races."""
+DISTINCT = "m.distinct"
+"""A HyperLogLog, which its clients check."""
 
 
 class CrdtChecks:
@@ -83,7 +85,7 @@ class CrdtChecks:
         self._events, self._verdicts, self._pages = facts.events, facts.verdicts, pages
         self._excused: dict[Effect, Event] = {}
         """The event that first allowed each effect to be missing, or to come back."""
-        facts.oracle.merging.update(KEYS, RACED_KEYS, RACED_SETS)
+        facts.oracle.merging.update(KEYS, RACED_KEYS, RACED_SETS, [DISTINCT])
         self._entries: dict[Dot, ModelVersion] = {}
         self._stable: dict[Process, VersionVector] = {}
         self._settled: set[ModelVersion] = set()

@@ -16,6 +16,7 @@ from twisted_kvs.core.messages.requests import Operation, RequestOptions
 from twisted_kvs.core.messages.requests import Write as RequestedWrite
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload, before
 from twisted_kvs.core.rows import is_internal
+from twisted_kvs.core.values import content_view, is_binary
 from twisted_kvs.core.versions import visible
 from twisted_kvs.node import Node
 from twisted_kvs.simulation.excuses.events import Cause, Event
@@ -301,7 +302,9 @@ class ReadChecks:
         value = self._pages.whole(won, self._pages.at(named))
         if not (fields and value):
             return not (fields or value)
-        return bool(_json(show(value).value) == _json(fields["value"]))
+        if is_binary(shown := show(value).value):
+            return _json(fields["base64"], type=bytes) == content_view(shown)
+        return bool(_json(shown) == _json(fields["value"]))
 
     def _writes(self, fields: Fields, payload: Payload) -> list[Dot]:
         """Return the dots of the writes from which a plain value may come."""

@@ -10,9 +10,12 @@ from .crdt_spec import Numbers, cell_of, number_in, only_removes
 from .linearizability import Words
 
 _SCANS = frozenset({"HSCAN", "SSCAN", "ZSCAN"})
-_LISTINGS = frozenset({"HGETALL", "SMEMBERS", "ZRANGE", *_SCANS})
+_RANGES = frozenset({"ZRANGE", "ZRANGEBYSCORE"})
+_LISTINGS = frozenset({"HGETALL", "SMEMBERS", *_RANGES, *_SCANS})
 _SIZES = frozenset({"HLEN", "SCARD", "ZCARD"})
-READS = frozenset({*_LISTINGS, *_SIZES, "HGET", "SISMEMBER", "ZSCORE", "ZRANK"})
+READS = frozenset(
+    {*_LISTINGS, *_SIZES, "HGET", "SISMEMBER", "ZSCORE", "ZRANK", "SRANDMEMBER"}
+)
 
 
 def listed(name: str, reply: object) -> list[tuple[str, int]]:
@@ -39,9 +42,13 @@ def demand_replies(before: Numbers, answered: Iterable[tuple[Words, object]]) ->
     numbers = dict(before)
     for words, reply in answered:
         found: object
+        if words[0] == "SRANDMEMBER":
+            members = [name.encode() for name in numbers]
+            assert reply in (members or [None]), f"{words} got {reply!r} of {members}"
+            continue
         if words[0] in _LISTINGS:
             cells = listed(words[0], reply)
-            found = cells if words[0] == "ZRANGE" else _ranked(cells)
+            found = cells if words[0] in _RANGES else _ranked(cells)
         else:
             found = int(reply) if isinstance(reply, bytes | float) else reply
         had, wanted = dict(numbers), _run(numbers, words)

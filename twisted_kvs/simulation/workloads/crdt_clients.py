@@ -27,7 +27,7 @@ from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.requests import Operation, Write
 from twisted_kvs.core.settings import DEFAULT_PAGE_SIZE
 from twisted_kvs.core.versions import visible
-from twisted_kvs.simulation.checks.crdts import COUNTER, HASH, KEYS, SET, ZSET
+from twisted_kvs.simulation.checks.crdts import COUNTER, DISTINCT, HASH, KEYS, SET, ZSET
 from twisted_kvs.simulation.checks.monitor import ANSWER_S, SLACK_S
 from twisted_kvs.simulation.checks.refusals import Requires
 from twisted_kvs.simulation.excuses.events import Cause, Event
@@ -78,14 +78,17 @@ _READS = {
 }
 _PROBES = {
     HASH: ("HSCAN key 0 COUNT 1000", "HLEN key", "HGET key name", _READS[HASH]),
-    SET: ("SSCAN key 0 COUNT 1000", "SCARD key", "SISMEMBER key name", _READS[SET]),
+    SET: (
+        *("SSCAN key 0 COUNT 1000", "SCARD key", "SISMEMBER key name"),
+        *(_READS[SET], "SRANDMEMBER key"),
+    ),
     ZSET: (
         *("ZSCAN key 0 COUNT 1000", "ZCARD key", "ZRANK key name", "ZSCORE key name"),
-        _READS[ZSET],
+        *(_READS[ZSET], "ZRANGEBYSCORE key (-1 +inf WITHSCORES"),
     ),
 }
 """Reads of a collection that must agree; the first one returns all items."""
-_READING = {"EXISTS", "GET", *READS}
+_READING = {"EXISTS", "GET", "PFCOUNT", *READS}
 NAMES = "xyabcdef"
 """With small pages, the names of fields and members; else only the first two."""
 
@@ -124,6 +127,8 @@ class CrdtClients:
         self._powers: Counter[tuple[str, str]] = Counter()
         self._replies: dict[Words, object] = {}
         """The reply to each increment that was sent; None while it has none."""
+        self._distinct: dict[str, bool] = {}
+        """The names that were sent to the HyperLogLog, and whether one has counted."""
         self._token = ""
         """The payload that a client last took to another node; HTTP writes send it,
         too."""
@@ -159,6 +164,15 @@ class CrdtClients:
         for node in range(len(self._testbed.names)):
             self.change_crdt(node, draw)
         self.finish()
+
+    @operation
+    def count_distinct(self, draw: int) -> None:
+        """Clients at all nodes add to a HyperLogLog at once; some set a long TTL."""
+        rng = Random(draw)
+        for node in range(len(self._testbed.names)):
+            self._distinct.setdefault(name := rng.choice(NAMES), False)
+            renewal: Words = "PEXPIRE", DISTINCT, str(10**9 + draw + node)
+            self._send(node, [("PFADD", DISTINCT, name), renewal][: rng.randint(1, 2)])
 
     @operation
     def move_crdt_session(self, node: int, other: int, draw: int) -> None:
@@ -338,6 +352,8 @@ class CrdtClients:
             self._clients.observe(f"  {line}")
         for words in self._replies.keys() & set(commands):
             self._replies[words] = one.reply
+        if commands and commands[0][0] == "PFADD" and one.reply == 1:
+            self._distinct[commands[0][2]] = True
         self._testbed.events["merging command"] += len(commands)
         if len(commands) > 1 and "SCAN" in commands[0][0] and type(one.reply) is list:
             self._testbed.verdicts.count("merging: reads")
@@ -369,12 +385,23 @@ class CrdtClients:
                 self._check_count(words, reply)
             for key in keys:
                 self._check_shown(key)
+            if self._distinct and is_strict:
+                self._check_distinct()
         for key in keys:
             # A value that shows nothing must go by itself.
             if self.ask(0, "EXISTS key", key):
                 reply = self.ask(0, "DEL key", key)
                 assert reply in {0, 1}, f"{key} is not deleted: {reply!r}"
         return keys
+
+    def _check_distinct(self) -> None:
+        """Check that the HyperLogLog is the union; so few names are counted exactly."""
+        oracle, count = self._monitor.oracle, self.ask(0, "PFCOUNT key", DISTINCT)
+        writes = oracle.by_key.get(DISTINCT, ())
+        was_evicted = any(write.dot in oracle.evictions for write in writes)
+        least = 0 if was_evicted else sum(self._distinct.values())
+        allowed = range(least, len(self._distinct) + 1)
+        assert count in allowed, f"PFCOUNT gives {count!r} after {self._distinct}"
 
     def _check_count(self, words: Words, reply: object) -> None:
         """Check how often an increment took effect; a duplicate may count again."""

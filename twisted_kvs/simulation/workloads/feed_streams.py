@@ -1,0 +1,69 @@
+"""Clients that keep a stream of the change feed open, also at a proxy (R26)."""
+
+from __future__ import annotations
+
+from contextlib import closing, suppress
+
+from twisted.internet.defer import CancelledError, ensureDeferred
+
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.messages.requests import WatchOptions
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.versions import visible
+from twisted_kvs.node import Node
+from twisted_kvs.simulation.testbed import Testbed, operation
+from twisted_kvs.simulation.violation import checking
+
+from .clients import Clients
+
+DELIVERY_S = 3.0
+"""Enough for a push and a relay between distant sites."""
+
+
+class FeedStreams:
+    """Checks that a write wakes the readers; ``feed_readers.py`` checks the pages."""
+
+    def __init__(self, testbed: Testbed, clients: Clients) -> None:
+        self._testbed, self._clients = testbed, clients
+
+    @operation
+    def follow_feed(self, node: int, writer: int, key: int) -> None:
+        """Two readers wait at a node, until they have what a replica shows of a key."""
+        testbed, clients, cluster = self._testbed, self._clients, self._testbed.cluster
+        process, began = testbed.main(testbed.at(node)), cluster.clock.seconds()
+        if process is None or process.paused_at is not None:
+            return
+        name, copies = clients.key(key), (dict[str, bytes](), dict[str, bytes]())
+        streams = [ensureDeferred(_follow(process.node, copy)) for copy in copies]
+        cluster.advance(0.02)
+        clients.put(0, writer, key)
+        clients.finish()
+
+        def have_it() -> bool:
+            replicas = filter(testbed.has_all, cluster.nodes.values())
+            shown = [visible(one.replica.antichains.durable(name)) for one in replicas]
+            values = {one and one.value for one in shown}
+            return all(copy.get(name) in values for copy in copies)
+
+        cluster.advance(
+            0.3 if clients.may_be_stale(began) else DELIVERY_S, until=have_it
+        )
+        if testbed.monitor.is_strict and not clients.may_be_stale(began):
+            testbed.verdicts.count("feed: streams")
+            with checking("feed"):
+                assert have_it(), f"the readers at {process.name} have {copies}"
+        for stream in streams:
+            stream.addErrback(testbed.failed).cancel()
+
+
+async def _follow(node: Node, copy: dict[str, bytes]) -> None:
+    with suppress(KVSError, CancelledError):
+        opening = node.watch(WatchOptions(prefix="k"), EMPTY_PAYLOAD, ends=False)
+        with closing(await opening) as watch:
+            while page := await watch.next():
+                if page.reset:
+                    copy.clear()
+                for entry in page.entries:
+                    copy.pop(entry.key, None)
+                    if entry.value:
+                        copy[entry.key] = entry.value
