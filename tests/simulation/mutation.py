@@ -26,10 +26,14 @@ class Mutation:
     """The same for ``--queues``."""
     evictions: bool = False
     """The same for ``--evictions``."""
+    control: bool = False
+    """The same for ``--control``."""
 
     @property
     def modes(self) -> list[str]:
         """The modes of its histories; without others, plain values and CRDTs."""
+        if self.control:
+            return ["control"]
         names = "merging", "queues", "evictions", "sites", "groups"
         values = [] if self.merging or self.queues else ["plain", "merging"]
         return values + [name for name in names if getattr(self, name)]

@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
 
+from tests.simulation.broken_collection import COLLECTION
 from tests.simulation.broken_consumer_groups import CONSUMER_GROUPS
 from tests.simulation.broken_crdts import MERGES
 from tests.simulation.broken_evictions import ABSENCES, EVICTIONS
@@ -64,6 +65,7 @@ MUTATIONS = (
     *CONSUMER_GROUPS,
     *EVICTIONS,
     *ABSENCES,
+    *COLLECTION,
     *REPAIRS,
 )
 PACKAGE = Path(__file__).parents[2] / "twisted_kvs"

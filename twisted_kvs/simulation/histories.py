@@ -168,7 +168,7 @@ def run(plan: Plan, observe: Callable[[str], None] | None = None) -> Simulation:
     if plan.page_items:
         size = PageSize(items=plan.page_items, summarized=SUMMARIZED)
         settings = replace(settings, page_size=size)
-    with _no_failures(), turned(plan.knobs, settings) as settings:
+    with no_failures(), turned(plan.knobs, settings) as settings:
         simulation = Simulation(
             settings,
             seed=plan.seed,
@@ -209,7 +209,7 @@ class _Failures:
 
 
 @contextmanager
-def _no_failures() -> Iterator[None]:
+def no_failures() -> Iterator[None]:
     """Raise a violation if a node logs a critical error in this block."""
     observer = _Failures()
     # No garbage collection meanwhile: it would log errors that nodes of earlier

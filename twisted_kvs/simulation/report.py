@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from operator import itemgetter
 
 from .checks.monitor import CHECKERS
+from .control.plans import CONTROL, ComparisonPlan
 from .excuses.events import Event
 from .fault_kinds import FAULTS, MODE_FAULTS
 from .modes import MODES
@@ -46,7 +47,7 @@ def summary(result: Result) -> list[str]:
         f"{'took':<28}{result.seconds:>12.1f} s, {rate:.0f} histories a second",
         "",
         f"{'mode':<16}{'in histories':>14}",
-        *[f"{name:<16}{totals.modes[name]:>14,}" for name in MODES],
+        *[f"{name:<16}{totals.modes[name]:>14,}" for name in (*MODES, CONTROL)],
         "",
         f"{'fault':<16}{'in histories':>14}{'times':>14}",
     ]
@@ -107,13 +108,15 @@ def verdict_lines(totals: Totals) -> list[str]:
 def violation(broken: Broken, trace: Sequence[str], order: Order) -> list[str]:
     """Return the error, the shrunk history, the end of its trace, and how to run it."""
     left_out = len(trace) - TRACE_SHOWN
-    is_checker = broken.checker in CHECKERS
-    has_sites = broken.plan.sites is not None
+    is_checker = broken.checker in (*CHECKERS, CONTROL)
     kind = f"VIOLATION of {broken.checker}" if is_checker else "ERROR"
+    head = [f"{kind}, seed {broken.plan.seed}", broken.what, ""]
+    again = f"to run the original history again: {command(order, broken.plan.seed)}"
+    if isinstance(broken.plan, ComparisonPlan):
+        return [*head, again]
+    has_sites = broken.plan.sites is not None
     return [
-        f"{kind}, seed {broken.plan.seed}",
-        broken.what,
-        "",
+        *head,
         "shortest history found that breaks the same promise:",
         *broken.plan.lines(),
         "",
@@ -124,7 +127,7 @@ def violation(broken: Broken, trace: Sequence[str], order: Order) -> list[str]:
         "from twisted_kvs.simulation.histories import Plan, run",
         *["from twisted_kvs.simulation.world.sites import Sites"] * has_sites,
         f"run({broken.plan!r})",
-        f"to run the original history again: {command(order, broken.plan.seed)}",
+        again,
     ]
 
 

@@ -21,21 +21,26 @@ from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wai
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from itertools import count, islice
+from random import Random
 from types import FrameType
 from typing import TypeAlias
 
 from twisted.logger import globalLogBeginner
 
+from .control.comparison import Comparison, compare
+from .control.plans import CONTROL, ComparisonPlan, draw_comparison
 from .drawing import draw, draw_usual
 from .excuses.events import Event
 from .fault_kinds import FAULTS, MODE_FAULTS, Op
 from .histories import Plan, checker_of, run
-from .shrinking import shrink
+from .shrinking import shrink, shrink_comparison
 from .simulation import Simulation
 from .violation import Violation
 
 BATCH = 5
 """The number of histories that a worker process runs before it reports."""
+COMPARISON_SHARE = 0.025
+"""Of the histories, if no mode is given; they take about a fifth of the time."""
 TELL_S = 5.0
 """The time between two progress lines."""
 TRACE_LINES_MAX = 100_000
@@ -86,6 +91,18 @@ class Totals:
         self.verdicts.update(simulation.monitor.verdicts.counts)
         self.trace ^= zlib.crc32(f"{plan.seed} {traffic.trace}".encode())
 
+    def take_comparison(self, plan: ComparisonPlan, comparison: Comparison) -> None:
+        cluster = comparison.subject.cluster
+        self.histories += 1
+        self.operations += len(plan.commands)
+        self.messages += cluster.network.traffic.messages
+        self.virtual_s += cluster.clock.seconds()
+        self.modes[CONTROL] += 1
+        self.verdicts.update(comparison.verdicts)
+        self.trace ^= zlib.crc32(
+            f"{plan.seed} {cluster.network.traffic.trace}".encode()
+        )
+
     def join(self, other: Totals) -> None:
         self.histories += other.histories
         self.operations += other.operations
@@ -104,7 +121,7 @@ class Totals:
 class Broken:
     """A failed history, the checker that it failed, and the error message."""
 
-    plan: Plan
+    plan: Plan | ComparisonPlan
     checker: str
     what: str
 
@@ -120,7 +137,7 @@ class Order:
     jobs: int = 1
     faults: tuple[str, ...] = tuple(FAULTS)
     modes: tuple[str, ...] = ()
-    """Those that every history has."""
+    """Those that every history has; or only ``CONTROL``."""
     keeps_going: bool = False
     """Whether to go on after a history has broken a promise."""
 
@@ -249,13 +266,25 @@ def _settle() -> None:
     gc.freeze()
 
 
+def plan_of(seed: int, order: Order) -> Plan | ComparisonPlan:
+    """Return the history of a seed, which may be a comparison with a control."""
+    may_compare = not order.modes and "partition" in order.faults
+    is_drawn = may_compare and Random(f"{CONTROL} {seed}").random() < COMPARISON_SHARE
+    if is_drawn or CONTROL in order.modes:
+        return draw_comparison(seed, order.faults)
+    return draw(seed, order.modes, order.faults)
+
+
 def run_seeds(seeds: Iterable[int], order: Order) -> tuple[Totals, list[Broken]]:
     """Run the history of each seed; return the statistics, and those that failed."""
     totals, broken = Totals(), []
     for seed in seeds:
-        plan = draw(seed, order.modes, order.faults)
+        plan = plan_of(seed, order)
         try:
-            totals.take(plan, run(plan))
+            if isinstance(plan, Plan):
+                totals.take(plan, run(plan))
+            else:
+                totals.take_comparison(plan, compare(plan))
         except Exception as error:
             broken.append(Broken(plan, _kind(error), _words(error)))
             if not order.keeps_going:
@@ -280,16 +309,18 @@ def explain(broken: Broken) -> tuple[Broken, list[str]]:
 
     :returns: the short history, and a line for everything that happens in it.
     """
-    plan = shrink(broken.plan, broken.checker)
     trace: list[str] = []
 
     def observe(line: str) -> None:
         if len(trace) < TRACE_LINES_MAX:
             trace.append(line)
 
-    what = broken.what
+    plan, what = broken.plan, broken.what
     try:
-        run(plan, observe)
+        if isinstance(plan, Plan):
+            run(plan := shrink(plan, broken.checker), observe)
+        else:
+            compare(plan := shrink_comparison(plan), observe)
     except Exception as error:
         what = _words(error)
     return Broken(plan, broken.checker, what), trace
@@ -304,10 +335,15 @@ def first_caught(
     Run the history of each seed until one fails, for mutation tests.
 
     :param history: the operations for every seed, instead of drawn ones.
-    :param modes: as for ``draw``.
+    :param modes: as in ``Order``.
     :returns: the number of histories, and the checker if one has failed.
     """
     _settle()
+    if CONTROL in modes:
+        totals, broken = run_seeds(seeds, Order(seed=0, runs=None, modes=(CONTROL,)))
+        return (
+            (totals.histories + 1, broken[0].checker) if broken else (totals.histories,)
+        )
     number = 0
     for number, seed in enumerate(seeds, 1):
         plan = (draw_usual if history else draw)(seed, modes)

@@ -5,16 +5,20 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
+from typing import TypeVar
 
+from .control.comparison import Difference, compare
+from .control.plans import Command, ComparisonPlan
 from .drawing import DESTRUCTIVE, every_form
 from .fault_kinds import FAULTS, Op
 from .histories import Plan, checker_of
 
+_T = TypeVar("_T")
 FAILED_RUNS_MAX = 400
 """The most tries that are spent on shrinking one history."""
 
 
-def shrunk(history: list[Op], fails: Callable[[list[Op]], bool]) -> list[Op]:
+def shrunk(history: list[_T], fails: Callable[[list[_T]], bool]) -> list[_T]:
     """Remove the operations that a history does not need to fail."""
     size = max(1, len(history) // 2)
     while True:
@@ -55,12 +59,36 @@ def shrink(plan: Plan, checker: str) -> Plan:
             runs += 1
             if checker_of(plan) == checker:
                 shorter = plan
-    return shorter
+
+    def fails_with(knobs: list[tuple[str, float]]) -> bool:
+        return checker_of(replace(shorter, knobs=tuple(knobs))) == checker
+
+    return replace(shorter, knobs=tuple(shrunk(list(shorter.knobs), fails_with)))
+
+
+def shrink_comparison(plan: ComparisonPlan) -> ComparisonPlan:
+    """Return a plan with the commands that its wrong key needs, if it fails alone."""
+    key = _wrong_key(plan)
+
+    def fails(commands: list[Command]) -> bool:
+        return _wrong_key(plan.only(commands)) == key
+
+    own = [one for one in plan.commands if one.key == key]
+    return plan.only(shrunk(own, fails)) if own and fails(own) else plan
+
+
+def _wrong_key(plan: ComparisonPlan) -> str | None:
+    try:
+        compare(plan)
+    except Exception as error:
+        return error.key if isinstance(error, Difference) else None
+    return None
 
 
 def _simpler(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
     """Yield functions that each simplify the cluster, or one argument of the plan."""
     yield lambda now: replace(now, settings="ordinary")
+    yield lambda now: replace(now, knobs=())
     yield lambda now: replace(now, keys=1)
     yield lambda now: replace(now, older=False)
     yield lambda now: replace(now, page_items=0)

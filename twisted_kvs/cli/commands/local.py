@@ -153,6 +153,11 @@ _fault_choice = click.Choice(tuple(FAULTS))
     help="In every history machines split into groups, and replicas move.",
 )
 @click.option(
+    "--control",
+    is_flag=True,
+    help="Every history compares a cluster with one that collects no garbage.",
+)
+@click.option(
     "--keep-going",
     is_flag=True,
     help="Go on after a history has broken a promise, and name its seed.",
@@ -208,9 +213,11 @@ def simulate(
         seconds=None if minutes is None else 60 * minutes,
         jobs=jobs,
         faults=_allowed(chosen),
-        modes=tuple(name for name in MODES if chosen[name]),
+        modes=tuple(name for name in (*MODES, "control") if chosen[name]),
         keeps_going=bool(chosen["keep_going"]),
     )
+    if chosen["control"] and len(order.modes) > 1:
+        raise click.UsageError(f"--control cannot be combined with --{order.modes[0]}")
     if trace_file is not None:
         # Find out now whether the file is writable, not after hours of simulation.
         _write(trace_file, "")

@@ -53,6 +53,12 @@ class SimulatedRedisClient:
             replies.append(reply)
         return replies
 
+    def discard_received(self) -> None:
+        """Free the bytes of the replies, unless some have not been returned yet."""
+        if self._at == len(self.transport.value()):
+            self.transport.clear()
+            self._at = 0
+
     def ask(self, *args: str | bytes | int, limit_s: float = 1.5) -> object:
         """Send a command and wait for its reply; an error is returned, not raised."""
         self.send(*args)

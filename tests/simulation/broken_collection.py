@@ -1,0 +1,43 @@
+"""Faults of garbage collection and pages that drawn comparisons with a control show."""
+
+from __future__ import annotations
+
+from tests.simulation.mutation import Mutation
+
+
+def _broken(rule: str, says: str, old: str, new: str) -> Mutation:
+    return Mutation(rule, says, ((old, new),), control=True)
+
+
+COLLECTION = (
+    _broken(
+        "R45",
+        "a join takes the lowest generation",
+        "generation=max([history.generation",
+        "generation=min([history.generation",
+    ),
+    _broken(
+        "R47",
+        "the split of a page drops its removed increments",
+        "parts[path(name)[depth]].history.removed[name] = record",
+        "pass",
+    ),
+    _broken(
+        "R46",
+        "a new filter of evicted keys replaces the stored one",
+        "bytearray(self._replica_set.replica.forgotten or size)",
+        "bytearray(size)",
+    ),
+    _broken(
+        "R45",
+        "orphaned rows go as soon as they are stable themselves",
+        "leq(found_at, stable) and all",
+        "all",
+    ),
+    _broken(
+        "R47",
+        "an increment in a page counts as no addition",
+        "page.add(name, amount))",
+        "page.add(name, amount), adds=False)",
+    ),
+)

@@ -1,0 +1,243 @@
+"""
+Runs a comparison, and judges its replies.
+
+Messages take different times in the two clusters.  The replies are still equal, because
+a key gets one command at a time, each side settles before the next step, and values
+expire only between the steps.
+
+Two checks need no control, and so find faults that both clusters have: listings name
+the keys that exist, and an evicted collection is whole or gone.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from typing import TypeAlias
+
+from twisted_kvs.core.crdt.contents import is_paged
+from twisted_kvs.core.settings import MIB, PageSize, Settings
+from twisted_kvs.simulation.excuses.events import Event
+from twisted_kvs.simulation.histories import BRISK, no_failures
+from twisted_kvs.simulation.knobs import turned
+from twisted_kvs.simulation.violation import Violation, checking
+
+from .driven_cluster import PROMPT_S, TICK_S, DrivenCluster
+from .forgetting import ForgottenEvictions
+from .plans import (
+    CONTROL,
+    FAILOVER_S,
+    GROWING,
+    Command,
+    ComparisonPlan,
+    Phase,
+    Profile,
+    Round,
+    reads_of,
+)
+
+CAP_BYTES = 4 * MIB
+"""Far above the data: only the plan evicts, and the filter has no false positives."""
+_BUDGET = "replication.absences.EVICTIONS_SHARE"
+_MISSING = -2
+"""The expiry of a key that does not exist."""
+_COMPACTED_S = 4
+_Replies: TypeAlias = Mapping[Command, object]
+
+
+class Difference(Violation):
+    """A wrong reply; the message has the faults and the commands of its key."""
+
+    def __init__(self, key: str, what: str) -> None:
+        super().__init__(CONTROL, what)
+        self.key = key
+
+
+def compare(
+    plan: ComparisonPlan, observe: Callable[[str], None] | None = None
+) -> Comparison:
+    """
+    Run a plan, and return its comparison.
+
+    :param observe: called with a line for each step, and each message of the subject.
+    :raises Violation: at the first wrong reply.
+    """
+    usual = BRISK
+    if plan.profile in {Profile.EVICTION, Profile.FORGETTING}:
+        usual = replace(usual, data_bytes_max=CAP_BYTES, eviction_policy="allkeys-lru")
+    share = CAP_BYTES // 100 if plan.profile is Profile.FORGETTING else 1
+    knobs = (*plan.knobs, (_BUDGET, share))
+    with no_failures(), turned(knobs, usual) as settings, checking(CONTROL):
+        comparison = Comparison(plan, settings, observe)
+        comparison.run()
+    return comparison
+
+
+class Comparison:
+    """A subject and its control."""
+
+    def __init__(
+        self,
+        plan: ComparisonPlan,
+        settings: Settings,
+        observe: Callable[[str], None] | None,
+    ) -> None:
+        self._plan, self._observe, whole = plan, observe, settings
+        if plan.page_items:
+            settings = replace(settings, page_size=PageSize(items=plan.page_items))
+        control = whole if plan.profile is Profile.PAGES else settings
+        self.subject = DrivenCluster(plan, settings)
+        self.control = DrivenCluster(plan, replace(control, compacts=False))
+        self._both = self.subject, self.control
+        if observe:
+            self.subject.cluster.network.observe = observe
+        self.verdicts: Counter[tuple[str, Event | None]] = Counter()
+        self._now, self._has_ended = 0.0, False
+        self._log: list[tuple[str, str]] = []
+        """Lines, each with its key; that of a fault is empty."""
+        self._keys: dict[str, Event | None] = {}
+        """The keys so far, each with the event that has ended its comparison."""
+        self._expiring = {one.key for one in plan.commands if "@" in one.arguments}
+        self._forgotten = ForgottenEvictions()
+        self._beside: dict[tuple[str, str], set[str]] = {}
+        """For each key and item: the items that its writer showed with it."""
+
+    def run(self) -> None:
+        for step in (*self._plan.steps, Phase()):
+            if isinstance(step, Phase):
+                self._enter(step)
+            else:
+                self._play(step)
+        self._settle(_COMPACTED_S)
+        self._has_ended = True
+        self._read_all()
+
+    def _note(self, key: str, text: object) -> None:
+        self._log.append((key, f"{self._now:7.2f} {text}"))
+        if self._observe:
+            self._observe(self._log[-1][1])
+
+    def _fail(self, key: str, what: str) -> None:
+        lines = [line for of, line in self._log if of in {"", key}]
+        head = f"after {self._now} s, {what}", str(self._plan)
+        raise Difference(key, "\n".join([*head, *lines]))
+
+    def _judges(self, part: str, excuse: Event | None) -> bool:
+        self.verdicts[f"{CONTROL}: {part}", excuse] += 1
+        return excuse is None
+
+    def _settle(self, pause_s: float = 0) -> None:
+        """Let both clusters settle, and go on to the same tick."""
+        for one in self._both:
+            one.settle()
+        latest = max(self._now + pause_s, *[one.now for one in self._both])
+        self._now = (math.floor(latest / TICK_S) + 1) * TICK_S
+        for one in self._both:
+            one.cluster.advance(self._now - one.now)
+
+    @property
+    def _is_late(self) -> bool:
+        return any(one.now > self._now + PROMPT_S for one in self._both)
+
+    def _lateness(self, key: str) -> Event | None:
+        """Return an excuse if a key may have expired while its command waited."""
+        return Event.OVERLOAD if key in self._expiring and self._is_late else None
+
+    def _enter(self, phase: Phase) -> None:
+        self._note("", phase)
+        for one in self._both:
+            one.enter(phase)
+            one.settle()
+            # A node that has just started holds conditional commands back.
+            one.ask([Command(at, "SET", "none", "1 XX") for at in one.running])
+        # A remote replica may still stand in for a site, and go by its own clock.
+        self._settle(FAILOVER_S * any(self._plan.skews_s))
+        self._forgotten.entered(phase, self._now)
+        self._read_all()
+
+    def _play(self, step: Round) -> None:
+        writes = list[Command]()
+        for command in step.commands:
+            if not self._keys.setdefault(command.key):
+                self._note(command.key, f"  {command}")
+                if command.name == "EVICT":
+                    self._evict(command)
+                else:
+                    writes.append(command)
+        missing = {one.key for one in writes if not self.control.value(one.at, one.key)}
+        reads = [read for one in writes for read in reads_of(one.at, one.key)]
+        got, wanted = [one.ask(writes + reads) for one in self._both]
+        for at, name, key, _ in writes:
+            self._keys[key] = self._lateness(key)
+            if name == "SET" and self._plan.profile is Profile.FORGETTING:
+                self._forgotten.written(self._plan.site(at), key, self._now)
+        self._judge(got, wanted)
+        for _, name, key, _ in writes:
+            # Once nothing is left of a key, SET writes no CRDT (R32), and DEL writes no
+            # tombstone (R9).  That matters only against a concurrent write.
+            differs = self.subject.written.get(key) != self.control.written.get(key)
+            if differs and key in missing and name in {"SET", "DEL"}:
+                self._keys[key] = Event.PARTITION
+        self._settle(step.pause_s)
+
+    def _evict(self, command: Command) -> None:
+        at, _, key, _ = command
+        # No node chooses an expired value, which does not count for the cap.
+        if not self.control.value(at, key):
+            return
+        self._forgotten.evicted(self._plan.site(at), key)
+        # The control never learns that a value with two trees is stable, and keeps it.
+        if (
+            self.control.evict(at, key)
+            and not self.subject.evict(at, key)
+            and self.subject.value(at, key)
+        ):
+            self._keys[key] = Event.PARTITION
+
+    def _read_all(self) -> None:
+        nodes = self.subject.running
+        reads = [r for at in nodes for key in self._keys for r in reads_of(at, key)]
+        got, wanted = [one.ask(reads) for one in self._both]
+        self._judge(got, wanted)
+        for at in nodes:
+            self._check_listing(at, got)
+        self._settle()
+
+    def _judge(self, got: _Replies, wanted: _Replies) -> None:
+        for command, reply in got.items():
+            key, other = command.key, wanted[command]
+            if GROWING in key and isinstance(reply, list):
+                self._check_whole(command, reply)
+            excuse = self._keys[key] or self._lateness(key)
+            # A value may be gone for good, but an outdated one only shows for a while.
+            is_final = self._has_ended and reply not in (None, _MISSING)
+            if self._forgotten.may_be_outdated(key) and not is_final:
+                excuse = Event.PARTITION
+            if self._judges("replies", excuse) and reply != other:
+                what = f"{command} gives {reply}, in the control {other}"
+                self._fail(key, what)
+
+    def _check_whole(self, read: Command, items: Sequence[str]) -> None:
+        self._judges("whole keys", None)
+        shown = set(items)
+        for item in items:
+            if lost := self._beside.setdefault((read.key, item), shown) - shown:
+                what = f"{read} gives {item} without {sorted(lost)}"
+                self._fail(read.key, what)
+
+    def _check_listing(self, at: int, got: _Replies) -> None:
+        paged = {key for key in self._keys if is_paged(self.subject.value(at, key))}
+        listed, size = self.subject.listing(at)
+        unsure = 0
+        for key in self._keys:
+            exists, excuse = got[reads_of(at, key)[0]] != _MISSING, self._lateness(key)
+            # A head without items is listed until it is swept (R47).
+            if self._forgotten.may_be_outdated(key) or (key in paged and not exists):
+                excuse, unsure = Event.PARTITION, unsure + 1
+            if self._judges("listings", excuse) and listed.count(key) != exists:
+                what = f"at {at}: SCAN names {key} {listed.count(key)} times"
+                self._fail(key, what)
+        if not self._is_late and abs(size - len(listed)) > unsure:
+            self._fail("", f"at {at}: DBSIZE gives {size}, SCAN {listed}")
