@@ -229,9 +229,9 @@ def search(session: nox.Session) -> None:
     session.run(*SIMULATE, *SEARCH, *session.posargs)
 
 
-@nox.session(venv_backend="micromamba|venv", reuse_venv=True)
+@nox.session(python="3.13", venv_backend="micromamba|venv", reuse_venv=True)
 def reach(session: nox.Session) -> None:
-    """Search on conda-forge's newest Python, and list the lines that never ran."""
+    """Search, and list the lines that never ran; needs micromamba or Python 3.13."""
     session.install("-e", ".[test]", "coverage >=7.10, <8")
     options = (*SIMULATE[2:], *SEARCH, *session.posargs)
     session.run("python", "-m", "tests.simulation.reach", *options)
