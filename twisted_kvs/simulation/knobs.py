@@ -44,7 +44,6 @@ KNOBS: Mapping[str, tuple[float, ...]] = {
     "compact_held_s": (1.0, 3.0),
     "core.freed.FREED_BYTES_MIN": (1,),
     "core.messages.codec.COMPRESS_ABOVE_BYTES": (300,),
-    "core.messages.forwards.GETS_MAX": (1, 2),
     "core.messages.forwards.GETS_BYTES_MAX": (1, 100),
     "core.pages.summaries._STAGED_MAX": _FEW,
     "core.pages.summaries.BYTES_MAX": (1, 6000),
@@ -72,6 +71,8 @@ KNOBS: Mapping[str, tuple[float, ...]] = {
     "requests.feed.watching.PIECE_BYTES": (1, 100),
     "requests.pubsub.BATCH_BYTES_MAX": (1, 2000),
     "requests.queues.redelivery._ASKED_MAX": (2, 5),
+    # Only at the sender: msgspec would keep the limit of the message for good.
+    "requests.routing.batched_gets.GETS_MAX": (1, 2),
     "requests.steps.SHARED_BYTES_MAX": (1, 100),
     "requests.write.batch.SHARED_BYTES_MAX": (1, 100),
     "storage.api.EXAMINED_PER_LISTED": (1,),
