@@ -1,6 +1,6 @@
 """Histories draw their thresholds."""
 
-from contextlib import suppress
+import contextlib
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -37,7 +37,7 @@ class KnobTests(SynchronousTestCase):
     def test_for_one_history(self) -> None:
         """A constant also changes where it is imported, until the history fails."""
         usual, knobs = fresh.SMALL_ROWS, (("storage.sqlite.fresh.SMALL_ROWS", 2),)
-        with suppress(KeyError), turned(knobs, Settings()):
+        with contextlib.suppress(KeyError), turned(knobs, Settings()):
             self.assertEqual([vars(m)["SMALL_ROWS"] for m in (fresh, writing)], [2, 2])
             raise KeyError
         self.assertEqual({vars(m)["SMALL_ROWS"] for m in (fresh, writing)}, {usual})

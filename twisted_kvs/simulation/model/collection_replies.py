@@ -43,7 +43,7 @@ def demand_replies(before: Numbers, answered: Iterable[tuple[Words, object]]) ->
     for words, reply in answered:
         found: object
         if words[0] == "SRANDMEMBER":
-            members = [name.encode() for name in numbers]
+            members: list[object] = [name.encode() for name in numbers]
             assert reply in (members or [None]), f"{words} got {reply!r} of {members}"
             continue
         if words[0] in _LISTINGS:
