@@ -187,6 +187,7 @@ class _Key(NamedTuple):
     phases: range
     share: float
     """Of the rounds in these phases, in which it gets a command."""
+    evicted_in: range = range(PHASES)
 
 
 def draw_comparison(seed: int, faults: Collection[str]) -> ComparisonPlan:
@@ -222,7 +223,9 @@ def _draw_key(rng: Random, profile: Profile, number: int) -> _Key:
     name, phases = "-".join([*words, str(number)]), range(first, first + length)
     if GROWING in words:
         # A key tears only if several replicas have had it before its eviction.
-        return _Key(name, forms, range(PHASES), 0.85)
+        # Another eviction would often take the evidence.
+        once = range(2 + number % 3, 3 + number % 3)
+        return _Key(name, forms, range(PHASES), 0.85, once if number % 5 else phases)
     return _Key(name, forms, phases, 1 if length == 1 else rng.choice((0.4, 0.8)))
 
 
@@ -299,6 +302,8 @@ def _draw_steps(
                     if GROWING in key.name
                     else rng.choice(nodes)
                 )
+                if text == "EVICT" and index not in key.evicted_in:
+                    text = key.forms[0].format(n=n)
                 if age_s >= FAILOVER_S or not text.startswith(_AT_ONE_PRIMARY):
                     commands.append(_command(at, key.name, text))
             yield Round(tuple(commands), pause_s)
