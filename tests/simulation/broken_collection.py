@@ -40,4 +40,11 @@ COLLECTION = (
         "page.add(name, amount))",
         "page.add(name, amount), adds=False)",
     ),
+    Mutation(
+        "R45",
+        "the later rows of a lane that has returned wait for no member",
+        (("join(*[one.upto for one in heads]), unused", "EMPTY, unused"),),
+        test="tests.simulation.control.test_comparison.ComparisonTests"
+        ".test_evicted_list_returns_in_two_steps",
+    ),
 )

@@ -176,7 +176,7 @@ def _fails(test: str, directory: str) -> bool:
         text=True,
     )
     # Any other error may only mean that the patch is faulty.
-    return "[FAIL]" in ran.stdout or ".Violation: " in ran.stdout
+    return any(x in ran.stdout for x in ("[FAIL]", ".Violation: ", ".Difference: "))
 
 
 def chosen(only: Sequence[str]) -> list[Mutation]:

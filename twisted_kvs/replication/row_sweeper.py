@@ -298,7 +298,9 @@ class RowSweeper:
                 unused.append(key)  # The list has had this row, and has emptied it.
             elif runs and not has_expired:
                 # A row that returns (R28) may arrive before the value that names it.
-                self._end_wait(key, own, EMPTY, unused)
+                # After an eviction, a version that names it may also be on its way.
+                heads = self._replica_set.replica.antichains.applied(head_of(key))
+                self._end_wait(key, own, join(*[one.upto for one in heads]), unused)
             elif not numbers and first > (uncounted := self._uncounted(key, name)):
                 # This slice began inside the tree, whose rows are counted in order.
                 rest = uncounted

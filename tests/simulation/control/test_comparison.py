@@ -53,6 +53,25 @@ class ComparisonTests(SynchronousTestCase):
             self.assertIn(words, text)
         self.assertNotIn("text-2", text)
 
+    @slow
+    def test_evicted_list_returns_in_two_steps(self) -> None:
+        """Rows that the first returning version lacks wait for the second one."""
+        key = "growing-list-1"
+
+        def push(at: int, element: str) -> Round:
+            return Round((Command(at, "RPUSH", key, element + "~"),), 2)
+
+        steps = (
+            *(Phase(), push(0, "a"), push(0, "b")),
+            *(Phase(((0, 1), (2,))), push(0, "c"), push(0, "d"), push(2, "e")),
+            *(Phase(((0,), (1,), (2,))), push(1, "f")),
+            Round((Command(0, "EVICT", key),), 0),
+            *(Phase(((0, 2), (1,))), Round((), 8)),
+        )
+        done = compare(ComparisonPlan(seed=1, profile=Profile.EVICTION, steps=steps))
+        read = Command(0, "LRANGE", key, "0 -1")
+        self.assertEqual(done.subject.ask([read])[read], [f"{c}~" for c in "abcdef"])
+
     def test_some_histories_are_comparisons(self) -> None:
         """The flag makes all of them so, and another flag none."""
         wanted = {(): {True, False}, ("control",): {True}, ("plain",): {False}}

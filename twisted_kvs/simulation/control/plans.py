@@ -241,7 +241,7 @@ def _draw_forms(rng: Random, profile: Profile) -> tuple[list[str], list[str]]:
         # With TTLs, evictions and other types, pages have merge rules of their own.
         name = rng.choice(("hash", "zset") * 3 + ("set",))
         change, remove, *others = _TYPES[name].changes
-        extra = rng.choice((change, "DEL", "DEL", *others))
+        extra = rng.choice((change, *["DEL"] * 4, *others))
         return [name], [_TYPES[name].adds[-1], change, change, remove, extra]
     names = rng.choices([*_TYPES, "text", "counter"], k=rng.choice((1, 1, 2)))
     forms, optional = ["EVICT"] * evicts, ["DEL", _RENEW, _RENEW, "PERSIST"]
@@ -266,10 +266,12 @@ def _draw_phases(
         for pair in rng.sample(_PAIRS, len(_PAIRS)):
             yield from (Phase(pair), Phase(_APART))
         return
+    # A value with pages needs two replicas that share its tree.
+    able = _PAIRS if profile is Profile.PAGES else _SIDES
     sides, down = Phase().sides, None
     for number in range(PHASES - 1):
         if "partition" in faults and (not number or rng.random() < shifts):
-            sides = rng.choice([s for s in _SIDES if s != sides])
+            sides = rng.choice([s for s in able if s != sides])
         if down is None and rng.random() < crashes:
             down = rng.choice(REPLICAS)
         elif rng.random() < 0.2:
