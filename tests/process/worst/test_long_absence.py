@@ -67,10 +67,11 @@ TRIES = 2
 FILES_MAX = CAP + max(CAP, 64 * MIB)
 """What operators are told to plan; most of it is for the write-ahead log."""
 STORE_MAX, EXPIRED_KEY_BYTES = 2 * CAP + 4 * MIB, 300
-"""Limits without that log: the data with free pages, and a tombstone in its indexes."""
+"""Limits without that log: the data with free pages, and the mean for the small row that
+an expired key leaves, a whole counter or a freed value, with its indexes."""
 FREED_S = 8.0
-"""Compaction frees an expired value within a few passes.  Until then it slows SCAN,
-however short the partition is."""
+"""An expired value is hidden from listings, and a large one freed, within this time.
+Until then it costs CPU time, however short the partition is."""
 HEAL_S = 240.0
 
 Costs: TypeAlias = dict[tuple[str, str], float]
@@ -489,9 +490,6 @@ class LongAbsenceTests(CuttableCase, WorstCase):
         self.work(TURNS // 2)
         if not overflows:
             self.assert_nothing_evicted(self.mortal)
-        # Counters that a dying replica may have renewed wait for it, however short its
-        # absence is.  The first kill has left none, so this one must not either.
-        time.sleep(SHORT_S + FREED_S)
         self.kill(self.mortal)
         self.settle("east", self.survivor, without=self.mortal)
         self.work(TURNS - TURNS // 2)
