@@ -256,6 +256,7 @@ class ShrinkTests(SynchronousTestCase):
         plan: Plan = draw(3, ["merging"], order.faults)
         shorter, trace = explain(Broken(plan, "sessions", "something is wrong"))
         text = "\n".join(violation(shorter, trace, order))
+        assert isinstance(shorter.plan, Plan)
         self.assertGreater(len(shorter.plan.history), 0)
         for words in (
             "VIOLATION of sessions, seed 3",
