@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import threading
+from dataclasses import replace
 from itertools import combinations
 from pathlib import Path
 from typing import NoReturn
@@ -25,6 +26,7 @@ from twisted_kvs.simulation.checks.buffers import check_buffers
 from twisted_kvs.simulation.drawing import DESTRUCTIVE, draw, every_form
 from twisted_kvs.simulation.fault_kinds import FAULTS, MESSAGES, Op
 from twisted_kvs.simulation.histories import Plan, run
+from twisted_kvs.simulation.model.jobs import ID_KEYS
 from twisted_kvs.simulation.modes import MODES
 from twisted_kvs.simulation.report import command, violation
 from twisted_kvs.simulation.runner import Broken, Order, explain, run_all
@@ -178,7 +180,8 @@ class FaultTests(SynchronousTestCase):
     )
     def test_any_history_ends_well(self, history: list[Op]) -> None:
         """Hypothesis draws from everything at once, and would shrink it."""
-        Simulation(histories.SMALL, nodes=4, k=2).run(history)
+        small = replace(histories.SMALL, id_keys=ID_KEYS)
+        Simulation(small, nodes=4, k=2).run(history)
 
 
 class CheckerTests(SynchronousTestCase):
