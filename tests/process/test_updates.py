@@ -12,6 +12,7 @@ from threading import Event, Lock, Thread
 from twisted_kvs.client import Client
 from twisted_kvs.core.protocol import LAST_RELEASE, PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.release import RELEASE
+from twisted_kvs.storage.api import STORE_FORMAT
 
 from .asking import ask, ask_redis, get, put, status
 from .demo import free_port
@@ -223,15 +224,22 @@ class UpdateTests(ReleasedCase):
             wait_until("all are updated", lambda: self.uses(PROTOCOL_VERSION))
         self.assert_all_well()
         second.stop()
-        # The store has the format of the last release, which finds its version there.
+        second.settings["PYTHONPATH"] = str(self.released)
+        second.start()
+        self.assertNotEqual(second.ended(), 0)
+        self.assertIn(f"has format {STORE_FORMAT}, this version reads", second.tail())
+        kept = second.data.rename(second.data.with_name("kept"))
         self.start_released(second)
-        refusal = f"{second.name} speaks protocol version {PROTOCOL_MIN}, but"
+        # Without data it begins with its oldest version.
+        refusal = f"{second.name} uses protocol version {PROTOCOL_MIN - 1}"
         wait_until("the old program is refused", lambda: refusal in first.log_text)
         wait_until(
             "it does not count as alive",
             lambda: not status(first.name)["peers"][second.name]["alive"],
         )
         second.stop()
+        shutil.rmtree(second.data)
+        kept.rename(second.data)
         self.start_current(second)
         wait_until(
             "it is back", lambda: self.uses(PROTOCOL_VERSION) and self.are_ready()

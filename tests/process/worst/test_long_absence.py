@@ -67,8 +67,8 @@ TRIES = 2
 FILES_MAX = CAP + max(CAP, 64 * MIB)
 """What operators are told to plan; most of it is for the write-ahead log."""
 STORE_MAX, EXPIRED_KEY_BYTES = 2 * CAP + 4 * MIB, 300
-"""Limits without that log: the data with free pages, and the mean for the small row that
-an expired key leaves, a whole counter or a freed value, with its indexes."""
+"""Limits without that log: the data with free pages, and the mean for the small row
+that an expired key leaves, a whole counter or a freed value, with its indexes."""
 FREED_S = 8.0
 """An expired value is hidden from listings, and a large one freed, within this time.
 Until then it costs CPU time, however short the partition is."""

@@ -11,7 +11,6 @@ from twisted.internet.task import deferLater
 from twisted.logger import globalLogPublisher
 
 from tests.memory_network import MemoryTransport
-from tests.pages import MARK_OR_BLOCK, PROJECT
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import Unanswered, Unauthorized
 from twisted_kvs.limits.admission import ANSWER_BYTES_MAX
@@ -149,14 +148,19 @@ class StreamTests(StreamCase):
             self.assert_sent(client, whole)
             self.assertEqual((feed.closed, client.lost), (1, False))
 
-    def test_the_example_of_the_documentation(self) -> None:
-        """The operation in docs/internals/architecture.md sends a line each second."""
-        page = (PROJECT / "docs/internals/architecture.md").read_text("utf-8")
-        [example] = (p["text"] for p in MARK_OR_BLOCK.finditer(page) if p["kind"])
-        names: dict[str, Any] = {"Stream": Stream, "HttpRequest": HttpRequest}
-        names |= {"reactor": self.net, "deferLater": deferLater}
-        exec(example, names)
-        self.watch = names["watch"]  # type: ignore[method-assign]  # as a reader would
+    def test_chunks_that_take_time(self) -> None:
+        """Each is sent when it is ready, and no timer outlives the client."""
+        clock = self.net
+
+        class Ticks:
+            async def next(self) -> bytes | None:
+                await deferLater(clock, 1.0)
+                return b"tick\n"
+
+            def close(self) -> None:
+                pass
+
+        self.patch(self, "watch", lambda _: Stream(Ticks(), "application/x-ndjson"))
         client = self.send(WATCH)
         self.net.advance(3.5)
         self.assertEqual(client.heard.count(b"tick\n"), 3)
