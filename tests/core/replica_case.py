@@ -9,6 +9,7 @@ from typing import TypeVar
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.storage.manual import ManualStorage
 from twisted_kvs.core.causality import Actor, Name, VersionVector, join, leq, restrict
 from twisted_kvs.core.cluster.view import ReplicaCount, View
 from twisted_kvs.core.gc.compaction import stable
@@ -25,7 +26,6 @@ from twisted_kvs.core.versions import Version
 from twisted_kvs.simulation.checks.invariants import Invariants, minted
 from twisted_kvs.simulation.model.oracle import Oracle
 from twisted_kvs.storage.api import START
-from twisted_kvs.storage.memory import MemoryStorage
 
 _T = TypeVar("_T")
 
@@ -34,7 +34,7 @@ class Station:
     """One replica and its disk; a commit happens when the test says so."""
 
     def __init__(
-        self, invariants: Invariants, name: Name, storage: MemoryStorage, seed: int
+        self, invariants: Invariants, name: Name, storage: ManualStorage, seed: int
     ) -> None:
         """
         Start a process on a disk.
@@ -214,7 +214,7 @@ class Station:
     def restart(self, seed: int, *, disk: bool = True) -> Station:
         """Kill the process and start another, on the same disk or on an empty one."""
         self.storage.crash()
-        storage = self.storage if disk else MemoryStorage(manual=True)
+        storage = self.storage if disk else ManualStorage()
         started = Station(self.invariants, self.name, storage, seed)
         if not disk:
             started.replica.set_holds_all(self.replica.holds_all)
@@ -232,7 +232,7 @@ class ReplicaCase(SynchronousTestCase):
     def station(self, number: int, *, holds_all: bool = True) -> Station:
         """Start a node with an empty disk; the greater number wins ties."""
         name = parse_name(f"10.0.0.{number}:80")
-        storage = MemoryStorage(manual=True)
+        storage = ManualStorage()
         station = Station(self.invariants, name, storage, number)
         station.replica.set_holds_all(holds_all)
         station.commit()

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from tests.simulation.mutation import Mutation
 
-_KEPT = "if tally.shows(r.stage) and keeps(r.version.key)]"
-_GRAVES = "for dot, key in graves.items() if keeps(key)}"
-_COPY = "Durable(state, count.tally(tally), records, graves)"
+_KEPT = "copies[place_of(key)].add_row(dot, stage, hash_)"
+_GRAVES = "copies[place_of(key)].add_grave(dot, key)"
+_COPY = "make_record(state, self._count.tally(whole))"
+_LAST = "self._execute('SELECT a.name, max(dot & (1 << 43) - 1) FROM main.version"
+_LAST += " JOIN main.actor a ON a.id = dot >> 43 GROUP BY 1')"
 _MOVES = "tests.simulation.test_groups.MoveTests"
 _HAS_CAUGHT_UP = "return not (has_all and peer in self._members.replicas())"
 
@@ -20,7 +22,7 @@ def _broken(rule: str, says: str, old: str, new: str) -> Mutation:
 
 
 def _without(says: str, change: str, *, test: str = "") -> Mutation:
-    copy = _COPY.replace("state", f"state and msgspec.structs.replace(state, {change})")
+    copy = _COPY.replace("state", f"msgspec.structs.replace(state, {change})")
     return Mutation(
         "G8", f"a split does not copy {says}", ((_COPY, copy),), test, groups=True
     )
@@ -53,12 +55,17 @@ GROUPS = (
         "live_hash=self._hash,",
         "live_hash=whole.live_hash,",
     ),
-    _broken("G8", "a split keeps foreign keys", _KEPT, "if tally.shows(r.stage)]"),
+    _broken(
+        "G8",
+        "a split keeps foreign keys",
+        _KEPT,
+        "copies[1].add_row(dot, stage, hash_)",
+    ),
     _broken(
         "G8",
         "a split leaves out the versions of stages",
         _KEPT,
-        "if not r.stage and keeps(r.version.key)]",
+        f"stage or {_KEPT}",
     ),
     _broken(
         "G8",
@@ -66,11 +73,11 @@ GROUPS = (
         "fenced = whole.active_fences",
         "fenced = {}",
     ),
-    _broken("G8", "a split does not copy graves", _GRAVES, "for dot, key in ()}"),
+    _broken("G8", "a split does not copy graves", _GRAVES, "pass"),
     _broken(
-        "G8", "a split keeps foreign graves", _GRAVES, "for dot, key in graves.items()}"
+        "G8", "a split keeps foreign graves", _GRAVES, "copies[1].add_grave(dot, key)"
     ),
-    _without("VV", "vv=dict(sorted(r.version.dot for r in records))"),
+    _without("VV", f"vv=dict({_LAST})"),
     _without("the clock", "clock={}"),
     _without("the floor", "floor={}"),
     _without(

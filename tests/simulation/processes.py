@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
+from tests.storage.manual import ManualStorage
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
@@ -31,7 +32,6 @@ from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.storage.committer import Committer
-from twisted_kvs.storage.memory import MemoryStorage
 
 SETTINGS = Settings(delta_part_versions_max=2, fold_versions=1, value_bytes_max=64)
 
@@ -74,7 +74,7 @@ class Session:
 class Process:
     """One run of one replica; also its ``PeerTransport``."""
 
-    def __init__(self, world: World, name: Name, storage: MemoryStorage) -> None:
+    def __init__(self, world: World, name: Name, storage: ManualStorage) -> None:
         self.world = world
         self.name = name
         self.storage = storage

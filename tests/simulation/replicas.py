@@ -18,6 +18,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from tests.simulation.processes import SETTINGS, Message, Process, Session
+from tests.storage.manual import ManualStorage
 from twisted_kvs.core.causality import Dot, Name, VersionVector, join, leq
 from twisted_kvs.core.errors import DiskFull, KVSError, PeerTimedOut
 from twisted_kvs.core.gc.compaction import stable
@@ -29,7 +30,6 @@ from twisted_kvs.peers.api import Reply
 from twisted_kvs.simulation.checks.invariants import Invariants, minted
 from twisted_kvs.simulation.model.oracle import Oracle, joined
 from twisted_kvs.storage.api import START
-from twisted_kvs.storage.memory import MemoryStorage
 
 Op = tuple[object, ...]
 
@@ -51,7 +51,7 @@ class ReplicaWorld:
         self.sessions = [Session() for _ in range(clients)]
         self.names = [parse_name(f"10.0.0.{i + 9}:80") for i in range(nodes + proxies)]
         self.skew = dict.fromkeys(self.names, 0)
-        self.backups: dict[Name, MemoryStorage] = {}
+        self.backups: dict[Name, ManualStorage] = {}
         self.tokens: dict[Dot, Payload] = {}
         self.acknowledged: dict[Dot, Name] = {}
         self.lossy: set[Name] = set()
@@ -65,7 +65,7 @@ class ReplicaWorld:
         change any outcome (R9)."""
         self.time = 0
         self.processes = {
-            name: Process(self, name, MemoryStorage(manual=True)) for name in self.names
+            name: Process(self, name, ManualStorage()) for name in self.names
         }
         for name in self.names[:nodes]:
             self.processes[name].replica.set_holds_all(True)
@@ -259,7 +259,7 @@ class ReplicaWorld:
         if how % 3 == 1 and process.name in self.backups:
             storage = copy.deepcopy(self.backups[process.name])
         elif how % 3 == 2:
-            storage = MemoryStorage(manual=True)
+            storage = ManualStorage()
         if storage is not process.storage:
             self.lossy.add(process.name)
             self.exact = False

@@ -271,7 +271,7 @@ class DurabilityTests(ClusterCase):
             if receiver.received >= 4:
                 break
         self.assertEqual(receiver.receiving, one)
-        self.cluster.disks[one].lose_snapshots()
+        self.cluster.disks[one].close_snapshots()
         self.simulation.end_faults()
         self.assertEqual(len(self.cluster.versions(two)), 30)
         self.assertEqual(self.cluster.disks[two].count(), 30)

@@ -10,6 +10,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.storage.manual import ManualStorage
 from twisted_kvs.core.cluster.view import ReplicaCount, View
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.names import parse_name
@@ -19,7 +20,6 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.storage.committer import CROWD, GATHER_S, LINGER_S, Committer
-from twisted_kvs.storage.memory import MemoryStorage
 
 SETTINGS = Settings(value_bytes_max=100)
 
@@ -34,7 +34,7 @@ class CommitterTests(SynchronousTestCase):
     def setUp(self) -> None:
         """Start a replica on an empty disk."""
         self.clock = Clock()
-        self.storage = MemoryStorage(manual=True)
+        self.storage = ManualStorage()
         self.published: list[Commit] = []
         self.rollbacks: list[int] = []
         self.deaths: list[Failure] = []

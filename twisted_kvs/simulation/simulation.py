@@ -560,8 +560,8 @@ class Simulation:
         if not self.injector.rots or len(replicas) < 2:
             return
         rotten = [n for n in replicas if n.me in self.injector.rotten] or replicas
-        tally = self.cluster.disks[rotten[0].me]._tally
-        tally.live_hash ^= 1
+        disk = self.cluster.disks[rotten[0].me]
+        disk.flip_checksum()
         self.events["disk damaged"] += 1
         self.clients.write_at_all_nodes(0)
         # Replicas compare checksums in the first exchange after they have converged.
@@ -571,4 +571,4 @@ class Simulation:
         )
         with checking("convergence"):
             assert told, f"no replica noticed the damage at {rotten[0].me} (R17)"
-        tally.live_hash ^= 1
+        disk.flip_checksum()

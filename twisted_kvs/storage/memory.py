@@ -1,11 +1,10 @@
 """
-The in-memory store, for nodes without a data directory and for simulations.
+The store of nodes without a data directory.
 
-A simulation decides when a commit becomes durable, when it fails, and when a crash
-loses all that was not durable.
+SQLite cannot take its place: a database in memory has no write-ahead log, so the
+snapshot of a transfer would block all commits.
 
-Invariant: it behaves exactly like the durable store, also in crashes; both run the same
-test suite.
+Invariant: it behaves exactly like the durable store; both run the same test suite.
 """
 
 from __future__ import annotations
@@ -13,7 +12,6 @@ from __future__ import annotations
 import heapq
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import replace
 from itertools import islice
 
 import msgspec
@@ -39,7 +37,7 @@ from .api import (
     Storage,
     first_outlines,
 )
-from .memory_records import ActorRecords, Durable, Records, VersionRecord, without_value
+from .memory_records import ActorRecords, Records, VersionRecord, without_value
 from .memory_snapshot import MemorySnapshot
 from .tally import Tally
 
@@ -50,19 +48,12 @@ remove, since usually nearly all of them stay."""
 
 class MemoryStorage(Storage):
     """
-    A store that keeps all versions in memory, with simulated commits and crashes.
+    A store that keeps all versions in memory; a commit ends at once.
 
     Its content lives as long as the object: it can be closed and opened again.
     """
 
-    def __init__(self, *, manual: bool = False, content: Durable | None = None) -> None:
-        """
-        :param manual: whether commits become durable only when ``flush`` is called;
-            otherwise they do at once.
-        :param content: the initial data; it must have no stage that is still being
-            filled.
-        """
-        self._manual = manual
+    def __init__(self) -> None:
         self._state: ReplicaState | None = None
         self._tally = Tally()
         self._size_bytes = 0
@@ -77,16 +68,6 @@ class MemoryStorage(Storage):
         self._first_stage = 0
         self._stages: dict[int, dict[Dot, VersionRecord]] = {}
         self._snapshots: dict[MemorySnapshot, None] = {}
-        self._waiting: tuple[Commit, Deferred[CommitResult]] | None = None
-        self._failures: list[BaseException] = []
-        if content is not None:
-            for record in content.records:
-                self._add(record.version, record.stage)
-            self._state = content.state
-            usage = usage_of([record.version for record in content.records])
-            self._tally = replace(content.tally, usage=usage, readable=self.readable)
-            self._valid_since = dict.fromkeys(self._tally.valid, self._tally.serial)
-            self._graves.update(content.graves)
 
     # Opening and closing.
 
@@ -98,64 +79,9 @@ class MemoryStorage(Storage):
         return self._state
 
     def close(self) -> Deferred[None]:
-        while self._waiting is not None:
-            self.flush()
         for snapshot in list(self._snapshots):
             snapshot.close()
         return succeed(None)
-
-    # For simulations.
-
-    @property
-    def content(self) -> Durable:
-        records = [record for of_key in self._keys.values() for record in of_key]
-        return Durable(self._state, self._tally, records, self._graves)
-
-    @property
-    def waiting(self) -> Commit | None:
-        return None if self._waiting is None else self._waiting[0]
-
-    def flush(self) -> bool:
-        """
-        Make the pending commit durable, or let it fail, and fire its Deferred.
-
-        :returns: whether a commit was pending.
-        """
-        if self._waiting is None:
-            return False
-        commit, done = self._waiting
-        self._waiting = None
-        if self._failures:
-            done.errback(self._failures.pop(0))
-            return True
-        try:
-            self._apply(commit)
-        except Exception:
-            # As if the disk were broken: the node must stop using this store.
-            done.errback()
-        else:
-            done.callback(self._tally.result)
-        return True
-
-    def fail_next(self, error: BaseException) -> None:
-        """Let the next commit fail with ``error``; nothing of it is stored."""
-        self._failures.append(error)
-
-    def crash(self) -> None:
-        """
-        Simulate a crash: lose the pending commit and all snapshots.
-
-        The commit's Deferred never fires.  Call ``open`` next.
-        """
-        self._waiting = None
-        self._failures.clear()
-        for snapshot in list(self._snapshots):
-            snapshot.close()
-
-    def lose_snapshots(self) -> None:
-        """Close all snapshots, as the SQLite store does if its WAL grows too long."""
-        for snapshot in list(self._snapshots):
-            snapshot.close()
 
     # Reading.
 
@@ -316,18 +242,18 @@ class MemoryStorage(Storage):
     # Writing.
 
     def commit(self, commit: Commit) -> Deferred[CommitResult]:
-        assert self._waiting is None, "one commit at a time"
         for version in (
             *commit.insert,
             *(commit.stage.versions if commit.stage else ()),
         ):
             if version.counter > STORED_COUNTER_MAX:
                 return fail(ValueError(f"{version.counter} is no counter to be stored"))
-        done: Deferred[CommitResult] = Deferred()
-        self._waiting = commit, done
-        if not self._manual:
-            self.flush()
-        return done
+        try:
+            self._apply(commit)
+        except Exception:
+            # As if the disk were broken: the node must stop using this store.
+            return fail()
+        return succeed(self._tally.result)
 
     def _apply(self, commit: Commit) -> None:
         # The order of these steps is that of the durable store.

@@ -8,20 +8,18 @@ versions is reused or released.
 from __future__ import annotations
 
 from bisect import bisect_right, insort
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
-from twisted_kvs.core.replica.state import Pasts, ReplicaState
+from twisted_kvs.core.replica.state import Pasts
 from twisted_kvs.core.values import UNREAD
 from twisted_kvs.core.versions import Version
 
 from .api import STORED_COUNTER_MAX, Cursor, Outline
-from .tally import Tally
 
 _COUNTER_BITS = 43
 assert STORED_COUNTER_MAX == 2**_COUNTER_BITS - 1
@@ -43,15 +41,6 @@ class VersionRecord:
         """Return the version's outline, given its position in a scan."""
         one = self.version
         return Outline(one.key, len(one.value or b""), one.ts, one.expires, cursor)
-
-
-class Durable(NamedTuple):
-    """The committed content of an in-memory store, from which a copy can be made."""
-
-    state: ReplicaState | None
-    tally: Tally
-    records: Sequence[VersionRecord]
-    graves: Mapping[Dot, str]
 
 
 @dataclass(slots=True)

@@ -20,7 +20,7 @@ from twisted_kvs.simulation.checks.stability import StabilityChecks
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.model.crdt_spec import WRITTEN
 from twisted_kvs.simulation.violation import Violation
-from twisted_kvs.storage.memory import MemoryStorage
+from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 
 class ExcuseCase(ClusterCase):
@@ -60,7 +60,7 @@ class WrongAnswerTests(ExcuseCase):
     def test_a_seal_must_hide_no_value(self) -> None:
         """Here every key is sealed."""
         # Compaction does not visit a key whose past it forgets by range (R11).
-        self.patch(MemoryStorage, "pasts", lambda *_, **__: None)
+        self.patch(SqliteStorage, "pasts", lambda *_, **__: None)
         self.patch(compaction, "awaits_seal", lambda siblings, *_, **__: bool(siblings))
         with self.caught("stability", "k0"):
             self.clients.put(0, 0, 0)

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import random
+from contextlib import closing
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests import strategies as kvs
-from twisted_kvs.core.causality import Name
+from twisted_kvs.core.causality import Actor, Name
 from twisted_kvs.core.cluster.view import ReplicaCount, View
 from twisted_kvs.core.errors import (
     BadPeerMessage,
@@ -21,7 +23,7 @@ from twisted_kvs.core.messages.peer import NextPart, PeerAnswer, PeerRequest, Re
 from twisted_kvs.core.replica.membership import fresh_state
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.peers.api import Reply
-from twisted_kvs.simulation.world.disk import SimulatedDisk
+from twisted_kvs.simulation.world.disk import EARLY_EVERY, SimulatedDisk
 from twisted_kvs.simulation.world.network import PROGRESS_S, Network
 
 ME, PEER, OTHER = kvs.NAMES[:3]
@@ -224,6 +226,7 @@ class DiskTests(SynchronousTestCase):
             delay_s=(0.01, 0.01),
             on_commit=lambda commit: self.given.append(commit.number),
         )
+        self.disk.open()
 
     def commit(self, number: int = 1) -> Commit:
         """Make a commit."""
@@ -236,7 +239,7 @@ class DiskTests(SynchronousTestCase):
         self.assertEqual(self.given, [1])
         self.clock.advance(0.009)
         self.assertNoResult(done)
-        self.assertIsNone(self.disk.open())
+        self.assertEqual(self.disk.serial, 0)
         self.clock.advance(0.002)
         self.successResultOf(done)
         self.assertIsNotNone(self.disk.open())
@@ -257,3 +260,18 @@ class DiskTests(SynchronousTestCase):
         self.clock.advance(0.01)
         self.assertNoResult(done)
         self.successResultOf(later)
+
+    def test_some_commits_are_written_early(self) -> None:
+        """A snapshot shows such a commit before its node learns of it."""
+        self.disk.commit(self.commit())
+        self.clock.advance(0.011)
+        ahead = []
+        for number in range(2, EARLY_EVERY + 2):
+            state = replace(self.commit().state, vv={Actor("a:1#0"): number})
+            done = self.disk.commit(Commit(number=number, state=state))
+            self.assertNoResult(done)
+            with closing(self.disk.snapshot()) as snapshot:
+                ahead.append(snapshot.state.vv == state.vv)
+            self.clock.advance(0.011)
+            self.successResultOf(done)
+        self.assertEqual(ahead.count(True), 1)

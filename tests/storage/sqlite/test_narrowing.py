@@ -35,7 +35,7 @@ from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.storage.api import Storage
 from twisted_kvs.storage.sqlite import narrowing, schema
 from twisted_kvs.storage.sqlite.directory import DATABASE_FILE
-from twisted_kvs.storage.sqlite.narrowing import narrow_database, narrow_memory
+from twisted_kvs.storage.sqlite.narrowing import narrow_database
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.thread import CallersThread
 
@@ -90,7 +90,7 @@ def shown(store: Storage, keys: frozenset[str]) -> list[object]:
 
 
 class HalvesTests(SynchronousTestCase):
-    """Cuts both stores in two, wherever a drawn history has left them."""
+    """Cuts a store in two, wherever a drawn history has left it."""
 
     @slow
     @settings(max_examples=settings().max_examples // 3)
@@ -130,23 +130,24 @@ class HalvesTests(SynchronousTestCase):
         for place in places:
             query = "PRAGMA user_version"
             self.assertEqual(run_sql(place, query), run_sql(stores.path, query))
-        in_memory = [narrow_memory(stores.memory, k.__contains__) for k in halves]
         stores.start()
-        for whole, parts in ((stores.sqlite, on_disk), (stores.memory, in_memory)):
-            self.assertEqual([part.open() for part in parts], [stores.stored] * 2)
-            self.compare(whole, dict(zip(parts, halves, strict=True)))
-            for store in (whole, *parts):
-                while store.result.unfolded:
-                    self.successResultOf(store.commit(stores.commits.of(fold=2)))
-            self.compare(whole, dict(zip(parts, halves, strict=True)))
-            for part in parts:
-                with closing(part.snapshot()) as snapshot:
-                    versions = listed(snapshot)
-                self.assertEqual(part.count(), len(versions))
-                self.assertEqual(part.result.live_hash, hash_of(versions))
-                part.close()
+        whole, parts = stores.sqlite, dict(zip(on_disk, halves, strict=True))
+        self.assertEqual([part.open() for part in parts], [stores.stored] * 2)
+        self.compare(whole, parts)
+        for store in (whole, *parts):
+            while store.result.unfolded:
+                self.successResultOf(store.commit(stores.commits.of(fold=2)))
+        self.compare(whole, parts)
+        for part in parts:
+            with closing(part.snapshot()) as snapshot:
+                versions = listed(snapshot)
+            self.assertEqual(part.count(), len(versions))
+            self.assertEqual(part.result.live_hash, hash_of(versions))
+            part.close()
 
-    def compare(self, whole: Storage, parts: dict[Storage, frozenset[str]]) -> None:
+    def compare(
+        self, whole: Storage, parts: dict[SqliteStorage, frozenset[str]]
+    ) -> None:
         for part, keys in parts.items():
             self.assertEqual(shown(part, frozenset(KEYS)), shown(whole, keys))
         left, right = parts

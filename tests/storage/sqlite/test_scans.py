@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import closing
-from typing import cast
 
 import apsw
 import msgspec
@@ -19,7 +18,6 @@ from twisted_kvs.core.versions import Antichain, Version
 from twisted_kvs.storage.api import OUTLINES_MAX, START, Expiry, Storage
 from twisted_kvs.storage.memory import MemoryStorage
 from twisted_kvs.storage.sqlite.directory import DATABASE_FILE
-from twisted_kvs.storage.sqlite.narrowing import narrow_memory
 from twisted_kvs.storage.sqlite.schema import read_meta
 
 from . import test_store as test_sqlite
@@ -123,5 +121,4 @@ class MemoryScanTests(SqliteScanTests):
         return MemoryStorage()
 
     def forget_usage(self) -> None:
-        """Copy the store, as a split does."""
-        self.storage = narrow_memory(cast(MemoryStorage, self.storage), bool)  # type: ignore[assignment] # the other store
+        """Nothing to do: only a record on disk can lack the usage."""

@@ -29,7 +29,6 @@ class GroupChecks:
                 finer = self._groups.setdefault(actor, groups) > groups
                 assert not finer, f"{process.name} has not split, and names {actor}"
             if groups > 1:
-                _, _, records, graves = process.disk.content
-                keys = {one.version.key for one in records}.union(graves.values())
+                keys = process.disk.stored_keys()
                 foreign = sorted(keys & process.foreign - {NO_KEY})
                 assert not foreign, f"{process.name} stores foreign keys: {foreign}"

@@ -154,7 +154,7 @@ class Monitor:
         self.seed_joins = SeedJoinChecks(cluster)
         self.separation, self.sites = GroupChecks(), SiteChecks(facts)
         self._looked_at = 0.0
-        self._steps = 0
+        self._steps, self._counted_at = 0, dict[Process, int]()
         cluster.committing, cluster.started = self._committing, self._started
         cluster.ends, cluster.minted = self.ends, self._batch_made
         self._executions = Executions(
@@ -339,9 +339,11 @@ class Monitor:
             for process in self.cluster.processes:
                 self.verdicts.count("buffers")
                 check_buffers(process.node, self.cluster.settings)
-                # Not after every step: a wrong count stays wrong.
-                with checking("invariants"):
-                    check_key_counts(process.node)
+                # Not after every step: a wrong count stays wrong.  Only commits count.
+                if self._counted_at.get(process) != (serial := process.disk.serial):
+                    self._counted_at[process] = serial
+                    with checking("invariants"):
+                        check_key_counts(process.node)
 
     def _look_strictly(self, changed: Sequence[Process]) -> None:
         for process in changed:

@@ -89,4 +89,4 @@ class Destruction:
 
 def vv_on(disk: SimulatedDisk) -> VersionVector:
     """Return the version vector of what is durable on a disk."""
-    return {} if disk._state is None else disk._state.vv
+    return {} if disk.state is None else disk.state.vv

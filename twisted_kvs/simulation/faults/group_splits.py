@@ -25,7 +25,7 @@ MOMENTS: Mapping[str, Callable[[Process], object]] = {
     "parts": lambda p: p.disk._tally.filling,
     "stage": lambda p: any(p.disk._tally.valid.values()),
     "fence": lambda p: p.disk._tally.active_fences,
-    "seal": lambda p: any(one.version.is_seal for one in p.disk.content.records),
+    "seal": lambda p: any(one.is_seal for one in p.disk.rows()),
     "grave": lambda p: p.disk.count_graves(),
     "retired": lambda p: p.node.replica.durable.retired.head != NOTHING,
     "cut": lambda p: p.node.replica.durable.cuts,

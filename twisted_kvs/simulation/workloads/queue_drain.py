@@ -106,18 +106,18 @@ class QueueDrain:
         :param seals: whether the seal of such a key counts, too.
         """
         for process in self._replicas():
-            for one in process.disk.content.records:
-                key, is_kept = one.version.key, seals or one.version.value
+            for one in process.disk.rows():
+                key, is_kept = one.key, seals or one.value
                 if key[0] in kinds and is_kept and head_of(key) in (*_LISTS, SCORED):
                     return f"{process.name} keeps {key!r}"
         return None
 
     def _rows_left(self, prefix: str) -> list[tuple[str, str]]:
         return [
-            (process.name, one.version.key)
+            (process.name, one.key)
             for process in self._replicas()
-            for one in process.disk.content.records
-            if one.version.key.startswith(prefix)
+            for one in process.disk.rows()
+            if one.key.startswith(prefix)
         ]
 
     def _compare_replicas(self) -> None:

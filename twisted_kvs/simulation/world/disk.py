@@ -1,31 +1,84 @@
 """
-A simulated disk: commits take time, can fail, and can be lost in a crash.
+The SQLite store on a simulated disk: commits take time, can fail, and can be lost.
 
-No commit is durable before its delay has passed, so a node that answers too early is
-found out.
+Most commits are written when their delay has passed, so a node that answers too early
+is found out.  Some are written at its beginning: reads and snapshots then see them
+before the node does, as with a real thread.  The files are temporary, and not synced.
 """
 
 from __future__ import annotations
 
-import copy
+import gc
 import random
+import shutil
+import tempfile
+import weakref
 from collections.abc import Callable
+from contextlib import closing
+from functools import lru_cache
+from itertools import count
+from pathlib import Path
+from typing import TypeVar
 
-from twisted.internet.defer import Deferred
+import apsw
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
+from twisted.python.failure import Failure
 
+from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import DiskFull
-from twisted_kvs.core.replica.state import Commit, CommitResult
+from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
+from twisted_kvs.core.versions import Version
 from twisted_kvs.slots import WHOLE, SlotRange
-from twisted_kvs.storage.memory import MemoryStorage
-from twisted_kvs.storage.sqlite.narrowing import narrow_memory
+from twisted_kvs.storage.sqlite.directory import (
+    DATABASE_FILE,
+    IDENTITY_FILE,
+    StoreDirectory,
+)
+from twisted_kvs.storage.sqlite.fresh import select_stored
+from twisted_kvs.storage.sqlite.narrowing import narrow_database
+from twisted_kvs.storage.sqlite.schema import create_database
+from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.storage.sqlite.thread import CallersThread
+
+T = TypeVar("T")
 
 SLOW_S = 0.02
 """A commit that takes at least this long is counted as slow."""
+EARLY_EVERY = 3
+"""One in this many commits is written when it begins."""
+COLLECTED_EVERY = 50
+"""Python frees disks late, since their nodes form cycles.  Each has about ten open
+files, so they are collected whenever this many were made."""
+_ROWS = select_stored("key, dot, value, ts, past, expires, hash", "1")
+_OWNER, _FINGERPRINTS = Name("disk:1"), ("",)
+_numbers = count(1)
 
 
-class SimulatedDisk(MemoryStorage):
-    """An in-memory store whose commits become durable as virtual time passes."""
+class _Thread(CallersThread):
+    """Runs calls at once, but can hold their results back, in order."""
+
+    def __init__(self) -> None:
+        self.held: list[Callable[[], object]] | None = None
+
+    def run(self, call: Callable[[], T]) -> Deferred[T]:
+        result = super().run(call)
+        if self.held is None:
+            return result
+        later: Deferred[T] = Deferred()
+        self.held.append(lambda: result.chainDeferred(later))
+        return later
+
+    def release(self) -> None:
+        held, self.held = self.held, None
+        for tell in held or ():
+            tell()
+
+
+class SimulatedDisk(SqliteStorage):
+    """A store whose commits become durable as virtual time passes."""
+
+    _thread: _Thread
 
     def __init__(
         self,
@@ -34,12 +87,22 @@ class SimulatedDisk(MemoryStorage):
         *,
         delay_s: tuple[float, float],
         on_commit: Callable[[Commit], None],
+        files: dict[str, bytes] | None = None,
     ) -> None:
         """
         :param on_commit: called when a commit begins, before any other node can know of
             its writes.
+        :param files: the content of the data directory; by default that of a new store.
         """
-        super().__init__(manual=True)
+        if next(_numbers) % COLLECTED_EVERY == 0:
+            gc.collect()
+        path = Path(tempfile.mkdtemp(prefix="kvs-disk-"))
+        for name, content in (files or _new_files()).items():
+            (path / name).write_bytes(content)
+        super().__init__(
+            path, name=_OWNER, fingerprints=_FINGERPRINTS, thread=_Thread()
+        )
+        weakref.finalize(self, _remove, self._directory)
         self.clock = clock
         """That of the disk's process: no commit ends while it is suspended."""
         self._rng = rng
@@ -53,17 +116,84 @@ class SimulatedDisk(MemoryStorage):
         """The number of commits that took at least ``SLOW_S``."""
         self.slot_range = WHOLE
         """The slots of the group whose store is on this disk."""
+        self.waiting: Commit | None = None
+        """The commit under way."""
+        self.state: ReplicaState | None = None
+        """The state record of the last durable commit."""
+        self._done: Deferred[CommitResult] = Deferred()
+
+    def open(self) -> ReplicaState | None:
+        super().close()
+        self._clock = self.clock
+        self.state = super().open()
+        self._connection.pragma("synchronous", "OFF")
+        return self.state
+
+    @property
+    def _connection(self) -> apsw.Connection:
+        assert self._writer is not None
+        return self._writer._connection
+
+    def close(self) -> Deferred[None]:
+        """Finish the commit; the files stay open, because checkers read them."""
+        while self.waiting is not None:
+            self.flush()
+        self.crash()
+        return succeed(None)
+
+    def crash(self) -> None:
+        """Lose all snapshots, and the commit under way unless it is written."""
+        self.waiting, self._done, self._clock = None, Deferred(), None
+        if self._resting is not None:
+            self._resting.cancel()
+            self._resting = None
+        self._thread.release()
+        self.close_snapshots()
+
+    def disk_space(self) -> None:
+        return None
 
     def commit(self, commit: Commit) -> Deferred[CommitResult]:
         self._on_commit(commit)
-        done = super().commit(commit)
+        self.waiting, self._done = commit, Deferred()
         delay = self._rng.uniform(*self.delay_s)
         self.slow += delay >= SLOW_S
         self.clock.callLater(delay, self._end, commit)
-        return done
+        if self.serial % EARLY_EVERY == EARLY_EVERY - 1 and not self.full:
+            self._write(commit)
+        return self._done
+
+    def flush(self) -> None:
+        """Make the commit under way durable, and tell the node."""
+        commit, self.waiting = self.waiting, None
+        if commit is not None and self._thread.held is None:
+            self._write(commit)
+        self._thread.release()
+
+    def _write(self, commit: Commit) -> None:
+        self._thread.held = []
+        self.state = commit.state
+        super().commit(commit).addBoth(self._tell)
+
+    def _tell(self, result: CommitResult | Failure) -> None:
+        # After a crash this is another Deferred, for which no node waits.
+        self._done.callback(result)
+
+    def _end(self, commit: Commit) -> None:
+        if self.waiting is not commit:
+            return  # A crash came first.
+        if self._thread.held is None and self.full:
+            self.refused += 1
+            state = self.state
+            # SQLite runs all statements, and rolls them back.
+            self._connection.set_commit_hook(_refuse)
+            self._write(commit)
+            self._connection.set_commit_hook(None)
+            self.state = state
+        self.flush()
 
     def close_snapshots(self) -> int:
-        """Close all snapshots, as SQLite's store does for a long log; count them."""
+        """Close all snapshots, as the store does for a long log; count them."""
         snapshots = list(self._snapshots)
         for snapshot in snapshots:
             snapshot.close()
@@ -74,31 +204,67 @@ class SimulatedDisk(MemoryStorage):
         """Number of commits since the disk was new."""
         return self._tally.serial
 
+    def rows(self) -> list[Version]:
+        """Return all stored versions, also those of stages."""
+        found = self._reader.execute(_ROWS).fetchall()
+        return [self._actors.unpack(row[0], row[1:]) for row in found]
+
+    def stored_keys(self) -> set[str]:
+        """Return the keys of all stored versions and graves."""
+        query = f"{select_stored('key', '1')} UNION SELECT key FROM gone"  # noqa: S608  # constants
+        return {key for (key,) in self._reader.execute(query)}
+
+    def flip_checksum(self) -> None:
+        """Damage the checksum of the versions, or undo that."""
+        assert self._writer is not None
+        self._tally.live_hash ^= 1
+        self._writer._tally.live_hash ^= 1
+
     def copied(self) -> SimulatedDisk:
         """Return a copy of what is durable: a backup, or a cloned machine's disk."""
+        files = {**_new_files(), DATABASE_FILE: self._reader.serialize("main")}
         made = SimulatedDisk(
-            self.clock, self._rng, delay_s=self.delay_s, on_commit=self._on_commit
+            self.clock,
+            self._rng,
+            delay_s=self.delay_s,
+            on_commit=self._on_commit,
+            files=files,
         )
-        own = vars(made)
-        stored = {
-            name: value
-            for name, value in vars(self).items()
-            if name not in ("clock", "_rng", "_on_commit", "_waiting", "_snapshots")
-        }
-        # Copied together, because the attributes share rows.
-        own.update(copy.deepcopy(stored))
-        made.full, made.refused, made.slow = False, 0, 0
+        made.slot_range = self.slot_range
+        made.open()
+        made.crash()
         return made
 
     def narrow(self, slot_range: SlotRange, keeps: Callable[[str], bool]) -> None:
         """Split the store: keep only the keys of the group with ``slot_range``."""
-        super().__init__(manual=True, content=narrow_memory(self, keeps).content)
+        super().close()
+        identity, whole = self._directory.inspect(), self._directory.database
+        assert identity is not None
+        others, kept = parts = whole.with_name("others"), whole.with_name("kept")
+        for part in parts:
+            create_database(part, identity.store)
+        narrow_database(whole, parts, place_of=keeps, on_progress=lambda _: None)
+        others.unlink()
+        kept.replace(whole)
         self.slot_range = slot_range
 
-    def _end(self, commit: Commit) -> None:
-        if self.waiting is not commit:
-            return  # A crash came first.
-        if self.full:
-            self.refused += 1
-            self.fail_next(DiskFull("no room on the simulated disk"))
-        self.flush()
+
+def _refuse() -> bool:
+    raise DiskFull("no room on the simulated disk")
+
+
+@lru_cache(maxsize=1)
+def _new_files() -> dict[str, bytes]:
+    """Return the files of a new store; to create them would sync the real disk."""
+    with tempfile.TemporaryDirectory() as place:
+        store = SqliteStorage(
+            place, name=_OWNER, fingerprints=_FINGERPRINTS, thread=CallersThread()
+        )
+        with closing(store):
+            store.open()
+        return {n: Path(place, n).read_bytes() for n in (IDENTITY_FILE, DATABASE_FILE)}
+
+
+def _remove(directory: StoreDirectory) -> None:
+    directory.release()
+    shutil.rmtree(directory.path, ignore_errors=True)

@@ -27,8 +27,6 @@ from twisted_kvs.core.gc.fence import Fence
 from twisted_kvs.core.replica.state import ReplicaState
 from twisted_kvs.core.versions import key_hash
 from twisted_kvs.storage.faults import explain
-from twisted_kvs.storage.memory import MemoryStorage
-from twisted_kvs.storage.memory_records import Durable
 from twisted_kvs.storage.tally import ActiveFence, Tally
 
 from .columns import HASH_MASK
@@ -90,27 +88,6 @@ class _Count:
             # the original store.
             active_fences={stage: ActiveFence(x.fence) for stage, x in fenced.items()},
         )
-
-
-def narrow_memory(
-    whole: MemoryStorage, keeps: Callable[[str], bool], *, manual: bool = False
-) -> MemoryStorage:
-    """
-    Return a copy of an in-memory store's committed data with only some keys.
-
-    Call the copy's ``open`` next.
-
-    :param keeps: whether the copy gets a stored key.
-    :param manual: as for ``MemoryStorage``.
-    """
-    state, tally, records, graves = whole.content
-    records = [r for r in records if tally.shows(r.stage) and keeps(r.version.key)]
-    count = _Count()
-    for one in records:
-        count.add(one.stage, one.hash)
-    graves = {dot: key for dot, key in graves.items() if keeps(key)}
-    content = Durable(state, count.tally(tally), records, graves)
-    return MemoryStorage(manual=manual, content=content)
 
 
 def narrow_database(
