@@ -359,7 +359,7 @@ class TwoStores:
     def crash(self) -> None:
         """The process is killed and started again."""
         self.compare_snapshots()
-        self.memory.crash()
+        self.memory.close()
         killed = self.path
         self.path = self.directory / str(self.starts)
         # What is on disk while the store is open is what a kill leaves.

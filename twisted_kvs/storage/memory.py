@@ -25,7 +25,15 @@ from twisted_kvs.core.gc.usage import Usage, readable_bytes, usage_of
 from twisted_kvs.core.replica.reader import Change
 from twisted_kvs.core.replica.stage_changes import ValidateStage
 from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaState
-from twisted_kvs.core.versions import Antichain, Version, maximal, version_hash
+from twisted_kvs.core.rows import is_internal
+from twisted_kvs.core.values import EMPTIED
+from twisted_kvs.core.versions import (
+    Antichain,
+    Version,
+    has_crdt,
+    maximal,
+    version_hash,
+)
 
 from .api import (
     END,
@@ -44,6 +52,8 @@ from .tally import Tally
 EXAMINED_PER_REMOVED = 20
 """A slice of removing doomed versions examines at most this many for each that it may
 remove, since usually nearly all of them stay."""
+HIDDEN_AT_ONCE = 5000
+"""How many expired values one call of ``hide_expired`` passes, in about 30 ms."""
 
 
 class MemoryStorage(Storage):
@@ -59,7 +69,9 @@ class MemoryStorage(Storage):
         self._size_bytes = 0
         self._keys: SortedDict[str, list[VersionRecord]] = SortedDict()
         self._live: SortedSet[str] = SortedSet()
-        """The keys with a version that is no tombstone or emptied CRDT."""
+        """The keys with a version that is no tombstone, emptied CRDT or hidden."""
+        self._front = Expiry(EMPTIED, END)
+        """The values up to this position in the TTL index are hidden."""
         self._records = Records()
         self._unsettled = Records()
         self._expiring: SortedDict[Expiry, str] = SortedDict()
@@ -144,6 +156,9 @@ class MemoryStorage(Storage):
 
     def keys(self, first: str, count: int) -> list[str]:
         return list(islice(self._live.irange(first), count))
+
+    def hides_readable(self, wall_us: int) -> bool:
+        return max(wall_us, EMPTIED) < self._front.expires
 
     def listed(
         self, first: str, *, values: bool = True, deleted: bool = True
@@ -254,6 +269,18 @@ class MemoryStorage(Storage):
             # As if the disk were broken: the node must stop using this store.
             return fail()
         return succeed(self._tally.result)
+
+    def hide_expired(self, wall_us: int, *, age_us: int) -> None:
+        goal = Expiry(max(wall_us - age_us, EMPTIED), END)
+        low, high = sorted([self._front, goal])
+        is_back = goal < self._front
+        between = self._expiring.irange(low, high, (False, True), reverse=is_back)
+        passed = list(islice(between, HIDDEN_AT_ONCE))
+        if len(passed) == HIDDEN_AT_ONCE:
+            goal = Expiry(passed[-1].expires, Cursor(passed[-1].dot - is_back))
+        self._front = goal
+        for due in passed:
+            self._index(self._expiring[due])
 
     def _apply(self, commit: Commit) -> None:
         # The order of these steps is that of the durable store.
@@ -425,9 +452,8 @@ class MemoryStorage(Storage):
         )
         with self._recounting([version.key]):
             self._keys.setdefault(version.key, []).append(record)
-        if not version.is_over(0):
-            self._live.add(version.key)
         self._records.put(record)
+        self._index(version.key)
         if version.past or version.value is None:
             self._unsettled.put(record)
         if version.expires:
@@ -453,13 +479,26 @@ class MemoryStorage(Storage):
         records = self._keys[version.key]
         with self._recounting([version.key]):
             records.remove(record)
-        if all(one.version.is_over(0) for one in records):
-            self._live.discard(version.key)
+        self._index(version.key)
         if not records:
             del self._keys[version.key]
         self._leave_stage(record)
         self._tally.count_removed(record.stage, record.hash, usage_of([version]))
         self._size_bytes -= _size(version)
+
+    def _index(self, key: str) -> None:
+        """Put a key into the set for listings, or take it out."""
+        versions = tuple([record.version for record in self._keys[key]])
+        values = [one for one in versions if not one.is_over(0)]
+        # A join may outlive all its siblings (R32).
+        may_hide = not (is_internal(key) or (len(versions) > 1 and has_crdt(versions)))
+        if any(
+            not (may_hide and one.expires and self._due(one) <= self._front)
+            for one in values
+        ):
+            self._live.add(key)
+        else:
+            self._live.discard(key)
 
     def _recounting(self, keys: Collection[str]) -> AbstractContextManager[None]:
         """Update ``readable`` for a change of these keys, or of its ``until``."""
