@@ -339,6 +339,7 @@ class Storage(VersionReader, Protocol):
 
         Wait for its Deferred before the next commit.  Until it fires, the keys that the
         commit changes may read as before or after it; all other keys read the same.
+        With ``Commit.forget_all``, all keys read as before.
 
         Several stages may be filled at the same time, but each version is stored only
         once.  If a part of a stage brings a version that is visible already, the store

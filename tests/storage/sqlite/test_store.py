@@ -42,7 +42,7 @@ from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.storage.api import START, SnapshotLost, Storage
-from twisted_kvs.storage.sqlite import schema
+from twisted_kvs.storage.sqlite import schema, store
 from twisted_kvs.storage.sqlite.file_space import WAL_BYTES_MAX
 from twisted_kvs.storage.sqlite.queries import SMALL_VALUE_BYTES
 from twisted_kvs.storage.sqlite.store import SqliteStorage
@@ -149,6 +149,14 @@ class DiskTests(SqliteCase):
         found = self.storage.versions_of(["large", "none", "small"])
         self.assertEqual({k: len(v) for k, v in found.items()}, {"none": 0, "small": 1})
         self.assertEqual(len(self.storage.versions("large")), 2)
+
+    def test_key_that_is_asked_for_twice(self) -> None:
+        """Its large value is left out, also if two queries would name it."""
+        self.patch(store, "KEYS_AT_ONCE", 1)
+        self.put(version(A, 1, value=b"1" * (SMALL_VALUE_BYTES + 1)))
+        siblings = PendingSiblings(self.storage)
+        siblings.prepare(["k", "k"])
+        self.assertFalse(siblings.is_in_memory("k"))
 
     def test_dropped_stage_takes_no_room(self) -> None:
         """A delta that broke off leaves no rows, be it by a crash."""
@@ -308,6 +316,16 @@ class PublicationTests(SqliteCase):
         self.thread.answer()
         self.assertEqual(self.successResultOf(done).unfolded, 2)
         self.assertEqual((self.held(), self.held("other")), ([(B, 1)], [(B, 2)]))
+
+    def test_data_is_dropped_when_that_is_published(self) -> None:
+        """Until then the replica's version vector still covers it."""
+        self.put(version(A, 1))
+        done = self.storage.commit(self.commits.of(forget_all=True))
+        self.thread.work()
+        self.assertEqual(self.held(), [(A, 1)])
+        self.thread.answer()
+        self.successResultOf(done)
+        self.assertEqual(self.held(), [])
 
     def test_changes_are_complete_while_a_commit_is_under_way(self) -> None:
         """The database already lacks what the commit replaces; the replica knows it."""

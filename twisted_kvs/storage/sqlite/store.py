@@ -24,7 +24,7 @@ from functools import partial
 from itertools import accumulate, groupby, starmap
 from operator import itemgetter
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import apsw
 from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred, fail, succeed
@@ -77,6 +77,8 @@ from .snapshot import SqliteSnapshot
 from .thread import CallRunner
 from .unsettled import UnsettledRows
 from .writing import CommitWriter
+
+T = TypeVar("T")
 
 CUT_TRIES = 4
 LOG_SHARE_MAX = 1.5
@@ -459,6 +461,14 @@ class SqliteStorage(Storage):
             # Needed now: a snapshot can show this commit before it is published.
             stage = self._first_stage + commit.validate.stage
             self._fences = {**self._fences, stage: commit.validate.fence}
+        if commit.forget_all:
+            # The replica cannot keep the siblings of all keys until this is published.
+            self._reader.execute("BEGIN; SELECT 1 FROM meta").fetchall()
+
+        def end_reading(outcome: T) -> T:
+            if self._writer is writer:
+                self._reader.execute("COMMIT")
+            return outcome
 
         def publish(written: tuple[Record, Due]) -> None:
             record, due = written
@@ -484,6 +494,8 @@ class SqliteStorage(Storage):
             writing = self._checkpointing.run(self._thread.run, write)
         else:
             writing = self._thread.run(write)
+        if commit.forget_all:
+            writing.addBoth(end_reading)
         writing.addCallbacks(publish, fail_with)
         return done
 
