@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from itertools import count
+
 from tests.eviction.capped import VALUE, CappedCase
 from tests.selection import slow
 from twisted_kvs.core.gc.key_filter import may_have
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
+from twisted_kvs.core.queries import listing
 from twisted_kvs.replication import absences
+from twisted_kvs.requests.feed.events import describe
 
 
 @slow
@@ -59,6 +64,58 @@ class ExpiredTests(CappedCase):
         self.cluster.set_skew(self.names[2], -50 * 10**6)
         self.heal()
         self.assertEqual([self.figures(at)["evicted_keys"] for at in (0, 2)], [0, 1])
+
+    def test_overwritten_with_a_slow_clock(self) -> None:
+        """The write wins on the disks, too: its past stays beside the freed value."""
+        self.heal()
+        self.cluster.set_skew(self.names[2], -10 * 10**6)
+        self.cluster.advance(2)
+        self.ask("SET", "key", VALUE, "EX", 10)
+        self.cut_off(2)
+        self.ask_other("SET", "key", "new")
+        self.cluster.advance(30)
+        self.assertEqual(self.held(), [])
+        self.heal()
+        for at in range(3):
+            self.restart(at)
+        self.assertEqual(self.connect().ask("GET", "key"), b"new")
+
+    def test_renewal_is_no_conflict(self) -> None:
+        """A freed value that the renewal has replaced is no sibling for clients."""
+        self.heal()
+        self.ask("SET", "key", VALUE, "EX", 10)
+        self.cut_off(2)
+        self.assertEqual(self.ask_other("PERSIST", "key"), 1)
+        etag = self.node(2).replica.read("key", EMPTY_PAYLOAD).etag
+        self.cluster.advance(25)
+        self.assertEqual(self.held(), [])
+        self.heal()
+        read = self.node(0).replica.read("key", EMPTY_PAYLOAD)
+        self.assertEqual((read.etag, read.siblings), (etag, 1))
+
+    def test_event_of_a_freed_value(self) -> None:
+        """It is an eviction only for a node by whose clock it has not expired."""
+        self.ask("SET", "key", VALUE, "EX", 1)
+        self.cluster.advance(16)
+        old, freed = [self.cluster.disks[self.names[n]].versions("key") for n in (2, 0)]
+        now_us = self.cluster.wall_us(self.names[2])
+        for wall_us, name in (now_us, "del"), (now_us - 16 * 10**6, "evicted"):
+            self.assertEqual(describe(freed[0].dot, old, freed, wall_us).names, (name,))
+
+    def test_listings_jump(self) -> None:
+        """SCAN and RANDOMKEY read no more beside more expired values."""
+        self.patch(listing, "DELETED_MAX", 1)
+        reader, taken = self.cluster.disks[self.names[0]]._reader, list[int]()
+        for prefix, keys in ("a", 10), ("b", 90):
+            for n in range(keys):
+                self.ask("SET", f"{prefix}{n}", 1, "EX", 1)
+            self.cluster.advance(16)
+            rows = count()
+            reader.row_trace = lambda _, row, rows=rows: (next(rows), row)[1]  # type: ignore[misc] # the default
+            self.assertEqual(self.ask("SCAN", 0), [b"0", [b"key"]])
+            self.assertEqual(self.ask("RANDOMKEY"), b"key")
+            taken.append(next(rows))
+        self.assertLess(taken[1], taken[0] + 40)
 
     def test_late_arrival(self) -> None:
         """The expired values that a second member brings back are freed, too."""

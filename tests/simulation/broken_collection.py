@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from tests.simulation.mutation import Mutation
 
+_EXPIRED = "tests.protocol.test_absent_versions.ExpiredTests"
+_END = 'self._reader.execute("COMMIT")'
+
 
 def _broken(rule: str, says: str, old: str, new: str) -> Mutation:
     return Mutation(rule, says, ((old, new),), control=True)
@@ -46,5 +49,24 @@ COLLECTION = (
         (("join(*[one.upto for one in heads]), unused", "EMPTY, unused"),),
         test="tests.simulation.control.test_comparison.ComparisonTests"
         ".test_evicted_list_returns_in_two_steps",
+    ),
+    Mutation(
+        "R46",
+        "the SQL drops the pasts beside a freed value",
+        ((" OR substr(value, 1, 1) = x'{FREED.hex()}')", ")"),),
+        test=f"{_EXPIRED}.test_overwritten_with_a_slow_clock",
+    ),
+    Mutation(
+        "R46",
+        "clients see a freed value that a sibling has replaced",
+        (("in _restored(siblings).items() if", "in zip(siblings, siblings) if"),),
+        test=f"{_EXPIRED}.test_renewal_is_no_conflict",
+    ),
+    Mutation(
+        "R15",
+        "a proxy's data is gone before its version vector says so",
+        (('"BEGIN; SELECT 1 FROM meta"', '"BEGIN; COMMIT; SELECT 1"'), (_END, "pass")),
+        test="tests.storage.sqlite.test_store.PublicationTests"
+        ".test_data_is_dropped_when_that_is_published",
     ),
 )

@@ -394,19 +394,28 @@ def has_any_value(siblings: Antichain) -> bool:
     return not all(version.is_over(0) for version in siblings)
 
 
+def competing(siblings: Antichain) -> dict[Dot, Version]:
+    """
+    Return the siblings that clients see, by their dots.
+
+    Seals do not count, because replicas drop them at different times.  A freed value
+    has the dot of the whole one, and counts only if that would still be there (R46).
+    """
+    if has_eviction(siblings):
+        return {v.dot: one for v, one in _restored(siblings).items() if not v.is_seal}
+    return {one.dot: one for one in siblings if not one.is_seal}
+
+
 def count_siblings(siblings: Antichain) -> int:
-    """Return the number of siblings for clients; among several, seals do not count."""
-    if len(siblings) < 2:
-        return len(siblings)
-    return sum(not version.is_seal for version in siblings)
+    """Return the number of siblings for clients; a lone seal counts, too."""
+    return len(siblings) if len(siblings) < 2 else len(competing(siblings))
 
 
 def siblings_etag(siblings: Antichain) -> str:
     """Return the ETag of a key that has a value, computed from its siblings."""
     if len(siblings) == 1 and not siblings[0].is_seal:
         return etag_of_name(f"{siblings[0].actor}:{siblings[0].counter}")
-    # Seals do not count, because replicas drop them at different times.
-    return etag([version.dot for version in siblings if not version.is_seal])
+    return etag(competing(siblings))
 
 
 def etag(dots: Iterable[Dot]) -> str:

@@ -54,6 +54,7 @@ from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX, merges, shown_byte
 from twisted_kvs.core.versions import (
     Antichain,
     Version,
+    competing,
     count_siblings,
     effective_ts,
     has_crdt,
@@ -369,7 +370,7 @@ class Lookups:
         """
         replica, key, wall_us = self._replica_set.replica, request.key, self._wall_us()
         read = replica.read(key, request.payload, wall_us=wall_us)
-        siblings = [x for x in replica.antichains.durable(key) if not x.is_seal]
+        siblings = list(competing(replica.antichains.durable(key)).values())
         won = winner(tuple(siblings))
         counted = _counted(siblings, won) if won else []
         siblings.sort(key=lambda one: (one in counted, rank(one)), reverse=True)

@@ -20,6 +20,7 @@ from twisted_kvs.core.errors import Overloaded, Removed
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
+from twisted_kvs.core.versions import visible
 from twisted_kvs.node import Node
 from twisted_kvs.web.answers import Answers
 
@@ -404,6 +405,7 @@ class Simulation:
             assert self.testbed.has_all(node), f"{node.me} lacks writes"
             assert self._is_settled(node), f"{node.me} exceeds its cap"
             assert node.replica.idle
+            self._demand_stored(node)
         hashes = {self.cluster.disks[n.me].result for n in replicas}
         assert len(hashes) == 1, "equal VVs, but different checksums"
         shown: dict[str, Write | None] = {}
@@ -424,6 +426,14 @@ class Simulation:
                 break
             self.cluster.advance(LOOK_S)
         self._demand_tidy()
+
+    def _demand_stored(self, node: Node) -> None:
+        """Check that a replica's cache hides no other winner on its disk."""
+        disk = self.cluster.disks[node.me]
+        for key in self.oracle.by_key:
+            both = node.replica.antichains.durable(key), disk.versions(key)
+            cached, stored = [won and won.dot for won in map(visible, both)]
+            assert cached == stored, f"{node.me} has cached and stored {both}"
 
     def _plain_keys(self) -> list[str]:
         return [*self.clients.keys, *filter(self.oracle.by_key.get, CACHE_KEYS)]

@@ -112,7 +112,7 @@ def loses_by_range(version: Version) -> bool:
 
     It can if its value is not a CRDT, and is cheap to update: small, or so large that
     it is stored apart.  The store still leaves out the keys that may have the tombstone
-    of an eviction (R45).
+    of an eviction (R45), or a freed value (R46).
     """
     value = version.value
     if value is None or RANGE_VALUE_BYTES_MAX < len(value) <= LARGE_BYTES:

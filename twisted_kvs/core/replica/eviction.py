@@ -19,7 +19,7 @@ from twisted_kvs.core.crdt.contents import is_paged
 from twisted_kvs.core.crdt.heads import trees_of
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import ValueDamaged
-from twisted_kvs.core.freed import may_free, pack_freed
+from twisted_kvs.core.freed import may_free, pack_freed, unpack_freed
 from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import (
     SEAL_TS,
@@ -151,6 +151,8 @@ def winning_eviction(siblings: Antichain) -> Version | None:
     return won if all(one.is_seal or is_evicting(one) for one in siblings) else None
 
 
-def is_eviction(shown: Version, removal: Version) -> bool:
+def is_eviction(shown: Version, removal: Version, wall_us: int) -> bool:
     """Return whether the removal of an unexpired value is an eviction, not a delete."""
-    return removal.is_seal or removal.is_freed or removal.ts == shown.ts - 1
+    if removal.is_freed:
+        return unpack_freed(removal.value or b"")[1] > wall_us
+    return removal.is_seal or removal.ts == shown.ts - 1

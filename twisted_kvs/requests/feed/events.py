@@ -65,7 +65,7 @@ def describe(dot: Dot, before: Antichain, after: Antichain, wall_us: int) -> Key
     had = visible(before, wall_us=wall_us)
     lapsed = old.expires if old and not had and not old.is_over(0) else 0
     if new.is_over(0):
-        if had and is_eviction(had, new):
+        if had and is_eviction(had, new, wall_us):
             return KeyChange(dot, new.key, ("evicted",))
         # Without a value before, one may have come and gone within the commit.
         is_second = old is not None and any(one.dot == old.dot for one in after)

@@ -30,6 +30,7 @@ from .plans import (
     CONTROL,
     FAILOVER_S,
     GROWING,
+    REPLICAS,
     Command,
     ComparisonPlan,
     Phase,
@@ -113,6 +114,8 @@ class Comparison:
         self._settle(_COMPACTED_S)
         self._has_ended = True
         self._read_all()
+        # Caches can hide what compaction has done to a store.
+        self._enter(Phase(restarts=REPLICAS))
 
     def _note(self, key: str, text: object) -> None:
         self._log.append((key, f"{self._now:7.2f} {text}"))

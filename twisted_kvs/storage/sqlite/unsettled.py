@@ -13,7 +13,7 @@ import msgspec
 from twisted_kvs.core.causality import VersionVector
 from twisted_kvs.core.gc.compaction import RANGE_VALUE_BYTES_MAX
 from twisted_kvs.core.replica.state import Pasts
-from twisted_kvs.core.values import CRDT
+from twisted_kvs.core.values import CRDT, FREED
 from twisted_kvs.core.versions import SEAL_TS
 from twisted_kvs.storage.api import STORED_COUNTER_MAX, Cursor
 
@@ -34,15 +34,15 @@ _IS_SHORT = (
 short rows that hold no CRDT.  It mirrors ``compaction.loses_by_range``."""
 _LOSES_BY_RANGE = f"{_IS_WANTED} AND {_IS_SHORT}"
 _IN_RANGE = f"{_IS_WANTED} AND ({_IS_SHORT} OR {_IS_SEAL})"
-_TOMBSTONES = select_stored(
-    "1", f"{IS_DEAD} = 1 AND key = own.key AND length(value) = 0"
-)
+_MAY_NAME = f"(length(value) = 0 OR substr(value, 1, 1) = x'{FREED.hex()}')"
+_NAMING = select_stored("1", f"{IS_DEAD} = 1 AND key = own.key AND {_MAY_NAME}")
 _NO_EVICTION = (
     "CASE WHEN EXISTS (SELECT 1 FROM meta WHERE name = 'evictions')"  # noqa: S608  # constant
-    f" THEN NOT EXISTS ({_TOMBSTONES}) ELSE 1 END"
+    f" THEN NOT EXISTS ({_NAMING}) ELSE 1 END"
 )
-"""The SQL condition that the key of the row ``own`` has no tombstone that might name
-evicted versions (R45).  A store that never had such a tombstone saves the search."""
+"""The SQL condition that the key of the row ``own`` has no row that might name evicted
+versions: a tombstone (R45) or a freed value (R46).  A store that never had one that
+does saves the search."""
 
 
 def _select(columns: str, where: str) -> str:
@@ -113,9 +113,7 @@ class UnsettledRows:
         return None
 
     def note_evictions(self) -> None:
-        """
-        Record that the store may have tombstones of evictions; see ``_NO_EVICTION``.
-        """
+        """Record that rows may name evicted versions; see ``_NO_EVICTION``."""
         self._execute("INSERT OR IGNORE INTO meta VALUES ('evictions', x'')")
 
     def forget_range(self, pasts: Pasts) -> int:
