@@ -470,7 +470,7 @@ class GossipTests(ClusterCase):
         self.client().put(self.names[0], "k0", "v")
         self.cluster.advance(3)
         self.assertEqual(self.node(0).replica_set.hash_mismatches, 0)
-        self.cluster.disks[self.names[1]]._tally.live_hash ^= 1
+        self.cluster.disks[self.names[1]].flip_checksum()
         self.client().put(self.names[0], "k1", "v")
         self.cluster.advance(3)
         self.assertGreater(self.node(0).replica_set.hash_mismatches, 0)
