@@ -12,6 +12,7 @@ from tests.selection import slow
 from twisted_kvs.commands import meter
 from twisted_kvs.commands.families import lists
 from twisted_kvs.commands.sequences import row_buffer, sequence
+from twisted_kvs.core.replica import pending
 from twisted_kvs.core.rows import ROWS, is_internal
 from twisted_kvs.node import Node
 
@@ -153,6 +154,10 @@ class OneNodeTests(OneNodeCase):
 
     def test_a_search_forgets_rows(self) -> None:
         """The memory of a search does not grow with the list."""
+        # The caches of the store's values have limits of their own.
+        self.patch(pending, "CACHE_BYTES_MAX", 1)
+        self.patch(pending, "LARGE_CACHE_BYTES_MAX", 1)
+        self.setUp()
         self.ask("RPUSH", "k", *jobs("j", 100, 200_000), limit_s=9)
         tracemalloc.start()
         self.addCleanup(tracemalloc.stop)
