@@ -50,6 +50,7 @@ from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.queries.listing import find_page, join_upto, read_keys
 from twisted_kvs.core.replica.hidden_siblings import hidden_versions
 from twisted_kvs.core.replica.pending import KeyFilter
+from twisted_kvs.core.rows import is_internal
 from twisted_kvs.core.values import DAMAGED, VALUE_BYTES_MAX, merges, shown_bytes
 from twisted_kvs.core.versions import (
     Antichain,
@@ -71,6 +72,8 @@ from .site_rules import SiteRules
 from .store_views import durable_state, node_parts
 
 _Found = tuple[str, Antichain]
+_KEPT_BYTES_MAX = 16 * 1024
+"""A query keeps no larger row, or a search would hold its whole list in memory."""
 _KEYS_AHEAD = 10
 """Read-only Redis commands prefetch this many of their keys with one query; few, since
 values may be large."""
@@ -133,14 +136,19 @@ class Lookups:
 
         def siblings(key: str) -> Antichain:
             nonlocal left_us
-            if key not in looked:
+            if (found := looked.get(key)) is None:
                 if len(looked) % _KEYS_AHEAD == 1:
                     replica.antichains.prepare(named[len(looked) :][:_KEYS_AHEAD])
-                looked[key] = replica.antichains.durable(key)
-                left_us -= BYTE_US * sum([len(one.value or b"") for one in looked[key]])
+                found = replica.antichains.durable(key)
+                size = sum([len(one.value or b"") for one in found])
+                left_us -= BYTE_US * size
+                if size > _KEPT_BYTES_MAX and is_internal(key):
+                    examined.append(tuple([replace(v, value=None) for v in found]))
+                else:
+                    looked[key] = found
             if left_us < 0:
                 raise RunLater
-            return looked[key]
+            return found
 
         def noted(keys: Iterable[_Found]) -> Iterator[_Found]:
             for found in keys:
