@@ -28,7 +28,7 @@ from twisted.python.failure import Failure
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
-from twisted_kvs.core.versions import Version
+from twisted_kvs.core.versions import Antichain, Version
 from twisted_kvs.slots import WHOLE, SlotRange
 from twisted_kvs.storage.sqlite.directory import (
     DATABASE_FILE,
@@ -121,6 +121,8 @@ class SimulatedDisk(SqliteStorage):
         self.state: ReplicaState | None = None
         """The state record of the last durable commit."""
         self._done: Deferred[CommitResult] = Deferred()
+        self._read: dict[str, Antichain] = {}
+        self._read_at: tuple[object, int] = None, 0
 
     def open(self) -> ReplicaState | None:
         super().close()
@@ -149,6 +151,16 @@ class SimulatedDisk(SqliteStorage):
             self._resting = None
         self._thread.release()
         self.close_snapshots()
+
+    def versions(self, key: str) -> Antichain:
+        # Checkers read all keys after each step; SQLite answers once for each change.
+        tally, changes = self._read_at
+        if tally is not self._tally or changes != self._connection.total_changes():
+            self._read_at = self._tally, self._connection.total_changes()
+            self._read = {}
+        if key not in self._read:
+            self._read[key] = super().versions(key)
+        return self._read[key]
 
     def disk_space(self) -> None:
         return None
