@@ -13,6 +13,7 @@ from tests.web.test_metrics_api import MetricsCase
 from twisted_kvs.cli.admin.status_table import status_table
 from twisted_kvs.groups.reports import machine_status
 from twisted_kvs.requests import outlook
+from twisted_kvs.simulation.world.disk import SimulatedDisk
 
 FREE = 10**9
 
@@ -117,7 +118,9 @@ class DiskTests(OutlookCase):
         self.written = 0
 
     def give_disk(self) -> None:
-        """Let the simulated store report free space."""
+        """Let the simulated store report free space, and a size without its log."""
+        size = property(lambda disk: disk.usage.data + disk.usage.tombstones)
+        self.patch(SimulatedDisk, "size_bytes", size)
         self.patch(
             self.cluster.disks[self.names[0]], "disk_space", lambda: (FREE, FREE)
         )

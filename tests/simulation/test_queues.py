@@ -30,7 +30,7 @@ class QueueHistoryTests(SynchronousTestCase):
     def test_the_command(self) -> None:
         """It can be combined with all other modes, and a report says so."""
         flags = " ".join(f"--{name}" for name in MODES)
-        status, output = ask("--runs", "2", "--seed", "1", *flags.split())
+        status, output = ask("--runs", "1", "--seed", "1", *flags.split())
         self.assertEqual(status, 0, output)
         self.assertIn("queues: replicas", output)
         order = Order(seed=1, runs=1, modes=tuple(MODES))

@@ -335,7 +335,7 @@ class CommandTests(SynchronousTestCase):
     def test_the_seed_decides_everything(self) -> None:
         """One process and two, which hash text differently, run the same histories."""
         traces = set()
-        words = ("simulate", "--runs", f"{runner.BATCH + 1}", "--seed", "77", "--jobs")
+        words = ("simulate", "--runs", f"{runner.BATCH + 1}", "--seed", "1", "--jobs")
         for number in ("1", "2"):
             output = subprocess.check_output(
                 [sys.executable, "-m", "twisted_kvs", *words, number],

@@ -10,13 +10,13 @@ from __future__ import annotations
 
 import gc
 import random
+import resource
 import shutil
 import tempfile
 import weakref
 from collections.abc import Callable
 from contextlib import closing
 from functools import lru_cache
-from itertools import count
 from pathlib import Path
 from typing import TypeVar
 
@@ -47,12 +47,10 @@ SLOW_S = 0.02
 """A commit that takes at least this long is counted as slow."""
 EARLY_EVERY = 3
 """One in this many commits is written when it begins."""
-COLLECTED_EVERY = 50
-"""Python frees disks late, since their nodes form cycles.  Each has about ten open
-files, so they are collected whenever this many were made."""
+OPEN_FILES_MAX = 1500
+"""About ten for each disk; see ``_free_old_disks``."""
 _ROWS = select_stored("key, dot, value, ts, past, expires, hash", "1")
 _OWNER, _FINGERPRINTS = Name("disk:1"), ("",)
-_numbers = count(1)
 
 
 class _Thread(CallersThread):
@@ -94,8 +92,7 @@ class SimulatedDisk(SqliteStorage):
             its writes.
         :param files: the content of the data directory; by default that of a new store.
         """
-        if next(_numbers) % COLLECTED_EVERY == 0:
-            gc.collect()
+        _free_old_disks()
         path = Path(tempfile.mkdtemp(prefix="kvs-disk-"))
         for name, content in (files or _new_files()).items():
             (path / name).write_bytes(content)
@@ -259,6 +256,13 @@ class SimulatedDisk(SqliteStorage):
         others.unlink()
         kept.replace(whole)
         self.slot_range = slot_range
+
+
+def _free_old_disks() -> None:
+    """Keep files from running out: nodes form cycles, so Python frees them late."""
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if len([*Path("/dev/fd").iterdir()]) > min(OPEN_FILES_MAX, limit // 2):
+        gc.collect()
 
 
 def _refuse() -> bool:
