@@ -114,13 +114,14 @@ class DiskTests(OutlookCase):
 
     def setUp(self) -> None:
         self.patch(outlook, "SAMPLE_INTERVAL_S", 1.0)
+        # The write-ahead log would grow faster than so little data.
+        size = property(lambda disk: disk.usage.data + disk.usage.tombstones)
+        self.patch(SimulatedDisk, "size_bytes", size)
         self.open(1)
         self.written = 0
 
     def give_disk(self) -> None:
-        """Let the simulated store report free space, and a size without its log."""
-        size = property(lambda disk: disk.usage.data + disk.usage.tombstones)
-        self.patch(SimulatedDisk, "size_bytes", size)
+        """Let the simulated store report free space."""
         self.patch(
             self.cluster.disks[self.names[0]], "disk_space", lambda: (FREE, FREE)
         )
