@@ -6,6 +6,7 @@ import math
 
 from tests.selection import slow
 from twisted_kvs.core.rows import is_internal
+from twisted_kvs.replication import row_sweeper
 from twisted_kvs.storage.api import START, Outline
 
 from .capped import CAP, VALUE, CappedCase
@@ -41,6 +42,26 @@ class UnreadTests(CappedCase):
         self.cut_off(1)
         self.cluster.advance(1)
         self.fill("k", 90)
+
+    def test_list_with_a_ttl(self) -> None:
+        """Its rows count until it expires."""
+        self.start_capped("noeviction")
+        self.ask("RPUSH", "list", *[VALUE] * 110)
+        self.ask("EXPIRE", "list", 1000)
+        self.cluster.advance(5)
+        self.assert_refused(self.ask("SET", "new", 1), "OOM")
+        self.assertEqual(self.ask("LRANGE", "list", 0, -1), [VALUE.encode()] * 110)
+
+    def test_rows_are_examined_in_slices(self) -> None:
+        """A write at the cap does not wait for the rows of all lists."""
+        self.start_capped("noeviction")
+        for number in range(5):
+            self.ask("RPUSH", f"list{number}", *[VALUE] * 4)
+        rows = self.node(0).compactor.rows
+        for number in range(5):
+            rows.changed(f"list{number}")
+        self.patch(row_sweeper, "SLICE_ROWS", row_sweeper.SEEK_ROWS + 3)
+        self.assertTrue(rows.hurry())
 
     def test_row_that_is_stored_early(self) -> None:
         """It is subtracted once, although the store shows it before its commit ends."""

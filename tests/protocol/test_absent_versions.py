@@ -12,6 +12,7 @@ from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.queries import listing
 from twisted_kvs.replication import absences
 from twisted_kvs.requests.feed.events import describe
+from twisted_kvs.storage import api
 
 
 @slow
@@ -116,6 +117,15 @@ class ExpiredTests(CappedCase):
             self.assertEqual(self.ask("RANDOMKEY"), b"key")
             taken.append(next(rows))
         self.assertLess(taken[1], taken[0] + 40)
+
+    def test_many_with_one_expiry(self) -> None:
+        """All are freed, also if they take several queries."""
+        self.patch(api, "OUTLINES_MAX", 2)
+        at_s = self.cluster.wall_us(self.names[0]) // 10**6 + 3
+        self.fill("late", 4, "EXAT", at_s)
+        self.fill("early", 1, "EXAT", at_s - 1)
+        self.cluster.advance(16)
+        self.assertEqual(self.held(), ["key"])
 
     def test_late_arrival(self) -> None:
         """The expired values that a second member brings back are freed, too."""

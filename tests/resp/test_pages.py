@@ -10,10 +10,13 @@ from tests.resp.redis_case import RedisCase
 from tests.selection import slow
 from twisted_kvs.commands import keyspace, meter
 from twisted_kvs.commands.families import items, ranges
+from twisted_kvs.core.crdt.contents import ValueKind, content_of
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
-from twisted_kvs.core.crdt.state import State
+from twisted_kvs.core.crdt.state import History, State
 from twisted_kvs.core.pages import summaries
+from twisted_kvs.core.pages.paths import is_full, pages_of
 from twisted_kvs.core.pages.tree import PageTree
+from twisted_kvs.core.rows import rows_of
 from twisted_kvs.core.settings import PageSize
 from twisted_kvs.resp import interpreter, large_commands
 from twisted_kvs.simulation.world.redis_client import RefusedCommand, encode_command
@@ -228,6 +231,57 @@ class SizeTests(PagesCase):
         self.assert_refused(self.ask("EXEC"), "4200001 bytes; the limit is 4194304")
         self.assertEqual([self.ask("HLEN", "k"), self.ask("EXISTS", "other")], [6, 0])
         self.assertEqual(list(map(len, self.ask("HVALS", "k"))), [3_000_000] * 6)
+
+
+class HeadTests(PagesCase):
+    """What a head and a page record."""
+
+    def test_changes_within_a_microsecond(self) -> None:
+        """Their heads have different items, or the second would seem a renewal."""
+        self.begin()
+        self.ask("HSET", "k", *range(20))
+        now_us = self.cluster.wall_us(self.names[0])
+        self.patch(self.cluster, "wall_us", lambda _: now_us)
+        heads = set()
+        for number in range(3):
+            self.ask("HSET", "k", 0, number)
+            [head] = self.node(0).replica.antichains.durable("k")
+            heads.add(tuple(content_of(head.value or b"").items.items()))
+        self.assertEqual(len(heads), 3)
+
+    def test_late_page_of_an_ended_tree(self) -> None:
+        """It is swept, although the head does not change and has another tree."""
+        self.begin()
+        self.ask("SADD", "k", *range(20))
+        self.cluster.advance(10)
+        node, before = self.node(0), self.rows()
+        [row] = node.replica_set.storage.keys(rows_of("k"), 1)
+        [page] = node.replica.antichains.durable(row)
+        late = (pages_of("k", bytes(16)), page.value, 0), page.ts, ()
+        node.committer.expect(node.replica.put_dated([late]))
+        node.committer.kick()
+        self.cluster.advance(0.1)
+        self.assertEqual(self.rows(), before + 1)
+        self.cluster.advance(15)
+        self.assertEqual(self.rows(), before)
+
+    def test_exists_needs_no_summary(self) -> None:
+        """After a page has become empty, another answers; a summary would read all."""
+        self.begin()
+        self.ask("SADD", "k", *range(40))
+        kept = self.node(0).replica.antichains.summaries
+        kept.clear()
+        for member in range(10):
+            self.assertEqual(self.ask("SREM", "k", member), 1)
+            self.assertEqual(self.ask("EXISTS", "k"), 1)
+        self.assertIsNone(kept.find("k"))
+
+    def test_removed_items_fill_a_page(self) -> None:
+        """Their records count like items."""
+        history = History(removed={b"b": b""})
+        page = State(ValueKind.HASH, {b"a": b"1"}, {b"a": b""}, history)
+        self.assertTrue(is_full(page, PageSize(items=1)))
+        self.assertFalse(is_full(page, PageSize(items=2)))
 
 
 @slow

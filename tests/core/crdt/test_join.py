@@ -312,6 +312,17 @@ class GenerationTests(SynchronousTestCase):
         self.assertEqual(b"".join(sorted(shown(world.values()[0]))), b"abcde")
 
 
+class KindTests(SynchronousTestCase):
+    """A string is a counter while it has increments."""
+
+    def test_concurrent_write_and_increment(self) -> None:
+        """Their join is a counter, whichever is later."""
+        world = World(ValueKind.COUNTER).run([("count", 0, b"a", Decimal(1))])
+        values = [world.values()[0], b'"5"']
+        for order in values, values[::-1]:
+            self.assertEqual(content_of(joined(*order)).kind, ValueKind.COUNTER)
+
+
 class DamageTests(SynchronousTestCase):
     """One of two siblings cannot be read."""
 

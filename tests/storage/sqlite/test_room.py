@@ -250,6 +250,15 @@ class RestTests(_Room):
         self.close()
         self.assertEqual(self.clock.getDelayedCalls(), [])
 
+    def test_rest_follows_hiding(self) -> None:
+        """The log of those transactions shrinks, too, without a further commit."""
+        self.put(structs.replace(version(A, 1), expires=20))
+        self.clock.pump([REST_S] * 2)
+        self.storage.hide_expired(20, age_us=0)
+        self.assertGreater(self.storage.wal_bytes, 0)
+        self.clock.advance(REST_S)
+        self.assertEqual(self.storage.wal_bytes, 0)
+
 
 class FullDiskAtRestTests(_Room):
     """Without room to give room back."""

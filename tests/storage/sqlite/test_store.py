@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import apsw
+from msgspec import structs
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.interfaces import IReactorFromThreads
 from twisted.logger import LogEvent, globalLogPublisher
@@ -223,6 +224,16 @@ class JumpTests(SqliteCase):
 
 class ActorTests(SqliteCase):
     """The table of actors, without which no row can be read."""
+
+    def test_new_actor_in_a_small_commit(self) -> None:
+        """Its name is stored with its first version."""
+        self.finish(first := self.commits.of(insert=[version(A, 1)]))
+        commit = self.commits.of(insert=[version(B, 1, "other")])
+        # A commit with another record of the members would store names anyway.
+        state = structs.replace(commit.state, membership=first.state.membership)
+        self.finish(replace(commit, state=state))
+        self.restart()
+        self.assertEqual(self.held("other"), [(B, 1)])
 
     def test_a_name_that_is_looked_for_in_vain_hides_no_new_one(self) -> None:
         """A fold looks for an actor of a claim, beside a part with another new one."""
