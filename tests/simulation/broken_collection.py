@@ -54,7 +54,7 @@ COLLECTION = (
         "R46",
         "the SQL drops the pasts beside a freed value",
         ((" OR substr(value, 1, 1) = x'{FREED.hex()}')", ")"),),
-        test=f"{_EXPIRED}.test_overwritten_with_a_slow_clock",
+        evictions=True,
     ),
     Mutation(
         "R46",

@@ -20,7 +20,7 @@ replica's group.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from twisted_kvs.core.causality import Dot, VersionVector, leq
 from twisted_kvs.core.replica.outcomes import Frontier
@@ -103,6 +103,11 @@ class Invariants:
         for actor, counter in replica.durable.vv.items():
             assert replica.applied.vv.get(actor, 0) >= counter or not replica.idle
         return True
+
+    def check_rows(self, rows: Iterable[Version]) -> None:
+        """Check that a store keeps what evictions name; a cache may hide the loss."""
+        for row in rows:
+            assert row.evicted == self.oracle.writes[row.dot].evicted, f"stored: {row}"
 
     def demand_closed(
         self, vector: VersionVector, foreign: frozenset[str] = NO_KEYS
