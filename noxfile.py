@@ -220,7 +220,7 @@ def readme_tests(session: nox.Session) -> None:
 @with_tools
 def simulation(session: nox.Session) -> None:
     """Simulate the same histories at every run."""
-    session.run(*SIMULATE, "--runs=300", "--seed=1")
+    session.run(*SIMULATE, "--runs=120", "--seed=1")
 
 
 @with_tools
@@ -239,7 +239,8 @@ def reach(session: nox.Session) -> None:
 
 @with_tools
 def histories(session: nox.Session) -> None:
-    """Run the tests that repeat most, with five times their usual number of rounds."""
+    """Simulate more histories; run the tests that repeat most five times as long."""
+    session.run(*SIMULATE, "--runs=180", "--seed=121")
     names = (
         "tests.simulation.test_convergence",
         "tests.simulation.test_mutations",

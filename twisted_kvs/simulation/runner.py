@@ -39,7 +39,7 @@ from .violation import Violation
 
 BATCH = 5
 """The number of histories that a worker process runs before it reports."""
-COMPARISON_SHARE = 0.025
+COMPARISON_SHARE = 0.1
 """Of the histories, if no mode is given; they take about a fifth of the time."""
 TELL_S = 5.0
 """The time between two progress lines."""
