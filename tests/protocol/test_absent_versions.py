@@ -80,6 +80,7 @@ class ExpiredTests(CappedCase):
         for at in range(3):
             self.restart(at)
         self.assertEqual(self.connect().ask("GET", "key"), b"new")
+        self.assertEqual(self.figures()["bytes"], len('key"new"'))
 
     def test_renewal_is_no_conflict(self) -> None:
         """A freed value that the renewal has replaced is no sibling for clients."""
@@ -93,6 +94,16 @@ class ExpiredTests(CappedCase):
         self.heal()
         read = self.node(0).replica.read("key", EMPTY_PAYLOAD)
         self.assertEqual((read.etag, read.siblings), (etag, 1))
+
+    def test_watch(self) -> None:
+        """To free an expired value is no change of its key."""
+        self.ask("SET", "key", VALUE, "EX", 1)
+        self.cluster.advance(1.2)
+        self.ask("WATCH", "key")
+        self.cluster.advance(16)
+        self.assertEqual(self.held(), [])
+        self.ask("MULTI"), self.ask("SET", "key", "new")
+        self.assertEqual(self.ask("EXEC"), ["OK"])
 
     def test_event_of_a_freed_value(self) -> None:
         """It is an eviction only for a node by whose clock it has not expired."""
@@ -112,7 +123,7 @@ class ExpiredTests(CappedCase):
                 self.ask("SET", f"{prefix}{n}", 1, "EX", 1)
             self.cluster.advance(16)
             rows = count()
-            reader.row_trace = lambda _, row, rows=rows: (next(rows), row)[1]  # type: ignore[misc] # the default
+            reader.row_trace = lambda _, row, rows=rows: (next(rows), row)[1]
             self.assertEqual(self.ask("SCAN", 0), [b"0", [b"key"]])
             self.assertEqual(self.ask("RANDOMKEY"), b"key")
             taken.append(next(rows))

@@ -5,7 +5,6 @@ from __future__ import annotations
 from tests.simulation.mutation import Mutation
 
 _EXPIRED = "tests.protocol.test_absent_versions.ExpiredTests"
-_END = 'self._reader.execute("COMMIT")'
 
 
 def _broken(rule: str, says: str, old: str, new: str) -> Mutation:
@@ -65,7 +64,7 @@ COLLECTION = (
     Mutation(
         "R15",
         "a proxy's data is gone before its version vector says so",
-        (('"BEGIN; SELECT 1 FROM meta"', '"BEGIN; COMMIT; SELECT 1"'), (_END, "pass")),
+        (("self._hold_reads()", "pass"),),
         test="tests.storage.sqlite.test_store.PublicationTests"
         ".test_data_is_dropped_when_that_is_published",
     ),

@@ -67,11 +67,11 @@ GROUPS = (
         _KEPT,
         f"stage or {_KEPT}",
     ),
-    _broken(
+    Mutation(
         "G8",
-        "a split does not copy fences",
-        "fenced = whole.active_fences",
-        "fenced = {}",
+        "a split does not copy the lists of fences",
+        (("fenced = json.dumps(list(whole.active_fences))", "fenced = '[]'"),),
+        test="tests.storage.sqlite.test_narrowing.HalvesTests",
     ),
     _broken("G8", "a split does not copy graves", _GRAVES, "pass"),
     _broken(

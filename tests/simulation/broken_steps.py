@@ -38,7 +38,7 @@ STEPS = (
     Mutation(
         "R30",
         "WATCH misses that a key was created and deleted",
-        (("if mark == _ABSENT or not version.is_seal", "if not version"),),
+        ((" and mark != _ABSENT:", ":"),),
         test="tests.resp.test_order.HealthyTests.test_watch_of_an_absent_key",
     ),
     Mutation(

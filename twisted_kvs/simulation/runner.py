@@ -36,6 +36,7 @@ from .histories import Plan, checker_of, run
 from .shrinking import shrink, shrink_comparison
 from .simulation import Simulation
 from .violation import Violation
+from .world.disk import remove_disks
 
 BATCH = 5
 """The number of histories that a worker process runs before it reports."""
@@ -202,14 +203,25 @@ def _interruptible(tell: Callable[[str], None]) -> Iterator[Callable[[], bool]]:
         nonlocal presses
         presses += 1
         if presses > 1:
-            os._exit(INTERRUPTED)
+            _quit(INTERRUPTED)
         tell("interrupted: finishing the histories under way; Ctrl-C again to quit now")
 
     before = signal.signal(signal.SIGINT, pressed)
+    terminating = signal.signal(signal.SIGTERM, _terminate)
     try:
         yield lambda: presses > 0
     finally:
         signal.signal(signal.SIGINT, before)
+        signal.signal(signal.SIGTERM, terminating)
+
+
+def _terminate(number: int, frame: FrameType | None) -> None:
+    _quit(128 + number)
+
+
+def _quit(status: int) -> None:
+    remove_disks()
+    os._exit(status)
 
 
 def _batches(order: Order) -> Iterator[range]:
@@ -248,13 +260,14 @@ def begin() -> None:
     """Initialize a worker process: it ignores Ctrl-C, and ends when its parent ends."""
     # Ctrl-C reaches all processes of the terminal; the first one decides when to stop.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signal.signal(signal.SIGTERM, _terminate)
     _settle()
     parent = multiprocessing.parent_process()
     assert parent is not None
 
     def end() -> None:
         parent.join()
-        os._exit(1)
+        _quit(1)
 
     threading.Thread(target=end, daemon=True).start()
 

@@ -14,7 +14,8 @@ from twisted_kvs.core.versions import Version
 TOMBSTONE_BYTES = 100
 """About what a tombstone takes on disk beside its key."""
 Sized: TypeAlias = tuple[int, int, bool]
-"""A sibling's timestamp, its bytes unless it has expired, and whether it is a CRDT."""
+"""A sibling's timestamp, its bytes unless it has expired, and whether it is a CRDT or
+a freed value."""
 
 
 class Usage(Struct, frozen=True, array_like=True, gc=False):
@@ -54,9 +55,10 @@ def value_bytes(key: str, length: int) -> int:
 def counted_bytes(siblings: Sequence[Sized]) -> int:
     """
     Return what a key counts: its last writer, or of a CRDT its largest sibling, which
-    stands for the join.
+    stands for the join.  The largest also counts beside a freed value, which a write
+    with an earlier timestamp may have replaced (R46).
     """
-    if any(is_crdt for _, _, is_crdt in siblings):
+    if any(takes_largest for _, _, takes_largest in siblings):
         return max([size for _, size, _ in siblings])
     return max(siblings)[1] if siblings else 0
 
@@ -70,7 +72,9 @@ def readable_bytes(siblings: Sequence[Version], wall_us: int) -> int:
     if len(sizes) < 2:
         return sum(sizes)
     pairs = zip(siblings, sizes, strict=True)
-    return counted_bytes([(one.ts, size, merges(one.value)) for one, size in pairs])
+    return counted_bytes(
+        [(one.ts, size, merges(one.value) or one.is_freed) for one, size in pairs]
+    )
 
 
 def usage_of(versions: Iterable[Version]) -> Usage:

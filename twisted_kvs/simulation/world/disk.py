@@ -9,6 +9,7 @@ before the node does, as with a real thread.  The files are temporary, and not s
 from __future__ import annotations
 
 import gc
+import os
 import random
 import resource
 import shutil
@@ -93,7 +94,7 @@ class SimulatedDisk(SqliteStorage):
         :param files: the content of the data directory; by default that of a new store.
         """
         _free_old_disks()
-        path = Path(tempfile.mkdtemp(prefix="kvs-disk-"))
+        path = Path(tempfile.mkdtemp(prefix=_prefix()))
         for name, content in (files or _new_files()).items():
             (path / name).write_bytes(content)
         super().__init__(
@@ -215,7 +216,7 @@ class SimulatedDisk(SqliteStorage):
 
     def rows(self) -> list[Version]:
         """Return all stored versions, also those of stages."""
-        found = self._reader.execute(_ROWS).fetchall()
+        found = list(self._reader.execute(_ROWS))
         return [self._actors.unpack(row[0], row[1:]) for row in found]
 
     def stored_keys(self) -> set[str]:
@@ -263,6 +264,16 @@ def _free_old_disks() -> None:
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if len([*Path("/dev/fd").iterdir()]) > min(OPEN_FILES_MAX, limit // 2):
         gc.collect()
+
+
+def _prefix() -> str:
+    return f"kvs-disk-{os.getpid()}-"
+
+
+def remove_disks() -> None:
+    """Remove the files of all disks, in a process that ends without cleaning up."""
+    for path in Path(tempfile.gettempdir()).glob(f"{_prefix()}*"):
+        shutil.rmtree(path, ignore_errors=True)
 
 
 def _refuse() -> bool:

@@ -21,7 +21,7 @@ from twisted_kvs.core.gc.key_counts import Shown, recounted, shown_after
 from twisted_kvs.core.gc.usage import Sized, counted_bytes, value_bytes
 from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.rows import is_internal
-from twisted_kvs.core.values import merges
+from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import has_eviction
 from twisted_kvs.storage.api import END, Cursor, Expiry, Readable
 
@@ -200,6 +200,8 @@ def _by_key(rows: list[_Row]) -> list[list[_Row]]:
 def _size(keys: list[list[_Row]], until: Expiry) -> int:
     def sized(row: _Row) -> Sized:
         is_shown = _unexpired([row[:4]], until)
-        return row[4], value_bytes(row[1], row[2]) if is_shown else 0, bool(row[5])
+        size = value_bytes(row[1], row[2]) if is_shown else 0
+        # A plain value with this expiry is a freed one.
+        return row[4], size, bool(row[5] or (row[2] and row[3] == EMPTIED))
 
     return sum([counted_bytes([sized(row) for row in rows]) for rows in keys])

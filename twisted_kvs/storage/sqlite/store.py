@@ -462,13 +462,7 @@ class SqliteStorage(Storage):
             stage = self._first_stage + commit.validate.stage
             self._fences = {**self._fences, stage: commit.validate.fence}
         if commit.forget_all:
-            # The replica cannot keep the siblings of all keys until this is published.
-            self._reader.execute("BEGIN; SELECT 1 FROM meta").fetchall()
-
-        def end_reading(outcome: T) -> T:
-            if self._writer is writer:
-                self._reader.execute("COMMIT")
-            return outcome
+            self._hold_reads()
 
         def publish(written: tuple[Record, Due]) -> None:
             record, due = written
@@ -495,9 +489,20 @@ class SqliteStorage(Storage):
         else:
             writing = self._thread.run(write)
         if commit.forget_all:
-            writing.addBoth(end_reading)
+            writing.addBoth(self._release_reads)
         writing.addCallbacks(publish, fail_with)
         return done
+
+    @reads
+    def _hold_reads(self) -> None:
+        """Let reads show the present state; a replica cannot keep that of all keys."""
+        self._reader.execute("BEGIN; SELECT 1 FROM meta").fetchall()
+
+    def _release_reads(self, outcome: T) -> T:
+        # After some errors SQLite has ended the transaction already.
+        if self._writer is not None and self._reader.in_transaction:
+            self._reader.execute("COMMIT")
+        return outcome
 
     async def preload(self, value: bytes) -> None:
         if (writer := self._writer) is None:
