@@ -38,7 +38,10 @@ STEPS = (
     Mutation(
         "R30",
         "WATCH misses that a key was created and deleted",
-        ((" and mark != _ABSENT:", ":"),),
+        (
+            (" and mark != _ABSENT:", ":"),
+            ("not in mark for dot in dots", "for dot in ()"),
+        ),
         test="tests.resp.test_order.HealthyTests.test_watch_of_an_absent_key",
     ),
     Mutation(
