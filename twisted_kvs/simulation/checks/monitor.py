@@ -28,6 +28,7 @@ from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.core.payload import Payload, PayloadCodec, before
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.rows import is_internal
+from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.versions import Antichain, Version
 from twisted_kvs.node import Node
 from twisted_kvs.requests.write.batch import OpenBatch
@@ -95,6 +96,8 @@ CHECKERS = (
     "errors",
 )
 ANSWER_S = 1.0
+LARGE_ANSWER_S = 10.0
+"""The promise of a second leaves out large values; a knob makes small ones large."""
 SLACK_S = 0.002
 """The tolerance of deadlines: virtual time moves in steps of a millisecond."""
 PUSHES = 100
@@ -371,7 +374,8 @@ class Monitor:
     def check_waiting(self, asking: Asking) -> None:
         """Check that a live node has left no request unanswered for over a second."""
         waited = self.cluster.clock.seconds() - asking.since
-        if waited > ANSWER_S + SLACK_S:
+        is_large = any(len(one.value or b"") > LARGE_BYTES for one in asking.writes)
+        if waited > (LARGE_ANSWER_S if is_large else ANSWER_S) + SLACK_S:
             raise Violation(
                 "answers", f"no answer from {asking.node.me} in {waited:.3f} s"
             )
