@@ -276,6 +276,20 @@ class HeadTests(PagesCase):
             self.assertEqual(self.ask("EXISTS", "k"), 1)
         self.assertIsNone(kept.find("k"))
 
+    def test_summaries_without_room(self) -> None:
+        """A transaction ends, although each of its summaries would drop the others."""
+        self.patch(summaries, "BYTES_MAX", 1)
+        self.begin()
+        for key in "abc":
+            self.ask("SADD", key, *range(200))
+        self.node(0).replica.antichains.summaries.clear()
+        self.ask("MULTI")
+        for key in "abc":
+            self.ask("SCARD", key)
+        self.line.send("EXEC")
+        self.cluster.advance(3)
+        self.assertEqual(self.line.received()[-1:], [[200] * 3])
+
     def test_removed_items_fill_a_page(self) -> None:
         """Their records count like items."""
         history = History(removed={b"b": b""})
@@ -402,6 +416,7 @@ class SummaryTests(PagesCase):
         for key in "abcdef":
             self.fill(key)
             self.assertEqual(self.ask("ZRANK", key, 0), 299)
+            self.cluster.advance(2)
         kept = self.node(0).replica.antichains.summaries
         self.assertEqual([bool(kept.find(key)) for key in "af"], [False, True])
         self.assertEqual(self.ask("ZRANK", "a", 0), 299)

@@ -62,6 +62,12 @@ COLLECTION = (
         test=f"{_EXPIRED}.test_renewal_is_no_conflict",
     ),
     Mutation(
+        "R47",
+        "waiting commands drop each other's summaries",
+        (("WANTED_US * one.was_wanted", "0"),),
+        test="tests.resp.test_pages.HeadTests.test_summaries_without_room",
+    ),
+    Mutation(
         "R15",
         "a proxy's data is gone before its version vector says so",
         (("self._hold_reads()", "pass"),),

@@ -30,6 +30,9 @@ BYTES_MAX = 256 * 2**20
 LARGE_COUNT, KEPT_US = 10_000, 60_000_000
 """The summary of more items takes several turns to build, so it stays for this long
 after its last use, whatever the memory."""
+WANTED_US = 5_000_000
+"""The same for a summary for which a command had to wait.  Else two waiting commands
+could drop each other's summaries for ever."""
 _SUMMARY_BYTES, _LEAF_BYTES, _ENTRY_BYTES = 4000, 250, 60
 """About the memory of a summary, of a leaf, and of an entry beside its own bytes."""
 _STAGED_MAX = 10_000
@@ -50,6 +53,7 @@ class Summary:
         self.used_us = 0
         self.misses = 0
         """How often in a row a step has had to leave it to the background."""
+        self.was_wanted = False
         self.leaf_cost = 1
         """The most that one leaf has taken from the budget of ``refresh``."""
         self.backlog = math.inf
@@ -202,7 +206,8 @@ class Summaries:
         for other, one in self._kept.items():
             if excess <= 0 or one is summary:
                 break
-            if one.count <= LARGE_COUNT or abs(wall_us - one.used_us) > KEPT_US:
+            kept_us = KEPT_US if one.count > LARGE_COUNT else WANTED_US * one.was_wanted
+            if abs(wall_us - one.used_us) >= kept_us:
                 unused.append(other)
                 excess -= one.size_bytes
         for other in unused:
@@ -211,6 +216,8 @@ class Summaries:
     def want(self, key: str) -> None:
         """Ask for a summary to be completed in the background."""
         self.wanted[key] = None
+        if summary := self._kept.get(key):
+            summary.was_wanted = True
         self.on_wanted()
 
     def drop(self, key: str) -> None:
