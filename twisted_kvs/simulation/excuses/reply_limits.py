@@ -30,7 +30,9 @@ _FAILOVER = tuple(
 )
 
 
-def reply_limit_s(timeline: Timeline, node: Name, sent: float, *, plain: bool) -> float:
+def reply_limit_s(
+    timeline: Timeline, node: Name, sent: float, *, plain: bool, ordered: bool = False
+) -> float:
     """
     Return the seconds within which a Redis command must get its reply, given the faults
     around the time at which it was sent.
@@ -38,6 +40,7 @@ def reply_limit_s(timeline: Timeline, node: Name, sent: float, *, plain: bool) -
     :param node: the node that the client has asked.
     :param plain: whether no command of the request needs a decision by the primary or
         changes a CRDT, and its node is not waiting to catch up.
+    :param ordered: whether the command has a key of ``KVS_ORDERED_KEYS``.
     """
     if timeline.find(_BUSY, since=sent - REPLY_S):
         return BUSY_S
@@ -49,7 +52,11 @@ def reply_limit_s(timeline: Timeline, node: Name, sent: float, *, plain: bool) -
     fault = timeline.find(_FAILOVER, since=sent - _RECENT_S)
     is_steady = not fault or timeline.steady_primary(since=sent - _RECENT_S) == node
     travel_s = (STEADY_TRIPS if is_steady else TRIPS) * trip_s
-    return (FAILOVER_S if fault and not plain else REPLY_S) + travel_s
+    if fault and not plain:
+        return FAILOVER_S + travel_s
+    # The primary of the node's site and that of the cluster may both change (R48).
+    primaries = 2 if ordered and timeline.has_sites and not is_steady else 1
+    return primaries * (REPLY_S + travel_s)
 
 
 def count_reply(timeline: Timeline, verdicts: Verdicts, sent: float) -> None:

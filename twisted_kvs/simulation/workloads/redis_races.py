@@ -310,7 +310,11 @@ class RedisRaces:
             call = next(filter(None, racer.awaited))
             plain = all(map(is_plain, racer.sent)) and one.lacked_at < since
             limit_s = reply_limit_s(
-                self._testbed.timeline, process.name, since, plain=plain
+                self._testbed.timeline,
+                process.name,
+                since,
+                plain=plain,
+                ordered=self._is_ordered(self._keys[0]),
             )
             if waited > limit_s + SLACK_S:
                 late = f"{process.name} took {waited:.3f} s: {call}"
