@@ -303,7 +303,7 @@ class RedisRaces:
         for reply in one.line.received():
             one.since = now
             if call := racer.receive(reply):
-                self._answered(one, call)
+                self._answered(one, call, since)
         # A pause may have passed without a step.
         runs = self._testbed.pauses.get(process.boot_id, 0) == one.pauses
         if runs and racer.awaited and waited > ANSWER_S + SLACK_S:
@@ -325,7 +325,8 @@ class RedisRaces:
             one.line.hang_up()
         return False
 
-    def _answered(self, one: _Connected, call: RaceCall) -> None:
+    def _answered(self, one: _Connected, call: RaceCall, since: float) -> None:
+        """:param since: the time of the reply before, or else of the sending."""
         name = one.process.name
         if self._clients.observe is not None:
             self._clients.observe(f"  Redis client of {name}, {call}")
@@ -345,7 +346,8 @@ class RedisRaces:
         )
         plain = all(map(is_plain, one.racer.sent))
         if not any(self._is_ordered(word) for c in call.commands for word in c[1:]):
-            self._monitor.sites.check_local(name, call, sent=one.sent, plain=plain)
+            # Each step of a pipeline may be a request of its own.
+            self._monitor.sites.check_local(name, call, sent=since, plain=plain)
 
     def _members(self) -> list[Name]:
         """Return the nodes that run, and that are members."""
