@@ -314,7 +314,7 @@ class RedisRaces:
                 process.name,
                 since,
                 plain=plain,
-                ordered=self._is_ordered(self._keys[0]),
+                ordered=self._names_ordered(call),
             )
             if waited > limit_s + SLACK_S:
                 late = f"{process.name} took {waited:.3f} s: {call}"
@@ -345,9 +345,12 @@ class RedisRaces:
             name, call.reply, sent=one.sent, needs=needs, what=call
         )
         plain = all(map(is_plain, one.racer.sent))
-        if not any(self._is_ordered(word) for c in call.commands for word in c[1:]):
+        if not self._names_ordered(call):
             # Each step of a pipeline may be a request of its own.
             self._monitor.sites.check_local(name, call, sent=since, plain=plain)
+
+    def _names_ordered(self, call: RaceCall) -> bool:
+        return any(self._is_ordered(word) for c in call.commands for word in c[1:])
 
     def _members(self) -> list[Name]:
         """Return the nodes that run, and that are members."""
