@@ -67,11 +67,11 @@ GROUPS = (
         _KEPT,
         f"stage or {_KEPT}",
     ),
-    Mutation(
+    _broken(
         "G8",
-        "a split does not copy the lists of fences",
-        (("fenced = json.dumps(list(whole.active_fences))", "fenced = '[]'"),),
-        test="tests.storage.sqlite.test_narrowing.HalvesTests",
+        "a split does not copy fences",
+        _COPY,
+        _COPY.replace("whole", "Tally(serial=whole.serial, valid=whole.valid)"),
     ),
     _broken("G8", "a split does not copy graves", _GRAVES, "pass"),
     _broken(
