@@ -13,7 +13,6 @@ from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.versions import Version
 from twisted_kvs.requests.summarizer import Summarizer
 from twisted_kvs.simulation.checks import monitor
-from twisted_kvs.storage import tally
 from twisted_kvs.storage.sqlite import key_counts as readable
 
 from .commits import A, B
@@ -79,7 +78,7 @@ class ClusterTests(RedisCase):
         self.start(3, data_bytes_max=20_000, eviction_policy="allkeys-lru")
         self.cluster.advance(2)
         line = self.connect(1)
-        self.patch(tally, "recounted", _fail)
+        self.patch(readable, "recounted", _fail)
         self.patch(monitor, "check_key_counts", lambda _: None)
         with capturedLogs() as events:
             for number in range(40):
