@@ -305,11 +305,11 @@ EVICTIONS = (
         "if siblings else False",
         "PartitionTests.test_deletes_stay",
     ),
-    _broken(
+    Mutation(
+        "R45",
         "a value that follows a dropped eviction has the old writer id",
-        "if self._evicts and _is_new(history):",
-        "if False:",
-        "PartitionTests.test_other_writes_survive",
+        (("if self._evicts and _is_new(history):", "if False:"),),
+        test="tests.core.crdt.test_join.GenerationTests.test_an_eviction_that_is_gone",
     ),
     _broken(
         "the writes of a bypassed member stay",

@@ -311,6 +311,19 @@ class GenerationTests(SynchronousTestCase):
         world.pull(site, 2)
         self.assertEqual(b"".join(sorted(shown(world.values()[0]))), b"abcde")
 
+    def test_an_eviction_that_is_gone(self) -> None:
+        """A node of 0.5.0 may have forgotten it; the new value removes no old field."""
+        editor = CrdtEditor(
+            lambda: Actor("10.0.0.1:8080#0000000001000000"), evicts=True
+        )
+        values = []
+        for second, name in enumerate((b"old", b"new"), 1_700_000_000):
+            draft = editor.begin((), second * 10**6)
+            draft.state.kind = ValueKind.HASH
+            draft.put({name: b"1"})
+            values.append(draft.close())
+        self.assertEqual(sorted(shown(joined(*values[::-1]))), [b"new", b"old"])
+
 
 class KindTests(SynchronousTestCase):
     """A string is a counter while it has increments."""
