@@ -6,26 +6,24 @@ import re
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.selection import slow
 from twisted_kvs import slots
-from twisted_kvs.commands import channel_names, excerpts, globs, meter, script_limits
+from twisted_kvs.commands import channel_names, excerpts, globs, meter
 from twisted_kvs.commands.families import consumer_groups
-from twisted_kvs.commands.scripts import clearing, source
+from twisted_kvs.commands.scripts import source
 from twisted_kvs.commands.sequences import consumer_group, sequence
 from twisted_kvs.core import databases, keys, values
 from twisted_kvs.core.crdt import draft
 from twisted_kvs.core.messages import requests
+from twisted_kvs.core.messages.peer import REPLY_BYTES_MAX
 from twisted_kvs.core.queries import listing
 from twisted_kvs.core.replica import executed
 from twisted_kvs.core.settings import MIB, Settings
 from twisted_kvs.limits import admission, outbox
-from twisted_kvs.lua import process, worker
+from twisted_kvs.lua import process
 from twisted_kvs.requests import pubsub
 from twisted_kvs.requests.queues import blocked
 from twisted_kvs.resp import (
     channels,
-    large_commands,
-    large_scripts,
     overload,
     reader,
     tracing,
@@ -39,13 +37,11 @@ from twisted_kvs.web.port import connection as http_connection
 from twisted_kvs.web.port import readers
 
 from .pages import PROJECT
-from .resp.redis_case import OneNodeCase
 
 ROW = re.compile(r"^\| (.+?) \| (\d[\d,.]*) ?(KiB|MiB|ms)?", re.MULTILINE)
 """What is limited, and the number and the unit with which the next cell begins."""
 UNITS = {"": 1, "KiB": 1024, "MiB": MIB, "ms": 0.001}
 DEFAULTS = Settings()
-ADD_50 = "for _ = 1, 50 do redis.call('xadd', 'stream', '*', 'f', ARGV[1]) end"
 LIMITS: dict[str, float] = {
     "groups": max(slots.COUNTS),
     "key over HTTP": keys.KEY_CODE_POINTS_MAX,
@@ -59,7 +55,6 @@ LIMITS: dict[str, float] = {
     "hidden versions of a key in a backup": requests.HIDDEN_MAX,
     "elements of a list or stream in JSON": excerpts.ELEMENTS_MAX,
     "name and content of an item": draft.BYTES_MAX,
-    "reply of a command in parts": large_commands.REPLY_BYTES_MAX,
     "elements of a list or stream": sequence.LENGTH_MAX,
     "consumer groups of a stream": consumer_group.GROUPS_MAX,
     "consumers of a group": consumer_group.CONSUMERS_MAX,
@@ -88,11 +83,12 @@ LIMITS: dict[str, float] = {
     "remembered requests with an `Idempotency-Key`": executed.REQUESTS_MAX,
     "arguments of a command": reader.ARGUMENTS_MAX,
     "size of a command or transaction": DEFAULTS.body_bytes_max,
-    "arguments of a command that runs in parts": reader.DIVISIBLE_MAX[0],
     "commands in a transaction": multi.QUEUED_MAX,
     "watched keys": multi.WATCHED_MAX,
-    "keys that a transaction or script writes": requests.STEP_WRITES_MAX,
-    "values that a command or transaction reads": meter.BYTES_MAX,
+    "values that a command or transaction reads": REPLY_BYTES_MAX,
+    "time of a large command": DEFAULTS.long_step_s,
+    "memory of a large command": meter.MEMORY_BYTES_MAX,
+    "work that cannot pause": meter.STEP_US_MAX / 1e6,
     "keys in a reply of `KEYS`": listings.LISTED_KEYS_MAX,
     "inline command": reader.LINE_BYTES_MAX,
     "entries of the slow log": tracing.SLOW_ENTRIES_MAX,
@@ -102,15 +98,9 @@ LIMITS: dict[str, float] = {
         DEFAULTS.body_bytes_in_flight_max / overload.PIPELINE_SHARE
     ),
     "CPU time of a script": DEFAULTS.script_cpu_s,
-    "memory of a script": worker.MEMORY_BYTES,
+    "memory of a script": process.LONG_MEMORY_BYTES,
     "source of a script": source.SOURCE_BYTES_MAX,
-    "keys that `KEYS` and `SCAN` examine in a script": script_limits.EXAMINED_MAX,
-    "keys that `KEYS` and `SCAN` match in a script": script_limits.MATCHED_MAX,
-    "keys that a script in parts matches": large_scripts.FOUND_MAX,
-    "pages that a script in parts lists": large_scripts.PAGES_MAX,
-    "jobs of a queue that a script clears": large_scripts.PARTS_MAX * clearing.WINDOW,
-    "extra CPU time for the keys of a script": script_limits.EXTRA_S_MAX,
-    "result of a script, or one of its commands": process.MESSAGE_BYTES_MAX,
+    "result of a script, or one of its commands": REPLY_BYTES_MAX,
     "message": DEFAULTS.small_value_bytes_max,
     "name of a channel": channel_names.NAME_BYTES_MAX,
     "channels and patterns of a client": channels.CHANNELS_MAX,
@@ -153,33 +143,3 @@ class LimitsPageTests(SynchronousTestCase):
             if shown.get(what) != limit
         }
         self.assertEqual(wrong, {})
-
-
-@slow
-class SafeLengthTests(OneNodeCase):
-    """The page's length for lists and streams is safe for the costliest commands."""
-
-    def test_commands(self) -> None:
-        """None refuses a fiftieth of the page's sizes with a fiftieth of the work."""
-        self.patch(meter, "STEP_US_MAX", meter.STEP_US_MAX / 50)
-        for count, size in (2000, 64), (200, 1000), (150, 1300), (50, 4000):
-            element = b"x" * size
-            self.ask("DEL", "list", "stream")
-            self.assertEqual(self.ask("RPUSH", "list", *[element] * count), count)
-            for _ in range(count // 50):
-                self.ask("EVAL", ADD_50, 0, element[6:])
-            for key in "list", "stream":
-                self.assertEqual(self.ask("COPY", key, "copy", "REPLACE"), 1)
-                self.assertEqual(self.ask("RENAMENX", "copy", "renamed"), 1)
-                self.assertEqual(self.ask("DEL", "renamed"), 1)
-            self.assertEqual(self.ask("SORT", "list", "ALPHA", "STORE", "to"), count)
-            self.assertEqual(self.ask("LREM", "list", 0, element), count)
-            self.assertEqual(self.ask("LPOP", "to", count), [element] * count)
-
-    def test_search(self) -> None:
-        """The same holds for a search through longer elements."""
-        self.patch(meter, "STEP_US_MAX", meter.STEP_US_MAX / 50)
-        for _ in range(10):
-            self.ask("RPUSH", "list", *[b"x" * 600] * 200)
-        self.assertEqual(self.ask("LREM", "list", 1, "none"), 0)
-        self.assertEqual(self.ask("LLEN", "list"), 2000)

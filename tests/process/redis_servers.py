@@ -52,9 +52,11 @@ class RedisServersCase(ProcessCase):
         ).close()
         return at
 
-    def start_nodes(self, names: list[str]) -> list[Address]:
+    def start_nodes(
+        self, names: list[str], command: Sequence[str] = TWISTD
+    ) -> list[Address]:
         """Start a cluster, and return its ports for Redis clients."""
-        ports = self.prepare_nodes(names)
+        ports = self.prepare_nodes(names, command=command)
         start_all(self.nodes)
         for name in names[:3]:
             wait_serving(name)

@@ -11,14 +11,14 @@ from __future__ import annotations
 import os
 import re
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing
 from random import Random
 from typing import Any
 
 from twisted_kvs.simulation.world.redis_client import encode_command
 
-from .harness import free_names
+from .harness import TWISTD, free_names
 from .redis_commands import APART_S, FAR_S, Commands, Words
 from .redis_servers import REPLY_S, SEED, Address, RedisServersCase
 
@@ -37,6 +37,12 @@ _LAST = (
     "XRANGE {} - +",
 )
 OK = "+", b"OK"
+_ALL_LONG = """
+from twisted_kvs.cluster import slices
+from twisted_kvs.commands import meter
+from twisted_kvs.requests.write import long_writes
+meter.SHORT_US_MAX, slices.SLICE_S, slices.LOOK_US, long_writes.APPLIED_MAX = 1, 0, 1, 2
+"""
 
 
 class Line:
@@ -212,10 +218,20 @@ class OracleTests(RedisServersCase):
 
     def test_same_replies(self) -> None:
         """Each node answers as Redis does, in RESP2, RESP3 and to lines of text."""
+        self.compare_all(range(SEED, SEED + HISTORIES), TWISTD)
+
+    def test_long_steps(self) -> None:
+        """The same if each step is long, pauses all the time, and is staged (R52)."""
+        first = SEED + HISTORIES
+        command = "-c", _ALL_LONG + TWISTD[1], *TWISTD[2:]
+        self.compare_all(range(first, first + HISTORIES // 3), command)
+
+    def compare_all(self, seeds: range, command: Sequence[str]) -> None:
+        """Run histories at a new cluster."""
         *names, spare = free_names(5)
-        redis, nodes = self.start_redis(spare), self.start_nodes(names)
+        redis, nodes = self.start_redis(spare), self.start_nodes(names, command)
         differences = []
-        for seed in range(SEED, SEED + HISTORIES):
+        for seed in seeds:
             # All pairs of nodes come in turn.
             first, second = nodes[seed % 4], nodes[seed // 4 % 4]
             differences += self.compare(seed, [redis, redis, first, second])

@@ -207,6 +207,27 @@ class UpdateTests(ReleasedCase):
         assert isinstance(pending, list), pending
         self.assertEqual([one[1] for one in pending], items[BACKLOG::2])
 
+    def test_large_commands(self) -> None:
+        """They work at the nodes of both releases, whichever is the primary."""
+        names = [b"%d" % number for number in range(12_000)]
+        pairs = [word for name in names for word in (name, name)]
+        starts = self.start_released, self.start_current
+        for first, others in starts, starts[::-1]:
+            first(self.nodes[0])
+            others(*self.nodes[1:])
+            wait_until("all nodes are ready", self.are_ready)
+            for port in list(self.redis_ports.values())[:2]:
+                send = partial(ask_redis, port)
+                self.assertEqual(send("MSET", *pairs[:6000]), "OK")
+                self.assertEqual(send("MGET", *names[:3000]), names[:3000])
+                self.assertEqual(send("ZADD", "zset", *pairs), len(names))
+                self.assertEqual(send("ZRANGE", "zset", "0", "-1"), names)
+                self.assertEqual(send("ZREMRANGEBYRANK", "zset", "1", "-1"), 11_999)
+                self.assertEqual(send("DEL", "zset", *names[:3000]), 3001)
+            for node in self.nodes:
+                node.stop()
+                shutil.rmtree(node.data)
+
     def test_from_the_last_release(self) -> None:
         """A node can be put back until all are updated; then the old one is refused."""
         self.begin(self.start_released)

@@ -195,10 +195,9 @@ class LargeValueTests(BusyCase):
         self.assertEqual(self.replies([line], len(self.KEYS)), [[100] * len(self.KEYS)])
 
     @slow
-    def test_commands_run_in_parts(self) -> None:
-        """They give the same replies, keep their place, and take turns."""
-        self.patch(meter, "REPLACED_BYTES_MAX", 5000)
-        self.patch(meter, "BYTES_MAX", 5000)
+    def test_long_commands(self) -> None:
+        """They keep their place in a pipeline, and take turns."""
+        self.patch(meter, "SHORT_US_MAX", 500)
         self.slow_down(keyspace.Keyspace, "delete", SCRIPT_S / 4)
         keys, count = self.KEYS, len(self.KEYS)
         pairs = [word for key in keys for word in (key, "v")]
@@ -220,7 +219,7 @@ class LargeValueTests(BusyCase):
 
     def test_a_transaction_stays_whole(self) -> None:
         """Its DEL is one commit, however large the values are."""
-        self.patch(meter, "REPLACED_BYTES_MAX", 5000)
+        self.patch(meter, "SHORT_US_MAX", 500)
         [line] = self.lines(1)
         self.fill(line)
         before = self.node(0).committer.commits

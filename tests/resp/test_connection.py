@@ -210,7 +210,10 @@ class LimitTests(OneNodeCase):
 
     def test_values_that_are_named_again(self) -> None:
         """Each use of a value counts for the limit, in a transaction too."""
-        self.ask("SET", "a", "x" * 2**20)
+        self.patch(meter, "BYTES_MAX", 8000)
+        self.patch(meter, "REPLY_BYTES_MAX", 32_000)
+        self.ask("SET", "a", "x" * 1000)
+        self.assertEqual(self.ask("MGET", *["a"] * 30), [b"x" * 1000] * 30)
         self.assert_refused(self.ask("MGET", *["a"] * 33), "the limit for what one")
         self.assertEqual(self.ask("EXISTS", *["a"] * 33), 33)
         for command in ("GET a", "BITCOUNT a", "COPY a b REPLACE"):
@@ -225,7 +228,7 @@ class LimitTests(OneNodeCase):
 
     def test_reports_in_a_transaction(self) -> None:
         """Their replies have a limit, too."""
-        self.patch(meter, "BYTES_MAX", 10_000)
+        self.patch(meter, "REPLY_BYTES_MAX", 10_000)
         self.assert_replies(("MULTI", "OK"), *[("COMMAND", "QUEUED")] * 10)
         replies = self.ask("EXEC")
         assert isinstance(replies, list)

@@ -82,13 +82,12 @@ class LimitTests(OneNodeCase):
             self.assertEqual(self.ask("SADD", key, *range(first, first + 5000)), 5000)
 
     def test_work(self) -> None:
-        """A short request cannot make a node go through a large value very often."""
+        """Work that cannot pause has a limit."""
         self.fill("k")
-        self.assert_refused(self.ask("SUNION", *["k"] * 2000), "100,000 are safe")
         self.assert_refused(self.ask("SRANDMEMBER", "k", -(10**12)), "out of range")
         self.ask("SADD", "long", b"a" * 1_000_000)
         pattern = b"*" + b"a" * 1000 + b"b*"
-        self.assert_refused(self.ask("SSCAN", "long", 0, "MATCH", pattern), "are safe")
+        self.assert_refused(self.ask("SSCAN", "long", 0, "MATCH", pattern), "at once")
 
     def test_whole_value(self) -> None:
         """One command can write, return, copy or remove all of a large sorted set."""

@@ -126,7 +126,7 @@ class DatabaseTests(RedisCase):
 class ManyKeysTests(OneNodeCase):
     """Commands with more keys than a batch has."""
 
-    def test_in_parts(self) -> None:
+    def test_replies(self) -> None:
         """They answer as one command."""
         keys = [f"k{number}" for number in range(510)]
         pairs = [word for key in keys for word in (key, key)]
@@ -142,5 +142,4 @@ class ManyKeysTests(OneNodeCase):
         self.assert_refused(self.ask("MSET", *pairs, "k"), "wrong number")
         self.assert_refused(self.ask("MSET", *pairs, "k" * 5000, "v"), "limit is 4096")
         self.assert_refused(self.ask("MSET", *pairs, "k", bytes(2**24 + 1)), "limit is")
-        self.assert_refused(self.ask("SADD", *pairs), "the limit is 50000")
         self.assertEqual(self.ask("DBSIZE"), 0)

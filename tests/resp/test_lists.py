@@ -121,17 +121,17 @@ class OneNodeTests(OneNodeCase):
         self.assertEqual(self.ask("LLEN", "k"), 2)
 
     def test_long_commands(self) -> None:
-        """Pushes and LRANGE run in parts beyond the limit; a search is refused."""
-        self.patch(meter, "COMMAND_US_MAX", 2500)
+        """The limit for work without a pause does not limit the length."""
+        self.patch(meter, "SHORT_US_MAX", 2500)
         self.patch(meter, "STEP_US_MAX", 3000)
         pushed = jobs("j", 3000, 8)
         self.assertEqual(self.ask("LPUSH", "k", *pushed), 3000)
         self.assertEqual(self.ask("LRANGE", "k", 5, -3), pushed[::-1][5:-2])
-        self.assert_refused(self.ask("LREM", "k", 0, "x"), "too many elements")
+        self.assertEqual(self.ask("LREM", "k", 0, pushed[0]), 1)
 
     def test_a_long_queue(self) -> None:
         """Libraries find, cancel and park the jobs of a backlog."""
-        self.patch(meter, "COMMAND_US_MAX", 2500)
+        self.patch(meter, "SHORT_US_MAX", 2500)
         pushed = jobs("j", 4000, 36)
         self.ask("RPUSH", "k", *pushed, limit_s=9)
         self.assertEqual(self.ask("LPOS", "k", pushed[-1]), 3999)
@@ -143,12 +143,12 @@ class OneNodeTests(OneNodeCase):
         """A search reads any number of bytes; what a step keeps of them is limited."""
         pushed = jobs("j", 20, 2000)
         self.ask("RPUSH", "k", *pushed)
-        self.patch(meter, "BYTES_MAX", 30_000)
+        for name in "BYTES_MAX", "REPLY_BYTES_MAX", "MEMORY_BYTES_MAX":
+            self.patch(meter, name, 30_000)
         self.patch(row_buffer, "CACHED_BYTES_MAX", 5000)
-        self.patch(row_buffer, "CHANGED_BYTES_MAX", 30_000)
         for command in "RENAME k l", "LPOP k 20", "SORT k ALPHA LIMIT 0 0":
-            self.assert_refused(self.ask(*command.split()), "ask for less at once")
-        self.assert_refused(self.ask("RPUSHX", "k", *pushed), "too many elements")
+            self.assert_refused(self.ask(*command.split()), "30000 bytes")
+        self.assert_refused(self.ask("RPUSHX", "k", *pushed), "bytes of memory")
         self.assertEqual(self.ask("LREM", "k", 0, pushed[-1]), 1)
         self.assertEqual(self.ask("LPOP", "k", 10), pushed[:10])
 

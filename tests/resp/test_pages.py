@@ -8,8 +8,8 @@ from typing import Any, TypeAlias
 
 from tests.resp.redis_case import RedisCase
 from tests.selection import slow
+from twisted_kvs.cluster import slices
 from twisted_kvs.commands import keyspace, meter
-from twisted_kvs.commands.families import items, ranges
 from twisted_kvs.core.crdt.contents import ValueKind, content_of
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.core.crdt.state import History, State
@@ -18,7 +18,7 @@ from twisted_kvs.core.pages.paths import is_full, pages_of
 from twisted_kvs.core.pages.tree import PageTree
 from twisted_kvs.core.rows import rows_of
 from twisted_kvs.core.settings import PageSize
-from twisted_kvs.resp import interpreter, large_commands
+from twisted_kvs.lua.process import LuaProcess
 from twisted_kvs.simulation.world.redis_client import RefusedCommand, encode_command
 
 Command: TypeAlias = list[Any]
@@ -158,25 +158,11 @@ class SameRepliesTests(PagesCase):
         """Each step sees its own changes, and those of the steps before it."""
         self.compare(range(3), [1, 4, 6])
 
-    def test_parts(self) -> None:
-        """A command that runs in parts gives the reply of the whole one."""
-        ran = Counter[str]()
-        run_in_parts = large_commands.run_in_parts
-
-        def counted(client: Any, call: Any) -> Any:
-            ran[call.command.name] += 1
-            return run_in_parts(client, call)
-
-        self.patch(interpreter, "run_in_parts", counted)
-        self.patch(meter, "COMMAND_US_MAX", 4)
-        self.patch(meter.Meter, "keep_whole", lambda meter: meter.divisible)
-        self.patch(large_commands, "STEP_ITEMS", 5)
-        for module in items, ranges:
-            self.patch(module, "PART_ITEMS", 3)
-            self.patch(module, "PART_LEAVES", 5)
+    def test_long_steps(self) -> None:
+        """The same holds for steps that run in slices."""
+        self.patch(meter, "SHORT_US_MAX", 150)
+        self.patch(slices, "SLICE_S", 0)
         self.compare(range(3, 5), [4])
-        for name in "hgetall", "hmget", "zadd", "zrevrange", "zremrangebyrank":
-            self.assertIn(name, ran)
 
 
 @slow
@@ -216,10 +202,11 @@ class SizeTests(PagesCase):
         """A script gets CPU time for each change of a page, and for its summary."""
         self.ask("ZADD", "k", *[word for n in range(1000) for word in (n, n)])
         granted: list[float] = []
-        self.patch(self.node(0).lua, "extend", granted.append)
+        self.patch(meter, "SHORT_US_MAX", 0)
+        self.patch(LuaProcess, "extend", lambda _, seconds: granted.append(seconds))
         script = "for i = 1, 100 do redis.call('ZPOPMIN', 'k') end return 1"
         self.assertEqual(self.ask("EVAL", script, 0), 1)
-        self.assertGreater(sum(granted), 100 * 0.0005)
+        self.assertGreater(sum(granted), 100 * 0.0004)
 
     def test_large_fields(self) -> None:
         """The limit for bytes is that of one field, also for a full read."""
@@ -357,7 +344,7 @@ class SummaryTests(PagesCase):
         self.assertEqual(self.line.ask("ZRANK", "k", 0, limit_s=30), 299)
         summaries: Any = self.node(0).replica.antichains.summaries
         summary, size = summaries.find("k"), self.node(0).settings.page_size
-        paths = [path for path, _ in summary.entries("")][: 3 * size.summarized]
+        paths = [*summary._leaves][: 3 * size.summarized]
         self.patch(summaries, "use", lambda *_: summary.dirty.update(paths))
         self.assertEqual(self.line.ask("ZRANK", "k", 0), 299)
 

@@ -8,6 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from twisted_kvs.core.errors import TooLarge
+from twisted_kvs.resp import reader as reader_module
 from twisted_kvs.resp.reader import (
     ARGUMENTS_MAX,
     LINE_BYTES_MAX,
@@ -89,14 +90,12 @@ class ReaderTests(SynchronousTestCase):
 
     def test_too_many_arguments(self) -> None:
         """Such a command is skipped, too, and its error names the limit."""
-        for data in (
-            encode_command(*[""] * (ARGUMENTS_MAX + 1)),
-            b"a " * (ARGUMENTS_MAX + 1) + b"\n",
-        ):
+        self.patch(reader_module, "ARGUMENTS_MAX", 500)
+        for data in encode_command(*[""] * 501), b"a " * 501 + b"\n":
             reader = CommandReader(BYTES_MAX)
             reader.feed(data + encode_command("PING"))
             error = self.assertRaises(TooLarge, reader.next)
-            self.assertIn("50001 arguments; the limit is 50000", str(error))
+            self.assertIn("501 arguments; the limit is 500", str(error))
             self.assertEqual(reader.next(), [b"PING"])
 
     def test_a_long_backlog(self) -> None:

@@ -11,7 +11,7 @@ from tests.resp.test_failover import FailoverCase
 from tests.selection import slow
 from twisted_kvs.commands import steps
 from twisted_kvs.commands.keyspace import Keyspace
-from twisted_kvs.commands.meter import RunInParts
+from twisted_kvs.commands.meter import RunLong
 from twisted_kvs.commands.receipts import MustLeaveSite
 from twisted_kvs.core.errors import CapReached, Overloaded
 from twisted_kvs.core.messages.requests import Step
@@ -48,7 +48,8 @@ class RestTests(FailoverCase):
         """Let replicas meet an obstacle in some steps."""
 
         def run(step: Step, keyspace: Keyspace) -> object:
-            if applies(step):
+            is_possible = not (isinstance(error, RunLong) and keyspace.meter.pause)
+            if is_possible and applies(step):
                 raise error
             return RUN(step, keyspace)
 
@@ -72,7 +73,7 @@ class RestTests(FailoverCase):
     def test_whatever_the_reason(self) -> None:
         """Increments get UNKNOWN and count once; the other steps run."""
         commands = ["INCR a", "SADD s x", "INCR b", "HSET h f v"]
-        reasons = NotReady("indexing"), RunInParts(), MustLeaveSite(), None
+        reasons = NotReady("indexing"), RunLong(), MustLeaveSite(), None
         for reason, is_shared in product(reasons, (False, True)):
             self.begin()
             pipelines = [[one] for one in commands] if is_shared else [commands]

@@ -180,13 +180,13 @@ class RoutingTests(RoutingCase):
         self.assertEqual(self.pipeline(["MULTI"], rename, ["EXEC"])[-1], ["OK"])
 
     def test_long_commands(self) -> None:
-        """A command that runs in parts is refused before its first one."""
+        """All keys of a large command are checked."""
         before = self.written()
         own, foreign = ([f"{{{k}}}{n}" for n in range(1500)] for k in (OWN, FOREIGN))
         for keys, error in ([OWN, *own, FOREIGN], CROSSED), (foreign, MOVED):
             self.assertEqual(self.ask("DEL", *keys), error)
             replies = self.pipeline(["MULTI"], ["DEL", *keys], ["EXEC"])
-            self.assertEqual(replies[-1], error)
+            self.assertEqual(replies[1], error)
         self.assertEqual(self.written(), before)
         self.assertEqual(self.ask("DEL", *own, OWN), 1)
 

@@ -68,11 +68,12 @@ class ScriptTests(OneNodeCase):
 
     def test_limits_cannot_be_caught(self) -> None:
         """An error that Redis would not give names its limit, and drops the writes."""
-        self.patch(meter, "STEP_US_MAX", 5000)
+        self.patch(meter, "BYTES_MAX", 5000)
+        self.patch(meter, "REPLY_BYTES_MAX", 5000)
         for rest, error in (
             ("redis.pcall('keys', string.rep('k', 1025))", "patterns is 1024 bytes"),
             ("redis.pcall('publish', '__keyspace@0__:a', 1)", "it is reserved"),
-            ("local t = {} for i = 1, 2000 do t[i] = 1 end return t", "too many items"),
+            ("return {string.rep('k', 6000)}", "5000 bytes"),
         ):
             script = f"redis.call('set', 'k', 1) {rest}"
             self.assert_refused(self.ask("EVAL", script, 0), error)

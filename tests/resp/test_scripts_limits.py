@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from twisted.logger import capturedLogs
 
 from tests.selection import slow
+from twisted_kvs.lua import process
 
 from .redis_case import OneNodeCase
 
@@ -16,6 +19,13 @@ LARGE = "local s = ('x'):rep(2^16) local t = {} for n = 1, 999 do t[n] = s end "
 @slow
 class ScriptLimitTests(OneNodeCase):
     """Past a limit the client gets an error that names it, and nothing is written."""
+
+    def setUp(self) -> None:
+        self.start(1, k=1, script_cpu_s=0.25)
+        self.cluster.advance(1)
+        self.ask = partial(self.connect().ask, limit_s=60)
+        self.patch(process, "LONG_MEMORY_BYTES", 2**25)
+        self.patch(process, "REPLY_BYTES_MAX", 2**23)
 
     def assert_ended(self, text: str, *scripts: str) -> None:
         """Check that scripts are ended, and that the next one runs."""
@@ -35,6 +45,13 @@ class ScriptLimitTests(OneNodeCase):
             "coroutine.wrap(function() while true do end end)()",
             "local function f() return f() end f()",
         )
+
+    def test_slow_script(self) -> None:
+        """By default, one that is merely slow or large has its result."""
+        self.start(1, k=1)
+        self.patch(process, "LONG_MEMORY_BYTES", 2**29)
+        script = "for _ = 1, 5e7 do end return #(('x'):rep(2^10):rep(2^16))"
+        self.assertEqual(self.connect().ask("EVAL", script, 0, limit_s=60), 2**26)
 
     def test_slow_functions(self) -> None:
         """The limit holds inside the functions of Lua, too."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 from tests.eviction.capped import VALUE, CappedCase
 from twisted_kvs.commands.table import KEY_COMMANDS
 from twisted_kvs.resp.commands.table import COMMANDS
-from twisted_kvs.resp.reader import ARGUMENTS_MAX
 
 
 class CopyTests(CappedCase):
@@ -26,12 +25,6 @@ class CopyTests(CappedCase):
         self.ask("SET", "last", VALUE * 5)
         self.assert_refused(self.ask(self.copy(b"HSET"), "hash", "c", 3), "OOM")
         self.assertEqual(self.ask(self.copy(b"HDEL"), "hash", "a"), 1)
-
-    def test_in_parts(self) -> None:
-        """A copy of MSET takes more arguments than a command that is always atomic."""
-        self.start_capped("noeviction")
-        reply = self.ask(self.copy(b"MSET"), *["k", "v"] * (ARGUMENTS_MAX // 2))
-        self.assertEqual(reply, "OK")
 
     def test_in_a_script(self) -> None:
         """A script may not call a copy of BLPOP."""

@@ -331,7 +331,7 @@ EVICTIONS = (
     ),
     _broken(
         "DEL of an evicted key writes nothing",
-        "or evicted(store_view.state.siblings(key))",
+        "or evicted(found)",
         "",
         "PartitionTests.test_delete_after_eviction",
     ),

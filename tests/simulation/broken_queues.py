@@ -147,16 +147,4 @@ QUEUES = (
         "max(distance + 1, int.from_bytes(tag[:STAMP_BYTES]))",
         "int.from_bytes(tag[:STAMP_BYTES])",
     ),
-    Mutation(
-        "R30",
-        "a part of a script removes jobs that the script has not seen",
-        (("is_short and self._at(read, key, -number) == first", "is_short"),),
-        test="tests.resp.test_clearing.ClearingTests.test_known_ones_stay_atomic",
-    ),
-    Mutation(
-        "R30",
-        "the primary shows any script only a part of a queue",
-        (("if not script.clears:", "if False:"),),
-        test="tests.resp.test_clearing.ClearingTests.test_a_node_of_the_last_release",
-    ),
 )

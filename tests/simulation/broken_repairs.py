@@ -301,8 +301,8 @@ REPAIRS = (
     _undone(
         "R15",
         "a queued step is refused if its node has become a proxy",
-        "NotPrimary, Postponed)",
-        "NotPrimary)",
+        "NotPrimary, Postponed, NotReady)",
+        "NotPrimary, NotReady)",
         test="protocol.test_catching_up.DemotionTests.test_later_command",
     ),
     _undone(

@@ -33,7 +33,7 @@ STEPS = (
     Mutation(
         "R30",
         "a step does not see the earlier ones of its request",
-        (("store_view, edits, step.token", "store_view, {}, step.token"),),
+        (("edits,\n            step.token,", "{}, step.token,"),),
     ),
     Mutation(
         "R30",
@@ -47,7 +47,7 @@ STEPS = (
     Mutation(
         "R31",
         "a renewal gets a new timestamp",
-        (("stamp = renewed.get(key, ts) if renewed else ts", "stamp = ts"),),
+        (("stamp=renewed.get(key, ts) if renewed else ts", "stamp=ts"),),
     ),
     Mutation(
         "R31",
@@ -248,15 +248,15 @@ STEPS = (
     ),
     Mutation(
         "R30",
-        "a long step does not extend the primary's allowed silence",
+        "a notice does not extend the primary's allowed silence",
         (("self.members.expect_silence(peer)", "pass"),),
-        test="tests.resp.test_long_steps.NoticeTests.test_peers_wait",
+        test="tests.resp.test_notices.NoticeTests.test_peers_wait",
     ),
     Mutation(
         "R30",
-        "the notice of a long step expires while the step runs",
+        "a notice expires while the step runs",
         (("began < self._may_block_until", "runtime.now() < self._may_block_until"),),
-        test="tests.resp.test_long_steps.NoticeTests.test_slow_before_it_is_long",
+        test="tests.resp.test_notices.NoticeTests.test_slow_start",
     ),
     Mutation(
         "R33",

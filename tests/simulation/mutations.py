@@ -29,6 +29,7 @@ from tests.simulation.broken_crdts import MERGES
 from tests.simulation.broken_evictions import ABSENCES, EVICTIONS
 from tests.simulation.broken_groups import GROUPS
 from tests.simulation.broken_hiding import HIDING
+from tests.simulation.broken_long_steps import LONG_STEPS
 from tests.simulation.broken_pages import PAGES
 from tests.simulation.broken_preloads import PRELOADS
 from tests.simulation.broken_pushes import PACING
@@ -51,6 +52,7 @@ MUTATIONS = (
     *REQUESTS,
     *READS,
     *STEPS,
+    *LONG_STEPS,
     *TRACKING,
     *MERGES,
     *PAGES,

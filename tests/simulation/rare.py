@@ -154,6 +154,7 @@ WRITTEN = {
     "blind writes stay": "race 0 0 False; race 1 0 False; race 2 0 True",
     "of a READONLY client": "race 0 0 False; race 1 0 False; race 2 0 True",
     "does not see the earlier": "race 0 0 False; race 1 0 False; change_crdts_at_all 2",
+    "its long step has not seen": "advance 2000; delete_during_long_step 0 0",
     "a renewal gets a new": "put 0 0 0; advance 200; renew 0",
     "stopping primary goes on": "restart_primary 0 True; restart_primary 1 True",
     "increment without an answer": (

@@ -410,12 +410,12 @@ class Members:
         return not self.peer(name).unreachable
 
     def expect_silence(self, name: Name) -> None:
-        """Record that a peer is about to run a long step (R30)."""
+        """Record that a peer is about to do work that cannot pause (R30)."""
         runtime = self._runtime
         self.peer(name).blocked_until = runtime.now() + runtime.settings.dead_after_s
 
     def is_blocked(self, name: Name) -> bool:
-        """Whether a long step that a peer has announced explains its silence."""
+        """Whether work that a peer has announced explains its silence."""
         return self.peer(name).blocked_until > self._runtime.now() and self.reaches(
             name
         )

@@ -6,7 +6,7 @@ import math
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from twisted.internet.interfaces import IReactorTime
 
@@ -15,7 +15,10 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 
+from .slices import Slices
 from .turn_budget import TurnBudget
+
+_T = TypeVar("_T")
 
 
 class Moment(NamedTuple):
@@ -78,6 +81,11 @@ class Runtime:
         object.__setattr__(self, "turn", TurnBudget(self.clock))
         stalls = Stalls(self.now, self.settings.gossip_interval_s)
         object.__setattr__(self, "stalls", stalls)
+
+    async def in_slices(self, work: Callable[[Callable[[float], None]], _T]) -> _T:
+        """Return the result of a function that calls its ``Slices.pause`` often."""
+        slices = Slices(self.clock, self.turn)
+        return await slices.run(lambda: work(slices.pause))
 
     def moment(self, ago_s: float = 0.0) -> Moment:
         """Return the present moment, or an earlier one."""

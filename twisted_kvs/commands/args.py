@@ -62,7 +62,7 @@ class Args:
         return stored_key(self.database, self.take())
 
     def keys(self) -> list[str]:
-        return [stored_key(self.database, raw) for raw in self.rest()]
+        return [stored_key(self.database, raw) for raw in self.meter.each(self.rest())]
 
     def value(self, converted: Converted = ()) -> bytes:
         """Consume the next argument as a string value; return its stored encoding."""

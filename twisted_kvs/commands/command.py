@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from enum import Flag, auto
-from functools import lru_cache
 from itertools import dropwhile
 from typing import Any, Generic, NamedTuple, TypeVar
 
@@ -17,7 +16,7 @@ from twisted_kvs.core.messages.requests import Needs
 from twisted_kvs.metrics import Kind
 
 from .args import Args, wrong_count
-from .meter import Meter
+from .meter import Meter, Pause, paced
 from .replies import RedisError
 
 _Subject = TypeVar("_Subject")
@@ -58,32 +57,14 @@ class Trait(Flag):
     once more if the primary does not answer (R43)."""
     NO_SCRIPT = auto()
     """A script may not call it, as in Redis."""
-    FLUSHES = auto()
-    """It lists or deletes keys.  A script that calls nothing else may run in parts."""
     BY_INDEX = auto()
     """It reads or changes a list by index, so it needs the records of reads (R49)."""
     MANY_KEYS = auto()
-    """It runs in parts if it has very many keys, or their values are large."""
-    MANY_ELEMENTS = auto()
-    """It runs in parts if it goes through very many elements of a list."""
-    MANY_ITEMS = auto()
-    """It runs in parts if it names very many items of a large collection."""
-    RESUMES = auto()
-    """It runs in parts, each with a cursor, if it goes through very many items."""
-    MANY_MATCHES = auto()
-    """It is a script, and runs in parts if it flushes very many keys."""
+    """It may be larger than other commands."""
 
 
-_IN_PARTS = Trait.MANY_KEYS | Trait.MANY_ELEMENTS | Trait.MANY_MATCHES
-_IN_PARTS |= Trait.MANY_ITEMS | Trait.RESUMES
 SORT_OPTIONS = {b"BY": 1, b"GET": 1, b"STORE": 1, b"LIMIT": 2}
 """The options of SORT that have arguments, and how many."""
-
-
-@lru_cache(maxsize=64)
-def _runs_in_parts(traits: Trait) -> bool:
-    # Operations on flags are slow.
-    return bool(traits & _IN_PARTS)
 
 
 def sort_target(words: Sequence[bytes]) -> Sequence[bytes]:
@@ -162,11 +143,6 @@ class Command(NamedTuple, Generic[_Subject, _Result]):
         return self._replace(traits=self.traits | traits)
 
     @property
-    def divisible(self) -> bool:
-        """Whether the command runs in parts if it is too large for one step."""
-        return _runs_in_parts(self.traits)
-
-    @property
     def writes(self) -> bool:
         """Whether the command may change the keys that it names."""
         return self.needs is not Needs.READS
@@ -207,20 +183,22 @@ class RedisCall(Struct, frozen=True):
             return self.command.timeout(self.words) if self.command.timeout else None
         return None
 
-    def allowed(self, token: AccessToken | None) -> list[str]:
+    def allowed(
+        self, token: AccessToken | None, pause: Pause | None = None
+    ) -> list[str]:
         """
         Check the call against the client's access token, and return its stored keys.
 
         Whether a write also needs the right to read is checked only when it runs.
         """
-        keys = self.named()
+        keys = self.named(pause)
         if token is not None and keys:
             token.check_right("write" if self.command.writes else "read")
-            for key in keys:
+            for key in paced(keys, pause):
                 token.check_key(key)
         return keys
 
-    def named(self) -> list[str]:
+    def named(self, pause: Pause | None = None) -> list[str]:
         """
         Return the stored keys for the key arguments of this call.
 
@@ -229,7 +207,7 @@ class RedisCall(Struct, frozen=True):
         if self.command.keys is None:
             return []
         named = self.command.keys.find(self.words)
-        return [stored_key(self.database, raw) for raw in named]
+        return [stored_key(self.database, raw) for raw in paced(named, pause)]
 
 
 def by_name(

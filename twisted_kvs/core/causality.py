@@ -44,6 +44,8 @@ Dot: TypeAlias = tuple[Actor, int]
 
 EMPTY: VersionVector = {}
 INCARNATION_BITS = 64
+LONG_STEPS_MAX = 2
+"""How many long steps that write may run at once at a node; and as many that read."""
 COUNTER_MAX = 2**63 - 1
 """Limit for Lamport counters and timestamps."""
 DOT_COUNTER_MAX = 2**43 - 2
@@ -70,6 +72,17 @@ def both_actors(actor: Actor) -> tuple[Actor, Actor]:
     """
     name, _, incarnation = actor.rpartition("#")
     return actor, make_actor(Name(name), int(incarnation, 16) ^ 1)
+
+
+def all_actors(first: Actor) -> tuple[Actor, ...]:
+    """
+    Return ``both_actors`` of a process, and the spare actors of its long steps (R52).
+
+    CRDTs take these for other writers of the same process.
+    """
+    name, _, incarnation = first.rpartition("#")
+    spare = [int(incarnation, 16) ^ (1 + n) << 21 for n in range(LONG_STEPS_MAX)]
+    return *both_actors(first), *[make_actor(Name(name), one) for one in spare]
 
 
 @lru_cache(maxsize=4096)

@@ -114,6 +114,10 @@ class TooLarge(KVSError):
     status = 413
 
 
+class NeedsMore(Exception):
+    """A script has exceeded a limit of short steps, and may succeed in a long one."""
+
+
 class UnsupportedBody(KVSError):
     """The type, charset or encoding of the body is not supported."""
 

@@ -17,6 +17,8 @@ LAST_RELEASE = "0.5.0"
 PROTOCOL_VERSION = 8
 """The newest protocol version that this program speaks.  Raise it, once for each
 release, when the last release would refuse a message or lose a part of it."""
+LONG_STEPS_PROTOCOL = 8
+"""From this version on, all members run long steps, and respect their reports (R52)."""
 
 Protocol: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=2**16)]
 """A protocol version in a message or a store.  Versions below ``PROTOCOL_MIN`` are

@@ -3,12 +3,12 @@ Starts and controls the child process in which the Lua scripts of Redis clients 
 
 Nothing can interrupt Lua inside a pattern match, its parser or a comparison of long
 strings, and a bug in Lua would crash the node.  A child process can always be killed,
-and holds no secret.  The node blocks while a script runs, so the script is atomic.
+and holds no secret.  The node blocks while a short script runs; the script of a long
+step has a process of its own, with higher limits (R52).
 """
 
 from __future__ import annotations
 
-import gc
 import hashlib
 import importlib.util
 import signal
@@ -18,7 +18,7 @@ import subprocess
 import sys
 import time
 import weakref
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from msgspec import msgpack
@@ -27,20 +27,24 @@ from twisted.logger import Logger
 from twisted_kvs.core.errors import (
     BadRequest,
     InternalError,
-    KVSError,
+    NeedsMore,
     Overloaded,
     TooLarge,
 )
+from twisted_kvs.core.messages.peer import REPLY_BYTES_MAX
 from twisted_kvs.core.settings import Settings
 
 from .worker import HEADER, MEMORY_BYTES, OUT_OF_MEMORY
 
-WAIT_S = 2
-"""Wall-clock limit for a script, in case the Lua process gets no CPU time."""
+SHORT_CPU_S, WAIT_S = 0.1, 2
+"""Limits for the CPU time of a short script and its commands, and for its wall time, in
+case the Lua process gets no processor."""
 MESSAGE_BYTES_MAX = 8 * 2**20
-"""
-Limit for a script's result or one of its commands; passing it on takes about 20 ms.
-"""
+"""Limit for a short script's result or one of its commands; that takes about 20 ms."""
+LONG_MEMORY_BYTES = 512 * 2**20
+_POLL_US = 2000
+"""A long step waits for its Lua process for this long before it pauses."""
+_CALL_US = 50
 LOGGED_BYTES_MAX = 1024
 _FIRST_BYTES = 400
 """
@@ -59,7 +63,11 @@ def _limit(why: str) -> TooLarge:
 class _Child:
     """One Lua child process, and the sockets that connect the node to it."""
 
-    def __init__(self) -> None:
+    def __init__(self, waiting: Callable[[], None] | None) -> None:
+        """:param waiting: called while the script of a long step computes."""
+        self._waiting = waiting
+        self.memory_bytes = LONG_MEMORY_BYTES if waiting else MEMORY_BYTES
+        self.message_bytes = REPLY_BYTES_MAX if waiting else MESSAGE_BYTES_MAX
         lupa = importlib.util.find_spec("lupa")
         if lupa is None or lupa.origin is None:
             raise InternalError("scripts need the package lupa, which is not installed")
@@ -70,10 +78,11 @@ class _Child:
         # A timeout of Python would double the system calls for each command.
         limit = struct.pack("ll", WAIT_S, 0)
         self._sending.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, limit)
+        limit = struct.pack("ll", 0, _POLL_US) if waiting else limit
         self._receiving.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, limit)
         with their_input, their_output:
             self._process = subprocess.Popen(  # noqa: S603 - no input of clients
-                [sys.executable, "-I", "-S", *map(str, places)],
+                [sys.executable, "-I", "-S", *map(str, places), str(self.memory_bytes)],
                 stdin=their_input.fileno(),
                 stdout=their_output.fileno(),
                 stderr=subprocess.DEVNULL,
@@ -100,20 +109,27 @@ class _Child:
         Send a message to the Lua process; return its answer and the CPU time it took.
 
         :raises OSError: if the process has ended, or is silent for ``WAIT_S``.
+        :raises OverflowError: if the answer is too long.
         """
         self._sending.sendall(HEADER.pack(len(message), left_s) + message)
-        received = self._receive(self._receiving.recv(_FIRST_BYTES), HEADER.size)
+        received = self._receive(self._read(_FIRST_BYTES), HEADER.size)
         length, took_s = HEADER.unpack_from(received)
-        if length > MESSAGE_BYTES_MAX:
-            raise _limit(
-                f"the limit for a result or command of a script is {MESSAGE_BYTES_MAX} "
-                "bytes"
-            )
+        if length > self.message_bytes:
+            raise OverflowError
         return self._receive(received, HEADER.size + length)[HEADER.size :], took_s
+
+    def _read(self, size: int, flags: int = 0) -> bytes:
+        while True:
+            try:
+                return self._receiving.recv(size, flags)
+            except BlockingIOError:
+                if self._waiting is None:
+                    raise
+            self._waiting()
 
     def _receive(self, received: bytes, length: int) -> bytes:
         while len(received) < length:
-            piece = self._receiving.recv(length - len(received), socket.MSG_WAITALL)
+            piece = self._read(length - len(received), socket.MSG_WAITALL)
             if not piece:
                 raise ConnectionResetError
             received += piece
@@ -125,22 +141,51 @@ class LuaProcess:
 
     _log = Logger()
 
-    def __init__(self, settings: Settings) -> None:
-        self._enabled, self._cpu_s = settings.redis_scripts, settings.script_cpu_s
+    def __init__(self, settings: Settings, *, is_long: bool = False) -> None:
+        self._settings, self._cpu_s = settings, settings.script_cpu_s
+        if not is_long:
+            self._cpu_s = min(SHORT_CPU_S, self._cpu_s)
         self.spent_s = 0.0
-        """The CPU time of all scripts and their commands so far, less the
-        extensions."""
+        """The CPU time of all scripts so far, less the extensions; that of a short
+        script includes its commands."""
+        self.pause: Callable[[float], None] | None = None
+        """That of the long step which uses this process."""
         self._child: _Child | None = None
+        self._others: list[LuaProcess] = []
+        self._is_running = self._is_killed = False
+
+    def for_long_steps(self) -> LuaProcess:
+        """Return a further process, for one long step at a time."""
+        self._others.append(self._make_long())
+        return self._others[-1]
+
+    def _make_long(self) -> LuaProcess:
+        return LuaProcess(self._settings, is_long=True)
+
+    def lend(self, pause: Callable[[float], None] | None) -> None:
+        """Run the scripts of the long step with this ``pause``; None: it has ended."""
+        self.pause, self._is_killed = pause, False
+
+    def kill(self) -> int:
+        """End the scripts of long steps; return how many there are."""
+        is_long = self._is_running and self.pause is not None
+        self._is_killed |= is_long
+        return is_long + sum([other.kill() for other in self._others])
 
     def close(self) -> None:
-        """Kill the Lua child process, if one is running."""
+        """Kill the Lua child processes that are running."""
+        self._end()
+        for other in self._others:
+            other.close()
+
+    def _end(self) -> None:
         if self._child is not None:
             self._child.end()
         self._child = None
 
     def check_enabled(self) -> None:
         """Raise ``BadRequest`` if the operator has turned scripts off."""
-        if not self._enabled:
+        if not self._settings.redis_scripts:
             raise BadRequest("scripts are turned off by the setting KVS_REDIS_SCRIPTS")
 
     def extend(self, seconds: float) -> None:
@@ -149,7 +194,10 @@ class LuaProcess:
 
     def compile(self, source: bytes) -> bytes:
         """Check the syntax of a Lua script; return the error, or ``b""`` if none."""
-        why = self._talk(["compile", source], lambda *_: None, self.spent_s)
+        try:
+            why = self._talk(["compile", source], lambda *_: None, self.spent_s + 1)
+        except NeedsMore as error:
+            raise _limit(str(error)) from None
         assert isinstance(why, bytes), why
         return why
 
@@ -165,43 +213,11 @@ class LuaProcess:
 
         ``Lua.run`` in ``commands/store_view.py`` describes the parameters.
         """
-        # A full garbage collection of Python can exceed the script's CPU limit.
-        collects = gc.isenabled()
-        gc.disable()
+        self._is_running = True
         try:
             return self._talk(["run", *script], call, since_s)
         finally:
-            if collects:
-                gc.enable()
-
-    async def run_in_turns(
-        self,
-        script: Sequence[object],
-        call: Callable[[list[bytes], int], Awaitable[object]],
-        pause: Callable[[], Awaitable[None]],
-    ) -> object:
-        """
-        Run a script whose commands may wait, while the node serves other clients.  Use
-        a new instance, and close it afterwards.
-
-        :param pause: waits until the script may block the node again, which it does for
-            at most ``KVS_SCRIPT_CPU_S``.
-        """
-        self._start()
-        message = ["run", *script]
-        while self.spent_s < self._cpu_s:
-            await pause()
-            left_s = self._cpu_s - max(self.spent_s, 0)
-            match self._ask(msgpack.encode(message), left_s):
-                case [b"result", result]:
-                    return result
-                case [b"limit", bytes(why)]:
-                    raise _limit(why.decode())
-                case [b"call", list(words), int(protocol)]:
-                    message = [await call(words, protocol)]
-                case other:
-                    message = [self._serve(other, call)]
-        raise self._too_slow()
+            self._is_running = False
 
     def _talk(
         self,
@@ -221,6 +237,7 @@ class LuaProcess:
             try:
                 match answer:
                     case [b"result", result]:
+                        self._check_killed()
                         return result
                     case [b"limit", bytes(why)]:
                         raise _limit(why.decode())
@@ -228,22 +245,37 @@ class LuaProcess:
                 message = msgpack.encode([self._serve(answer, call)])
             except Exception:
                 # Abort the script by a message: a new process takes long to start.
-                if answer[0] != b"limit":
+                if answer[0] != b"limit" and self._child is not None:
                     self._ask(msgpack.encode([]), _UNWINDING_S)
                 raise
             finally:
-                now = time.thread_time()
-                self.spent_s += now - began
-                began = now
+                if self.pause is None:
+                    now = time.thread_time()
+                    self.spent_s += now - began
+                    began = now
 
     def _check_time(self, since_s: float, until: float) -> None:
         if self.spent_s - since_s > self._cpu_s:
             raise self._too_slow()
-        if time.monotonic() > until:
-            raise _starved()
+        if self.pause is not None:
+            self._go_on(_CALL_US)
+        elif time.monotonic() > until:
+            raise self._too_slow()
 
-    def _too_slow(self) -> TooLarge:
-        return _limit(
+    def _go_on(self, us: float = _POLL_US) -> None:
+        assert self.pause is not None
+        self.pause(us)
+        self._check_killed()
+
+    def _check_killed(self) -> None:
+        if self._is_killed:
+            raise BadRequest("Script killed by user with SCRIPT KILL...")
+
+    def _exceeded(self, why: str) -> Exception:
+        return _limit(why) if self.pause else NeedsMore(why)
+
+    def _too_slow(self) -> Exception:
+        return self._exceeded(
             f"the script has taken more than {self._cpu_s * 1000:.0f} ms of CPU time "
             "(KVS_SCRIPT_CPU_S)"
         )
@@ -265,23 +297,29 @@ class LuaProcess:
         assert self._child is not None
         try:
             answer, took_s = self._child.ask(message, max(left_s, 0.001))
-        except (OSError, TooLarge) as error:
+        except (OSError, OverflowError) as error:
             self.spent_s += max(left_s, 0)
-            status = self._child.end()
+            cause = self._cause(error, self._child)
             self._start()  # The new process starts up while the node goes on.
-            raise self._cause(error, status) from None
+            raise cause from None
+        except BaseException:
+            self._end()  # It is still computing.
+            raise
         self.spent_s += took_s
         return _decode(answer)
 
-    def _cause(self, error: Exception, status: int | None) -> KVSError:
-        if isinstance(error, KVSError):
-            return error
-        if isinstance(error, BlockingIOError):
-            return _starved()
-        if status == -signal.SIGPROF:
+    def _cause(self, error: Exception, child: _Child) -> Exception:
+        status = child.end()
+        if isinstance(error, OverflowError):
+            return self._exceeded(
+                "the limit for a result or command of a script is "
+                f"{child.message_bytes} bytes"
+            )
+        if isinstance(error, BlockingIOError) or status == -signal.SIGPROF:
             return self._too_slow()
         if status == OUT_OF_MEMORY:
-            return _limit(f"the script needs more than {MEMORY_BYTES} bytes of memory")
+            why = f"the script needs more than {child.memory_bytes} bytes of memory"
+            return self._exceeded(why)
         self._log.warn(
             "the process for Lua scripts has ended with status {status}; a script has "
             "failed, and the next one gets a new process",
@@ -290,14 +328,10 @@ class LuaProcess:
         return _limit(f"the Lua interpreter has ended with status {status}")
 
     def _start(self) -> None:
-        self.close()
+        self._end()
         try:
-            self._child = _Child()
+            self._child = _Child(self._go_on if self.pause else None)
         except OSError as error:
             raise Overloaded(
                 f"this node cannot start a process for scripts: {error.strerror}"
             ) from None
-
-
-def _starved() -> Overloaded:
-    return Overloaded("the machine is too busy for the script; nothing was written")

@@ -1,5 +1,5 @@
 """
-The child process that runs Lua scripts: ``python -I -S worker.py DIRECTORY_OF_LUPA``.
+The process that runs Lua scripts: ``python -I -S worker.py LUPA_DIRECTORY MEMORY``.
 
 It passes messages between the node and ``sandbox.lua``.  The kernel kills it when a
 script has used up its CPU time.  It imports little, since the first script waits for
@@ -23,7 +23,7 @@ node sends the seconds that are left, the process those that it has used.
 """
 MEMORY_BYTES = 32 * 2**20
 OUT_OF_MEMORY = 3
-"""The exit status of the Lua process when a script exceeds ``MEMORY_BYTES``."""
+"""The exit status of the Lua process when a script exceeds its memory."""
 _MODULES = ("numbers", "bit", "cjson", "cmsgpack", "struct", "redis", "sandbox")
 
 
@@ -58,7 +58,7 @@ def _refuse(*_: object) -> str:
     raise AttributeError("scripts cannot use objects of Python")
 
 
-def load_sandbox() -> Callable[..., object]:
+def load_sandbox(memory_bytes: int = MEMORY_BYTES) -> Callable[..., object]:
     """Load the Lua modules into a new interpreter; return the sandbox's main loop."""
     import lupa.lua51 as lupa  # type: ignore[import-untyped] # it brings no types
 
@@ -67,7 +67,7 @@ def load_sandbox() -> Callable[..., object]:
         register_eval=False,
         register_builtins=False,
         attribute_filter=_refuse,
-        max_memory=MEMORY_BYTES,
+        max_memory=memory_bytes,
     )
     # Each Lua module gets the modules that were loaded before it.
     modules = lua.table()
@@ -78,12 +78,12 @@ def load_sandbox() -> Callable[..., object]:
     return sandbox
 
 
-def main(packages: str) -> None:
+def main(packages: str, memory_bytes: int) -> None:
     """Run Lua scripts for the node until it closes the connection."""
     sys.path.append(packages)
     from lupa.lua51 import LuaMemoryError
 
-    sandbox, seed = load_sandbox(), int.from_bytes(os.urandom(3))
+    sandbox, seed = load_sandbox(memory_bytes), int.from_bytes(os.urandom(3))
     # The node may have been started with the signal ignored or blocked.
     signal.signal(signal.SIGPROF, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
@@ -98,4 +98,4 @@ def main(packages: str) -> None:
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    main(sys.argv[1], int(sys.argv[2]))

@@ -22,6 +22,7 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, VersionVector, join, leq, restrict
 from twisted_kvs.core.errors import BadPeerMessage, DiskFull, KVSError, PeerError
+from twisted_kvs.core.gc.fence import LiveDots
 from twisted_kvs.core.messages.peer import (
     Delta,
     NextPart,
@@ -380,8 +381,7 @@ class DeltaReceiver:
         versions, live, more, index = delta.versions, None, bool(delta.session), 0
         listed = stage.fence.listed if stage.fence else {}
         while True:
-            commit = replica_set.replica.staging.add(stage, versions, live)
-            stored = replica_set.committer.durable(commit)
+            stored = ensureDeferred(self._store(stage, versions, live))
             index += 1
             fetched = None
             if more:
@@ -401,6 +401,18 @@ class DeltaReceiver:
                     f"{peer} did not send the next part of a delta: {fetched!r:.200}"
                 )
             versions, live, more = fetched.versions, fetched.live, fetched.more
+
+    async def _store(
+        self, stage: Stage, versions: list[Version], live: LiveDots | None
+    ) -> None:
+        """Store one part, in commits that do not hold up other writes for long."""
+        replica_set, size = self.replica_set, 2 * self.runtime.settings.fold_versions
+        for at in range(0, len(versions) or 1, size):
+            dots = live if at + size >= len(versions) else None
+            commit = replica_set.replica.staging.add(
+                stage, versions[at : at + size], dots
+            )
+            await replica_set.committer.durable(commit)
 
     async def _resume(self, peer: Name, stage: Stage) -> Delta:
         """

@@ -348,7 +348,7 @@ class Exchanges:
     def heard_hello(self, peer: Name, request: Hello) -> None:
         """
         Record that the sender of a ``Hello`` has the same data as this node, if their
-        digests are equal, and whether it announces a long step.
+        digests are equal, and whether it announces work that blocks it.
         """
         if request.blocks:
             self.members.expect_silence(peer)

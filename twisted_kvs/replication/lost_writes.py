@@ -23,7 +23,7 @@ from twisted_kvs.core.causality import (
     EMPTY,
     Name,
     VersionVector,
-    both_actors,
+    all_actors,
     join,
     leq,
 )
@@ -116,7 +116,7 @@ class LostWrites:
         Take a new incarnation if the present one has a cut: peers would ignore it.
         """
         replica = self.replica_set.replica
-        if any(actor in replica.cuts.heard for actor in both_actors(replica.actor)):
+        if any(actor in replica.cuts.heard for actor in all_actors(replica.actor)):
             replica.take_incarnation(self.runtime.rng)
 
     def _leads(self) -> bool:

@@ -173,6 +173,7 @@ class Messenger:
         replica = self._replica_set.replica
         durable, entries = replica.durable, self._members.reported_view.entries
         same = self._replica_set.of(peer).log == durable.retired.log
+        held_back = replica.held_back
         return Vectors(
             vv=dict(durable.vv),
             clock=dict(replica.reported_clock),
@@ -181,6 +182,7 @@ class Messenger:
             retired=b"" if same else durable.retired.encode(),
             dropped=dict(durable.dropped),
             cuts=dict(durable.cuts),
+            held_back=None if held_back is None else dict(held_back),
         )
 
     def heard(self, peer: Name, boot_id: int) -> None:

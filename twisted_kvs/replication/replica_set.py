@@ -22,6 +22,7 @@ from twisted_kvs.core.causality import (
     Name,
     VersionVector,
     covers,
+    including,
     join,
     leq,
 )
@@ -267,10 +268,14 @@ class ReplicaSet:
         """
         durable, view = self.replica.durable, self._members.reported_view
         count = self.replica.membership.replica_count if view.entries else None
-        key = (durable.vv, view, count, durable.retired.log, durable.cuts)
+        vv = durable.vv
+        if self.replica.held_back is not None:
+            # No peer may find this equal to its own, and so take it for a report (R12).
+            vv = including(vv, (Actor(self._members.me), 1))
+        key = (vv, view, count, durable.retired.log, durable.cuts)
         if self._digest is None or self._digest[0] != key:
             made = digest(
-                durable.vv,
+                vv,
                 view,
                 count,
                 retired=durable.retired.log,
@@ -323,6 +328,8 @@ class ReplicaSet:
             # would build on them, however old they are (R34).
             if not state.holds_all and not vectors.vv:
                 state.report = join(vectors.clock, vectors.vv)
+            if vectors.held_back is not None:
+                state.report = vectors.held_back
 
     def keeps(self, vector: VersionVector) -> bool:
         """

@@ -29,6 +29,7 @@ from .backlogs import Backlogs
 from .feed.watching import Watch
 from .in_flight import InFlight
 from .key_counts import KeyCounter
+from .long_steps import LongSteps
 from .peers import Peers
 from .pubsub import PubSub
 from .queues.blocked import BlockedClients
@@ -111,6 +112,8 @@ class NodeApi(Protocol):
     reads: ReadRequests
     writes: WriteRequests
     steps: StepRequests
+    long_steps: LongSteps
+    """Those that write."""
     blocked: BlockedClients
     pubsub: PubSub
     key_counter: KeyCounter

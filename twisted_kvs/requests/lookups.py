@@ -30,7 +30,7 @@ from twisted_kvs.commands.store_view import (
     StateReader,
     StoreView,
 )
-from twisted_kvs.core.causality import Dot, Name, covers, join, leq
+from twisted_kvs.core.causality import Dot, Name, VersionVector, covers, join, leq
 from twisted_kvs.core.crdt.consumer_groups import count_groups
 from twisted_kvs.core.crdt.contents import has_rows, is_paged, kind_of
 from twisted_kvs.core.databases import in_words
@@ -43,6 +43,7 @@ from twisted_kvs.core.messages.results import (
     FateName,
     Listed,
     Read,
+    Rejected,
     Replied,
     Sibling,
 )
@@ -67,6 +68,7 @@ from twisted_kvs.core.versions import (
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import END, is_full
 
+from .long_steps import LongStep, LongSteps
 from .request import TOO_BUSY, KeyRequest
 from .site_rules import SiteRules
 from .store_views import durable_state, node_parts
@@ -91,7 +93,9 @@ class Lookups:
         *,
         may_block: Callable[[float], bool],
         site_rules: SiteRules,
+        long_steps: LongSteps,
     ) -> None:
+        self._long_steps = long_steps
         self._may_block, self._site_rules = may_block, site_rules
         self._runtime, self._wall_us = runtime, runtime.wall_us
         replica = replica_set.replica
@@ -126,6 +130,7 @@ class Lookups:
         :raises ValueDamaged: if a value is damaged here; another replica should be
             asked.
         :raises RunLater: if the commands must run again in a later turn.
+        :raises RunLong: if ``query_long`` must run them.
         """
         replica, (vector, lamport) = self._replica_set.replica, request.payload
         looked: dict[str, Antichain] = {}
@@ -161,24 +166,21 @@ class Lookups:
             vector = join(vector, replica.durable.clock)
             return replica.antichains.search(prefix, choose, wall_us)
 
-        store_view = StoreView(
-            node=self._node,
-            state=StateReader(
-                siblings=siblings,
-                listed=lambda first: noted(self._durable.listed(first)),
-                search=search,
-                rows=self._durable.rows,
-                has_all=self._durable.has_all,
-            ),
-            writes=READ_ONLY,
-            pops=NO_POPS,
-            wall_us=self._wall_us(),
-            may_block=partial(self._may_block, self._runtime.now()),
-            list_reads=self._site_rules.begin_reads(vector),
+        state = StateReader(
+            siblings=siblings,
+            listed=lambda first: noted(self._durable.listed(first)),
+            search=search,
+            prepare=self._durable.prepare,
+            rows=self._durable.rows,
+            has_all=self._durable.has_all,
         )
+        store_view = self._store_view(state, vector)
         try:
             replies, _ = run_steps(
-                request.options.steps, store_view, self._runtime.turn.piece()
+                request.options.steps,
+                store_view,
+                self._runtime.turn.piece(),
+                is_alone=self._long_steps.takes(request),
             )
             upto = join_upto([*looked.values(), *examined])
             if not request.options.steps:
@@ -193,6 +195,43 @@ class Lookups:
         fresh = not (replica.lacks(request.key, vector) or lacks_rows)
         made = made_by(store_view.list_reads)
         return Replied(replies=replies, payload=seen, fresh=fresh, list_reads=made)
+
+    async def query_long(self, request: KeyRequest) -> Replied | Rejected:
+        """Do what ``query`` does, for the first step only, as a long step (R52)."""
+        replica, (vector, lamport) = self._replica_set.replica, request.payload
+
+        async def attempt(step: LongStep) -> Replied:
+            store_view = self._store_view(self._durable, vector)
+            replies, _ = await step.run_commands(store_view)
+            if (reads := store_view.list_reads) is not None:
+                reads.end_step()
+            seen = replica.seen((), Payload(join(vector, step.seen), lamport))
+            has_all = leq(seen.vector, step.view.frontier.vv)
+            fresh = has_all and not store_view.lacks_rows
+            return Replied(
+                replies=replies, payload=seen, fresh=fresh, list_reads=made_by(reads)
+            )
+
+        try:
+            return await self._long_steps.run(request, attempt)
+        except TooLarge as error:
+            if not request.is_hurried:
+                # As a result: another replica would say the same.
+                return Rejected.of(error)
+        closed = join(vector, replica.durable.closed)
+        return Replied(replies=[], payload=replica.seen((), Payload(closed, lamport)))
+
+    def _store_view(self, state: StateReader, past: VersionVector) -> StoreView:
+        return StoreView(
+            node=self._node,
+            state=state,
+            writes=READ_ONLY,
+            pops=NO_POPS,
+            wall_us=self._wall_us(),
+            may_block=partial(self._may_block, self._runtime.now()),
+            long=None,
+            list_reads=self._site_rules.begin_reads(past),
+        )
 
     def _lacks_pages(self, keys: Iterable[Antichain]) -> bool:
         """
@@ -220,6 +259,7 @@ class Lookups:
             pops=NO_POPS,
             wall_us=0,  # The read has found that the value has not expired.
             may_block=lambda: True,
+            long=None,
             list_reads=None,
         )
 

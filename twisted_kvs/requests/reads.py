@@ -15,7 +15,7 @@ import msgspec
 from twisted.internet.defer import Deferred, succeed
 
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.commands.meter import RunLater
+from twisted_kvs.commands.meter import RunLater, RunLong
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.crdt.contents import has_rows
 from twisted_kvs.core.errors import (
@@ -58,7 +58,7 @@ from .routing.forwarding import Forwarder
 from .routing.router import Router
 from .staleness import StalenessBound
 
-_Shown = TypeVar("_Shown", Read, Listed, Examined, Replied)
+_Shown = TypeVar("_Shown", Read, Listed, Examined, Replied, Replied | Rejected)
 RELISTS_MAX = 3
 """How often a page of keys is read again if it is stale only because pushes of new
 writes are still on their way."""
@@ -176,7 +176,7 @@ class ReadRequests:
         request = self._begin(Operation.QUERY, keys, payload, options, deadline)
         if self._needs_no_wait(request):
             # Routing would choose this node, too, and add a fifth to the cost.
-            with suppress(RunLater, ValueDamaged):
+            with suppress(RunLater, RunLong, ValueDamaged):
                 return succeed(self._flagged(self._lookups.query(request)))
         return self._in_flight.run(self._query(self._waiting(request, waits)))
 
@@ -312,6 +312,8 @@ class ReadRequests:
                 return replied if is_barrier else self._flagged(replied)
             except RunLater:
                 await self._lookups.wait_for_turn(request)
+            except RunLong:
+                return self._flagged(await self._lookups.query_long(request))
         found = await self._list(request)
         for _ in range(RELISTS_MAX):
             if (

@@ -153,6 +153,11 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
         return self.waits_until > 0
 
     @property
+    def is_hurried(self) -> bool:
+        """Whether the request was forwarded by a node that will soon give up."""
+        return self.asker_left is not None and not self.waits
+
+    @property
     def limit(self) -> float:
         """When the client gets an error at the latest."""
         return max(self.deadline, self.waits_until)

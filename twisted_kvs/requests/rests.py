@@ -17,7 +17,7 @@ from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.replies import Reply, pack_reply, unpack_reply
-from twisted_kvs.commands.steps import IN_PARTS, LEAVE_SITE, NOT_READY
+from twisted_kvs.commands.steps import ALONE, IN_PARTS, LEAVE_SITE, NOT_READY
 from twisted_kvs.core.errors import MAYBE_EXECUTED, KVSError, Unanswered
 from twisted_kvs.core.messages.results import Changed, Result
 from twisted_kvs.core.payload import Payload
@@ -54,7 +54,8 @@ class Rests:
                 await deferLater(self.runtime.clock, RETRY_S)
             rest = replace(request, payload=result.payload).with_options(
                 id=rest_id(request.options.id, at, next(numbers)),
-                steps=tuple(steps[at:]),
+                steps=tuple(steps[at : at + 1 if why == ALONE else None]),
+                patient=why == ALONE,
             )
             last = await (self._leave_site if leaving == at else self._send)(rest)
             if last is not None:

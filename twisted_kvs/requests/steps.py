@@ -22,8 +22,8 @@ from twisted.internet.task import deferLater
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.commands.command import Command, RedisCall, Trait
-from twisted_kvs.commands.replies import Popped, Reply, pack_reply, unpack_reply
-from twisted_kvs.commands.steps import LEAVE_SITE, NOT_READY, StepPlan
+from twisted_kvs.commands.replies import Popped, Reply, unpack_reply
+from twisted_kvs.commands.steps import ALONE, LEAVE_SITE, NOT_READY, StepPlan
 from twisted_kvs.commands.steps import plan as plan_step
 from twisted_kvs.commands.table import CONFIRM, traits_of
 from twisted_kvs.core.errors import (
@@ -51,15 +51,14 @@ from .request import ClientLeft, KeyRequest
 from .rests import Rests
 from .routing.forwarding import Forwarder
 from .routing.policy import RETRY_S
-from .routing.repeats import Repeated
+from .routing.repeats import SENT_BACK, Repeated
 from .site_advice import SiteAdvice
 from .site_rules import SiteRules
 from .write.writes import WriteRequests
 
 SHARED_BYTES_MAX = 256 * 1024
 """Limit for the arguments of steps that share a request."""
-_NOT_READY = [pack_reply(NOT_READY)]
-_PAUSES_S, _HTTP_WAIT_S = (0.005, 0.1), 0.5
+_PAUSES_S, _HTTP_WAIT_S = (0.005, 0.25), 0.5
 """The shortest and longest pause before a step that was not ready is sent again, and
 for how long that of an HTTP client is."""
 
@@ -75,6 +74,8 @@ class Routing(Struct, frozen=True, gc=False):
     acknowledged."""
     site: str = ""
     """The site whose primary runs the steps; empty: that of the cluster (R39)."""
+    alone: bool = False
+    """Whether the only step is long, so that it shares no request (R52)."""
 
 
 class StepBatch(Struct):
@@ -150,7 +151,7 @@ class _HttpClient:
     def _keep(self, result: Result) -> list[Reply]:
         self.result, self.past = result, result.payload
         if isinstance(result, Replied):
-            return [NOT_READY if result.replies == _NOT_READY else None]
+            return [SENT_BACK.get(b"".join(result.replies))]
         return [
             unpack_reply(result.replies[0]) if isinstance(result, Changed) else None
         ]
@@ -212,8 +213,9 @@ class StepRequests:
         outcomes of those that have run.
 
         A step that meets an element to pop at another replica is sent again, to the
-        cluster's primary (R43).  One that is not ready is sent again after a pause.
-        Neither can have run: ``Rests`` finishes the steps that may have.
+        cluster's primary (R43).  One that is not ready is sent again after a pause, and
+        a long one alone.  None of them can have run: ``Rests`` finishes the steps that
+        may have.
 
         :param since: when the first try was not ready.
         """
@@ -238,14 +240,22 @@ class StepRequests:
             now, settings = self._runtime.now(), self._runtime.settings
             since, began = waits or (now, now)
             waited_s = now - since
-            if waited_s > (settings.redis_wait_s if client.waits else _HTTP_WAIT_S):
-                raise Overloaded("the replica is still indexing a value; try again")
+            limit_s = settings.redis_wait_s + settings.long_step_s
+            if waited_s > (limit_s if client.waits else _HTTP_WAIT_S):
+                raise Overloaded(
+                    "the replica is still indexing a value, or a long command uses it; "
+                    "try again"
+                )
             pause_s = min(max(waited_s / 4, _PAUSES_S[0]), _PAUSES_S[1])
             if now - began > pause_s:
                 pause_s = _PAUSES_S[0]  # The trip to a distant replica is pause enough.
             return deferLater(self._runtime.clock, pause_s).addCallback(
                 lambda _: self.run(client, batch, routing, since)
             )
+        if outcomes[0] == ALONE:
+            first = StepBatch.of(batch.plans[0])
+            # Steps that have shared a request were routed like the strictest one.
+            return self.run(client, first, replace(routing, alone=True))
         if outcomes[0] != LEAVE_SITE:
             return outcomes
         # Equal pops of a pipeline share the trip; other steps stay at their site.
@@ -310,9 +320,9 @@ class StepRequests:
         options = RequestOptions(
             steps=self._steps_of(plans, routing), max_staleness_s=staleness_s
         )
-        named = [key for one in plans if not one.waits_for_many() for key in one.keys]
+        named = [key for one in plans if one.names_keys() for key in one.keys]
         keys = tuple(map(Write, dict.fromkeys(named)))
-        if len(keys) == 1 and any(p.uses_others or p.waits_for_many() for p in plans):
+        if len(keys) == 1 and any(p.uses_others or not p.names_keys() for p in plans):
             keys = ()  # Else the replica would wait only for the writes of this key.
         result = await self._send(
             keys,
@@ -488,7 +498,9 @@ class StepRequests:
             # A read that the primary has begun is in the order, however late it ends.
             ordered=routing.ordered and not (reads and order.is_primary),
             site=routing.site,
+            patient=routing.alone,
         )
+        waits = waits or routing.alone
         if reads:
             return self._reads.query(
                 keys, payload, options, deadline=until, waits=waits

@@ -38,6 +38,7 @@ def durable_state(replica: Replica) -> StateReader:
         siblings=antichains.durable,
         listed=partial(_listed, replica, applied=False),
         search=antichains.search,
+        prepare=antichains.prepare,
         rows=antichains.durable_rows,
         # ``Replica.has_all`` also counts writes that are not durable yet.
         has_all=lambda: False,
@@ -51,6 +52,7 @@ def applied_state(replica: Replica) -> StateReader:
         siblings=antichains.applied,
         listed=partial(_listed, replica, applied=True),
         search=partial(antichains.search, applied=True),
+        prepare=antichains.prepare,
         rows=antichains.applied_rows,
         has_all=replica.has_all,
     )

@@ -1,5 +1,5 @@
 """
-Deletes the keys that FLUSHDB or a script has listed, in parts (R30).
+Deletes the keys that FLUSHDB has listed, in parts (R30).
 
 A flush goes on if its client gives up, since libraries do not clear a cache again.
 That client may have written at another node since, so newer values then stay.
@@ -25,7 +25,6 @@ from twisted_kvs.core.messages.results import Entry
 from twisted_kvs.requests.request import ClientLeft
 
 from .client import RedisClient
-from .large_commands import run_some, run_whole_or_in_parts
 
 FLUSH_REPEATS = 3
 """How often a flush retries the delete of one part.  Without retries one lost answer of
@@ -98,7 +97,7 @@ class Flush:
             if self._has_closed():
                 raise ClientLeft
             self._client.check_waits()
-            await run_whole_or_in_parts(self._client, self._call(*part))
+            await self._client.run_step([self._call(*part)])
         except ClientLeft:
             if older := [(name, mark) for name, mark in part.items() if mark]:
                 await self._delete_unchanged(older)
@@ -112,20 +111,19 @@ class Flush:
 
     async def _delete_unchanged(self, marks: list[tuple[bytes, str]]) -> None:
         """
-        Delete keys under WATCH: all at once, or one by one if any has changed or is
-        large.
+        Delete keys under WATCH: all at once, or one by one if any has changed.
         """
         client = dataclasses.replace(self._client, has_left=lambda: False)
-        if not any(await run_some(client, [self._watching(marks)])):
+        if not any(await client.run_some([self._watching(marks)])):
             plans = [self._watching([one]) for one in marks]
             while plans:
                 await self._runtime.turn.keep()
-                del plans[: len(await run_some(client, plans))]
+                del plans[: len(await client.run_some(plans))]
 
     def _watching(self, marks: list[tuple[bytes, str]]) -> StepPlan:
         watched = {stored_key(self._database, name): mark for name, mark in marks}
         call, token = self._call(*dict(marks)), self._client.token()
-        return plan([call], watched, token, divisible=len(marks) > 1)
+        return plan([call], watched, token)
 
     def _call(self, *names: bytes) -> RedisCall:
         return replace(self._client.call(b"DEL", [*names]), database=self._database)

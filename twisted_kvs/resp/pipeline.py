@@ -9,8 +9,8 @@ from twisted_kvs.core.messages.requests import Needs
 from twisted_kvs.metrics import Kind
 from twisted_kvs.requests.steps import StepBatch
 
-from .client import RedisClient
-from .large_commands import is_long
+from .client import MANY_WORDS, RedisClient
+from .last_release import is_divisible, plan_divisible
 
 
 class PipelineBatch:
@@ -26,7 +26,7 @@ class PipelineBatch:
     """
 
     first: RedisCall
-    """The first command that uses keys, in case it must run in parts."""
+    """The first command, in case a replica of 0.5.0 wants it in parts."""
 
     def __init__(self, client: RedisClient) -> None:
         self._client = client
@@ -57,12 +57,19 @@ class PipelineBatch:
             known.check(len(args))
             limit = shared.node.settings.value_bytes_max
             call = RedisCall(known, args[1:], limit, client.database)
-            if is_long(call) or (known.timeout and call.timeout_s() is not None):
+            if len(args) > MANY_WORDS or (
+                known.timeout and call.timeout_s() is not None
+            ):
                 return False
             if shared.router is not None:
                 shared.router.check([call], client.own_address)
             call = shared.scripts.resolve(call)
-            step = plan([call], {}, client.token(), divisible=call.command.divisible)
+            if not is_divisible(client, call):
+                step = plan([call], {}, client.token())
+            elif (divisible := plan_divisible(client, call)) is None:
+                return False
+            else:
+                step = divisible
         except KVSError:
             return False
         if not plans:

@@ -17,10 +17,9 @@ from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.commands.table import traits_of
 from twisted_kvs.core.errors import TooLarge
 
-ARGUMENTS_MAX = 50_000
-DIVISIBLE_MAX = 1_000_000, 64 * 2**20
-"""Limits for the arguments and bytes of a command that can run in parts, such as
-DEL."""
+ARGUMENTS_MAX = 1_000_000
+MANY_KEYS_BYTES_MAX = 64 * 2**20
+"""Limit for the size of a command with any number of keys, such as MSET."""
 ARGUMENT_BYTES = 48
 """The memory of an argument besides its content."""
 COUNT_MAX, BULK_BYTES_MAX = 2**31 - 1, 512 * 2**20
@@ -80,25 +79,22 @@ class CommandReader:
         """The approximate memory of buffered input and of an incomplete command."""
         held = len(self._input) - self._at + len(self._later)
         if self._missing:
-            kept = min(self._size, self._limits()[1])
+            kept = min(self._size, self._limit())
             kept += self._long.tell() if self._long else 0
             held += kept + ARGUMENT_BYTES * (len(self._args) + 1)
         return held
 
-    def _limits(self) -> tuple[int, int]:
-        """Return the most arguments and bytes that the present command may have."""
+    def _limit(self) -> int:
+        """Return the most bytes that the present command may have."""
         name = self._args[0] if self._args else b""
         if len(name) < 8 and Trait.MANY_KEYS in traits_of(name):
-            return DIVISIBLE_MAX[0], max(DIVISIBLE_MAX[1], self._bytes_max)
-        return ARGUMENTS_MAX, self._bytes_max
+            return max(MANY_KEYS_BYTES_MAX, self._bytes_max)
+        return self._bytes_max
 
     def _exceeds(self, size: int) -> bool:
         """Return whether the next argument is dropped; a short name never is."""
-        if size <= self._bytes_max and self._count <= ARGUMENTS_MAX:
-            return False
-        count_max, bytes_max = self._limits()
-        return size > bytes_max or (
-            self._count > count_max and (size > 8 or bool(self._args))
+        return size > self._limit() or (
+            self._count > ARGUMENTS_MAX and (size > 8 or bool(self._args))
         )
 
     def feed(self, data: bytes) -> None:
@@ -171,14 +167,12 @@ class CommandReader:
 
     def _finish(self) -> list[bytes]:
         args, size, count = self._args, self._size, self._count
-        count_max, bytes_max = ARGUMENTS_MAX, self._bytes_max
-        if count > count_max or size > bytes_max:
-            count_max, bytes_max = self._limits()
+        bytes_max = self._limit() if size > self._bytes_max else size
         self._args, self._size = [], 0
         self.skip(self._at)
-        if count > count_max:
+        if count > ARGUMENTS_MAX:
             raise TooLarge(
-                f"the command has {count} arguments; the limit is {count_max}"
+                f"the command has {count} arguments; the limit is {ARGUMENTS_MAX}"
             )
         if size > bytes_max:
             raise TooLarge(f"the command has {size} bytes; the limit is {bytes_max}")

@@ -66,9 +66,9 @@ class SlotRouter:
         keys = [k for call in calls for k in declared_keys(call.command, call.words)]
         self._check(keys, reached)
 
-    async def check_long(self, call: RedisCall, reached: Address) -> None:
-        """Check a command with very many keys; other clients get turns meanwhile."""
-        keys = declared_keys(call.command, call.words)
+    async def check_long(self, calls: Iterable[RedisCall], reached: Address) -> None:
+        """Check calls with very many keys; other clients get turns meanwhile."""
+        keys = [k for call in calls for k in declared_keys(call.command, call.words)]
         for at in range(0, len(keys), _KEYS_AT_ONCE):
             await self._turn.keep()
             _only_slot([keys[0], *keys[at : at + _KEYS_AT_ONCE]])

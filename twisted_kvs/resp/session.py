@@ -127,8 +127,8 @@ class RedisSession:
         writes = routing.needs is not _READS
         if writes and has_left():
             return fail(ClientLeft())
-        if not (writes or self._node.steps.travel(routing)):
-            return self._send(routing, batch.plans)
+        if routing.alone or not (writes or self._node.steps.travel(routing)):
+            return self._send(routing, batch.plans, has_left if writes else None)
         outcomes: Deferred[list[Reply]] = Deferred()
         # A Deferred takes a failure for a result, too.
         done = cast(Done, outcomes.callback)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from twisted_kvs.commands.meter import Pause, paced
 from twisted_kvs.commands.replies import (
     Encoded,
     NoArray,
@@ -29,9 +30,18 @@ from twisted_kvs.core.errors import (
 )
 
 NIL = {2: b"$-1\r\n", 3: b"_\r\n"}
+_NESTED_MAX, _ITEMS_MAX = 5, 5000
 
 
-def encode(reply: Reply, protocol: int) -> bytes:
+def is_large(reply: Reply) -> bool:
+    """Return whether a reply has so many items that it should be encoded in slices."""
+    items = reply.items if type(reply) is Shaped else reply
+    if isinstance(items, list) and len(items) < _NESTED_MAX:
+        return any(map(is_large, items))
+    return isinstance(items, list | dict) and len(items) > _ITEMS_MAX
+
+
+def encode(reply: Reply, protocol: int, pause: Pause | None = None) -> bytes:
     """Return a reply as it is sent; ``protocol`` is 2 or 3."""
     match reply:
         case None:
@@ -45,7 +55,7 @@ def encode(reply: Reply, protocol: int) -> bytes:
         case float():
             return _score(reply, protocol)
         case Shaped():
-            return _shaped(reply.shape, reply.items, protocol)
+            return _shaped(reply.shape, reply.items, protocol, pause)
         case Verbatim(text):
             if protocol == 2:
                 return encode(text, protocol)
@@ -56,7 +66,7 @@ def encode(reply: Reply, protocol: int) -> bytes:
             return b"*-1\r\n" if protocol == 2 else b"_\r\n"
         case Pushed(items):
             mark = b">" if protocol == 3 else b"*"
-            return _many(mark, len(items), items, protocol)
+            return _many(mark, len(items), items, protocol, pause)
         case Several(replies):
             return b"".join([encode(one, protocol) for one in replies])
         case KVSError():
@@ -65,13 +75,18 @@ def encode(reply: Reply, protocol: int) -> bytes:
             mark, count = (
                 (b"%", len(reply)) if protocol == 3 else (b"*", 2 * len(reply))
             )
-            names, values = _each(reply, protocol), _each(reply.values(), protocol)
+            names, values = (
+                _each(reply, protocol, pause),
+                _each(reply.values(), protocol, pause),
+            )
             return _paired(b"%b%d\r\n" % (mark, count), b"", names, values)
         case list():
-            return _many(b"*", len(reply), reply, protocol)
+            return _many(b"*", len(reply), reply, protocol, pause)
 
 
-def _shaped(shape: Shape, items: list[Reply], protocol: int) -> bytes:
+def _shaped(
+    shape: Shape, items: list[Reply], protocol: int, pause: Pause | None
+) -> bytes:
     if shape is Shape.MISSING:
         return encode(NoArray(), protocol)
     match shape, items:
@@ -84,12 +99,19 @@ def _shaped(shape: Shape, items: list[Reply], protocol: int) -> bytes:
         case Shape.BOOLEAN | Shape.BIG_NUMBER | Shape.VERBATIM, _:
             return encode(items[-1], protocol)
         case Shape.STREAMS, _ if protocol == 2:
-            return encode([items[at : at + 2] for at in range(0, len(items), 2)], 2)
+            return encode(
+                [items[at : at + 2] for at in range(0, len(items), 2)], 2, pause
+            )
         case Shape.MAP | Shape.STREAMS, _ if protocol == 3:
-            return _many(b"%", len(items) // 2, items, protocol)
+            return _many(b"%", len(items) // 2, items, protocol, pause)
     if shape is Shape.SET:
-        return _many(b"*" if protocol == 2 else b"~", len(items), items, protocol)
-    firsts, seconds = _each(items[::2], protocol), _each(items[1::2], protocol)
+        return _many(
+            b"*" if protocol == 2 else b"~", len(items), items, protocol, pause
+        )
+    firsts, seconds = (
+        _each(items[::2], protocol, pause),
+        _each(items[1::2], protocol, pause),
+    )
     if protocol == 2:
         return _paired(b"*%d\r\n" % len(items), b"", firsts, seconds)
     return _paired(b"*%d\r\n" % len(firsts), b"*2\r\n", firsts, seconds)
@@ -103,15 +125,15 @@ def _paired(
     return head + b"".join(parts)
 
 
-def _each(items: Iterable[Reply], protocol: int) -> list[bytes]:
+def _each(items: Iterable[Reply], protocol: int, pause: Pause | None) -> list[bytes]:
     # Long lists have texts or scores, and ``encode`` takes longer to find their case.
     return [
         b"$%d\r\n%b\r\n" % (len(item), item)
         if type(item) is bytes
         else _score(item, protocol)
         if type(item) is float
-        else encode(item, protocol)
-        for item in items
+        else encode(item, protocol, pause)
+        for item in (items if pause is None else paced(items, pause))
     ]
 
 
@@ -120,8 +142,10 @@ def _score(score: float, protocol: int) -> bytes:
     return b",%b\r\n" % text if protocol == 3 else b"$%d\r\n%b\r\n" % (len(text), text)
 
 
-def _many(mark: bytes, count: int, items: list[Reply], protocol: int) -> bytes:
-    parts = _each(items, protocol)
+def _many(
+    mark: bytes, count: int, items: list[Reply], protocol: int, pause: Pause | None
+) -> bytes:
+    parts = _each(items, protocol, pause)
     return b"%b%d\r\n%b" % (mark, count, b"".join(parts))
 
 

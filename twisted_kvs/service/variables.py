@@ -258,8 +258,9 @@ LIMITS = (
         2**40,
     ),
     _limit("write_copies", "disks that the answer to a write waits for", 1, 2),
-    # A longer script would meet the limit for waiting, and its node would seem dead.
-    _limit("script_cpu_s", "seconds of CPU time that a Lua script may take", 0.01, 1.0),
+    _limit(
+        "script_cpu_s", "seconds of CPU time that a Lua script may take", 0.01, 600.0
+    ),
     _limit("gossip_interval_s", "seconds between gossip rounds", 0.05, 5.0),
     _limit(
         "dead_after_s",

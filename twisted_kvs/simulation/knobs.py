@@ -29,6 +29,9 @@ Knobs: TypeAlias = tuple[tuple[str, float], ...]
 _FEW = (1, 2, 5)
 _BYTES = (1, 100, 1000)
 _LARGE, _BUFFERED = "core.settings.LARGE_BYTES", "storage.sqlite.fresh.SMALL_BYTES"
+_SHORT = "commands.meter.SHORT_US_MAX"
+_SLICES = ("cluster.slices.SLICE_S", 0.0), ("cluster.slices.REST_S", 0.001)
+"""If small steps are long, they end a slice whenever they look at the clock."""
 KNOBS: Mapping[str, tuple[float, ...]] = {
     "delta_part_versions_max": (3, 10),
     "delta_part_bytes_max": (300, 2000),
@@ -42,6 +45,8 @@ KNOBS: Mapping[str, tuple[float, ...]] = {
     "writers_kept": (1, 2),
     "tombstone_bytes_min": (1, 500),
     "compact_held_s": (1.0, 3.0),
+    "cluster.slices.LOOK_US": (30, 600),
+    _SHORT: (1, 110, 250),
     "core.freed.FREED_BYTES_MIN": (1,),
     "core.messages.codec.COMPRESS_ABOVE_BYTES": (300,),
     "core.messages.forwards.GETS_BYTES_MAX": (1, 100),
@@ -74,6 +79,7 @@ KNOBS: Mapping[str, tuple[float, ...]] = {
     # Only at the sender: msgspec would keep the limit of the message for good.
     "requests.routing.batched_gets.GETS_MAX": (1, 2),
     "requests.steps.SHARED_BYTES_MAX": (1, 100),
+    "requests.write.long_writes.APPLIED_MAX": (0, 1, 3),
     "requests.write.batch.SHARED_BYTES_MAX": (1, 100),
     "storage.api.EXAMINED_PER_LISTED": (1,),
     "storage.api.OUTLINES_MAX": (2, 5),
@@ -120,6 +126,7 @@ def turned(knobs: Knobs, settings: Settings) -> Iterator[Settings]:
     fields: dict[str, Any] = {name: to for name, to in knobs if "." not in name}
     # The write buffer takes no large value.
     knobs += tuple((_BUFFERED, to) for name, to in knobs if name == _LARGE)
+    knobs += _SLICES if _SHORT in dict(knobs) else ()
     # All imports come first: a module would keep the value that it has imported.
     places = [(at, to) for name, to in knobs if "." in name for at in _places(name)]
     with ExitStack() as undo:

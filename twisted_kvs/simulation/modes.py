@@ -126,6 +126,7 @@ PLAIN = Mode(
         form("drop_writes_at_proxy", NODE, NODE, needs="isolated-proxy"),
         form("write_at_isolated_proxy", NODE, NODE, needs="isolated-proxy"),
         form("renew_compacted_value", NODE, KEY, needs="isolated-proxy"),
+        form("delete_during_long_step", NODE, KEY, needs="busy"),
         form("delete_during_commit", NODE, NODE, needs="isolated-proxy slow-disk"),
         form("restart_primary", DRAW, (False, False, True), needs="stop"),
         form("remove_primary", NODE, DRAW, needs="stop views"),

@@ -41,6 +41,7 @@ from .scenarios.absences import AbsenceScenarios
 from .scenarios.crdt_compaction import CrdtScenarios
 from .scenarios.evictions import CACHE_KEYS, EvictionScenarios
 from .scenarios.ids_and_trims import IdsAndTrims
+from .scenarios.long_steps import LongStepScenarios
 from .scenarios.pages import PageScenarios
 from .scenarios.releases import ReleaseScenarios
 from .scenarios.replication import Scenarios
@@ -103,8 +104,7 @@ class Simulation:
         :param older: whether they run the program of the last release.
         """
         testbed = Testbed(settings, seed=seed, nodes=nodes, k=k, sites=sites)
-        self.testbed = testbed
-        self.cluster, self.names = testbed.cluster, testbed.names
+        self.testbed, self.cluster, self.names = testbed, testbed.cluster, testbed.names
         self.events, self.monitor = testbed.events, testbed.monitor
         self.oracle = self.monitor.oracle
         self.clients = Clients(testbed, keys=keys, clients=clients)
@@ -124,6 +124,7 @@ class Simulation:
             testbed, self.injector, self.redis_races
         )
         self.crdt_clients = CrdtClients(testbed, self.clients, self.redis_races)
+        self.long_steps = LongStepScenarios(testbed, self.clients, self.redis_races)
         self.crdt_scenarios = CrdtScenarios(testbed, self.injector, self.crdt_clients)
         self.page_scenarios = PageScenarios(
             testbed,

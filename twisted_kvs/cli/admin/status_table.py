@@ -10,7 +10,7 @@ import msgspec
 
 from twisted_kvs.client import Value
 from twisted_kvs.commands.key_patterns import setting_lines
-from twisted_kvs.core.causality import Actor, both_actors
+from twisted_kvs.core.causality import Actor, all_actors
 from twisted_kvs.core.errors import KVSError
 
 from .placement import loads, plan_with_sites
@@ -456,7 +456,7 @@ def _groups(
 def _knowledge(node: NodeStatus) -> list[Sequence[str]]:
     rows: list[Sequence[str]] = [("WRITES KNOWN", "OF ACTOR")]
     for actor, counter in sorted(node.version_vector.items()):
-        own = "  (this process)" if actor in both_actors(node.actor) else ""
+        own = "  (this process)" if actor in all_actors(node.actor) else ""
         rows.append((str(counter), actor + own))
     return rows
 

@@ -8,7 +8,7 @@ from twisted_kvs.commands.meter import ITEM_US
 from twisted_kvs.commands.replies import OK, Reply
 from twisted_kvs.core.crdt.contents import ValueKind
 
-from .items import listed, read_on
+from .items import listed
 
 HASH = ValueKind.HASH
 
@@ -59,16 +59,16 @@ def hstrlen(keyspace: Keyspace, args: Args) -> Reply:
 
 def hgetall(keyspace: Keyspace, args: Args) -> Reply:
     """HGETALL: return all fields of a hash with their values."""
-    items = read_on(keyspace, args.key(), HASH)
+    items = keyspace.all_items(args.key(), HASH)
     listed(args, items)
     return dict(zip(items, listed(args, items.values()), strict=True))
 
 
 def hkeys(keyspace: Keyspace, args: Args) -> Reply:
     """HKEYS: return the names of all fields of a hash."""
-    return listed(args, read_on(keyspace, args.key(), HASH))
+    return listed(args, keyspace.all_items(args.key(), HASH))
 
 
 def hvals(keyspace: Keyspace, args: Args) -> Reply:
     """HVALS: return the values of all fields of a hash."""
-    return listed(args, read_on(keyspace, args.key(), HASH).values())
+    return listed(args, keyspace.all_items(args.key(), HASH).values())

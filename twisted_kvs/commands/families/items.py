@@ -9,10 +9,10 @@ from typing import cast
 from twisted_kvs.commands.args import INTEGERS, SYNTAX, Args, cursor_of, scan_count
 from twisted_kvs.commands.globs import PATTERN_BYTES_MAX, matcher
 from twisted_kvs.commands.keyspace import Keyspace
-from twisted_kvs.commands.meter import ITEM_US, RunInParts
+from twisted_kvs.commands.meter import ITEM_US
 from twisted_kvs.commands.pages import PagedItems
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped, score_text
-from twisted_kvs.core.crdt.contents import Items, ValueKind
+from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.core.crdt.numbers import doubles
 from twisted_kvs.core.pages.paths import from_cursor, to_cursor
@@ -24,7 +24,7 @@ with each byte of a name."""
 _COMPILED_US = 10
 """The cost of compiling one byte of a pattern."""
 PART_ITEMS, PART_BYTES, PART_LEAVES = 5000, 2**20, 500
-"""A scan, or a part of a command, ends with the page that reaches one of these."""
+"""A scan ends with the page that reaches one of these."""
 
 
 def listed(args: Args, texts: Collection[bytes]) -> list[Reply]:
@@ -47,20 +47,6 @@ def with_contents(
     else:
         flat[1::2] = listed(args, contents)
     return Shaped(Shape.PAIRS, flat)
-
-
-def read_on(keyspace: Keyspace, key: str, kind: ValueKind) -> Items:
-    """Return all items of a collection; for a command in parts, the next ones."""
-    items, first = keyspace.items(key, kind), keyspace.cursor
-    if isinstance(items, PagedItems) and keyspace.meter.divisible:
-        raise RunInParts
-    if first is None or not isinstance(items, PagedItems):
-        # A value that is whole again has replaced that of the earlier parts.
-        keyspace.cursor = None
-        return {} if first else keyspace.all_items(key, kind)
-    found, rest = items.scan(first.decode(), PART_ITEMS, PART_BYTES, PART_LEAVES)
-    keyspace.cursor = rest.encode()
-    return found
 
 
 def size(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:

@@ -13,7 +13,7 @@ _SAME = "ERR source and destination objects are the same"
 
 def exists(keyspace: Keyspace, args: Args) -> Reply:
     """EXISTS, TOUCH: return how many of the named keys exist."""
-    return sum(map(keyspace.has, args.keys()))
+    return sum(map(keyspace.has, keyspace.ahead(args.keys())))
 
 
 def used(keyspace: Keyspace, args: Args) -> Reply:
@@ -29,7 +29,7 @@ def type_(keyspace: Keyspace, args: Args) -> Reply:
 
 def delete(keyspace: Keyspace, args: Args) -> Reply:
     """DEL, UNLINK: delete keys, and return how many existed."""
-    return sum(map(keyspace.delete, args.keys()))
+    return sum(map(keyspace.delete, keyspace.ahead(args.keys())))
 
 
 def marks(keyspace: Keyspace, args: Args) -> Reply:

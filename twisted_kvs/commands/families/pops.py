@@ -212,7 +212,7 @@ def restore(keyspace: Keyspace, args: Args) -> Reply:
             part = contents[at : at + _RESTORED_MAX]
             keyspace.changing(key, LIST).push(part, left=receipt.left)
             # Pushes cost more than pops, and no limit may keep elements from returning.
-            keyspace.meter.renew_limits()
+            keyspace.meter.renew_limit()
     else:
         draft = keyspace.editing(key, ZSET)
         members = zip(receipt.contents, receipt.scores, strict=True)

@@ -6,13 +6,10 @@ import enum
 from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
-from msgspec.msgpack import decode, encode
-
 from twisted_kvs.commands.args import SYNTAX, Args, integer
 from twisted_kvs.commands.floats import double, texts_of
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.meter import ITEM_US
-from twisted_kvs.commands.pages import PagedItems
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped
 from twisted_kvs.core.crdt.contents import Content
 from twisted_kvs.core.crdt.ranking import (
@@ -24,9 +21,8 @@ from twisted_kvs.core.crdt.ranking import (
     scores_in,
 )
 from twisted_kvs.core.databases import database_and_name
-from twisted_kvs.core.pages.paths import following
 
-from .items import PART_ITEMS, PART_LEAVES, listed
+from .items import PART_ITEMS, listed
 from .zsets import ZSET
 
 _NO_BOUND = "ERR min or max is not a float"
@@ -103,29 +99,6 @@ def _entries(args: Args, ranking: Ranking, ranks: Sequence[int]) -> list[bytes]:
     return [ranking.entries[rank] for rank in ranks]
 
 
-def _next_part(
-    keyspace: Keyspace, args: Args, ranking: Ranking, ranks: Sequence[int]
-) -> list[bytes]:
-    """
-    Return the entries of a range; for a command in parts, the next ones.
-
-    The cursor has the last entry so far and that of the range at the first part, so
-    changes meanwhile do not shift the range.
-    """
-    cursor, keyspace.cursor = keyspace.cursor, None
-    if cursor:
-        last, end = decode(cursor)
-        if last < end:
-            ranks = range(ranking.rank(last + b"\0"), ranking.rank(end + b"\0"))
-        else:
-            ranks = range(ranking.rank(end), ranking.rank(last))[::-1]
-    if cursor is None or not isinstance(ranks, range) or len(ranks) <= PART_ITEMS:
-        return _entries(args, ranking, ranks)
-    part = _entries(args, ranking, ranks[:PART_ITEMS])
-    keyspace.cursor = encode((part[-1], ranking.entries[ranks[-1]]))
-    return part
-
-
 def _with_scores(args: Args, entries: list[bytes]) -> Shaped:
     flat = listed(args, names_in(entries)) * 2
     flat[::2], flat[1::2] = flat[: len(entries)], scores_in(entries)
@@ -172,7 +145,7 @@ def _select(
     ranks = choose(args, ranking)
     if by is not By.PLACE:
         ranks = [] if skip < 0 else ranks[skip:][: None if count < 0 else count]
-    return _next_part(keyspace, args, ranking, ranks), scored
+    return _entries(args, ranking, ranks), scored
 
 
 def zrange(
@@ -201,41 +174,13 @@ def zcount(keyspace: Keyspace, args: Args, *, by: By) -> Reply:
 def zremrange(keyspace: Keyspace, args: Args, *, by: By) -> Reply:
     """ZREMRANGEBYRANK, -BYSCORE, -BYLEX: remove a range of a sorted set."""
     key, choose = args.key(), _chooser(by, args.take(), args.take())
-    items, ranking = keyspace.editing(key, ZSET).shown, keyspace.ranking(key)
-    ranks, cursor, keyspace.cursor = choose(args, ranking), keyspace.cursor, None
-    if not cursor and 0 < len(ranks) == len(ranking) > PART_ITEMS:
+    keyspace.editing(key, ZSET)
+    ranks = choose(args, ranking := keyspace.ranking(key))
+    if len(ranks) == len(ranking) > PART_ITEMS:
         keyspace.delete(key)
-        return len(ranks)
-    if cursor is None or not isinstance(ranks, range):
-        entries = _entries(args, ranking, ranks)
-    elif isinstance(items, PagedItems) and (cursor or ranks):
-        ends = [ranking.entries[ranks[at]] for at in (0, -1)] if not cursor else []
-        place = decode(cursor) if cursor else ("", *ends)
-        entries, keyspace.cursor = _in_next_pages(args, items, *place)
     else:
-        entries = [] if cursor else _entries(args, ranking, ranks)
-    keyspace.remove(key, ZSET, names_in(entries))
-    return len(entries)
-
-
-def _in_next_pages(
-    args: Args, items: PagedItems, first: str, low: bytes, high: bytes
-) -> tuple[list[bytes], bytes | None]:
-    """
-    Return the entries between two in the leaves from a path on, and the next cursor.
-
-    A removal goes by pages, since going by ranks would rewrite each many times.
-    """
-    found, changed = list[bytes](), 0
-    for seen, (path, entries) in enumerate(items.summary(ranked=True).entries(first)):
-        args.meter.charge(len(entries) // 16)
-        inside = [entry for entry in entries if low <= entry <= high]
-        found += inside
-        changed += bool(inside)
-        is_enough = changed >= PART_LEAVES // 5 or seen >= 5 * PART_LEAVES
-        if is_enough and (rest := following(path)):
-            return found, encode((rest, low, high))
-    return found, None
+        keyspace.remove(key, ZSET, names_in(_entries(args, ranking, ranks)))
+    return len(ranks)
 
 
 def pop_members(

@@ -10,7 +10,7 @@ from twisted_kvs.commands.meter import ITEM_US
 from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped
 from twisted_kvs.core.crdt.contents import ValueKind
 
-from .items import listed, read_on, sample
+from .items import listed, sample
 
 SET = ValueKind.SET
 
@@ -28,7 +28,7 @@ def sadd(keyspace: Keyspace, args: Args) -> Reply:
 
 def smembers(keyspace: Keyspace, args: Args) -> Reply:
     """SMEMBERS: return all members of a set."""
-    return members(args, read_on(keyspace, args.key(), SET))
+    return members(args, keyspace.all_items(args.key(), SET))
 
 
 def smismember(keyspace: Keyspace, args: Args) -> Reply:

@@ -32,7 +32,7 @@ def get(keyspace: Keyspace, args: Args) -> Reply:
 
 def mget(keyspace: Keyspace, args: Args) -> Reply:
     """MGET: return the string values of several keys; nil for other types."""
-    keys = args.keys()
+    keys = keyspace.ahead(args.keys())
     return [_shown(args, _string(keyspace, key)) for key in keys]
 
 
@@ -103,21 +103,23 @@ def getex(keyspace: Keyspace, args: Args) -> Reply:
 def _pairs(keyspace: Keyspace, args: Args) -> dict[str, bytes]:
     if len(args) % 2:
         raise wrong_count(args.name)
-    return {args.key(): args.value(keyspace.converted) for _ in range(len(args) // 2)}
+    count = args.meter.each(range(len(args) // 2))
+    return {args.key(): args.value(keyspace.converted) for _ in count}
 
 
 def mset(keyspace: Keyspace, args: Args) -> Reply:
     """MSET: write the string values of several keys."""
-    for key, value in _pairs(keyspace, args).items():
-        keyspace.put(key, value)
+    pairs = _pairs(keyspace, args)
+    for key in keyspace.ahead(list(pairs)):
+        keyspace.put(key, pairs[key])
     return OK
 
 
 def msetnx(keyspace: Keyspace, args: Args) -> Reply:
     """MSETNX, SETNX: write string values only if none of the keys exists."""
     pairs = _pairs(keyspace, args)
-    if any(keyspace.has(key) for key in pairs):
+    if any(keyspace.has(key) for key in keyspace.ahead(list(pairs))):
         return 0
-    for key, value in pairs.items():
-        keyspace.put(key, value)
+    for key in args.meter.each(pairs):
+        keyspace.put(key, pairs[key])
     return 1

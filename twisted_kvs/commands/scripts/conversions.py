@@ -7,7 +7,7 @@ A value of Lua is a number, bytes, a boolean, None, or a table: a list or a dict
 
 from __future__ import annotations
 
-from twisted_kvs.commands.meter import Meter
+from twisted_kvs.commands.meter import ITEM_US, Meter
 from twisted_kvs.commands.replies import (
     RedisError,
     Reply,
@@ -18,11 +18,8 @@ from twisted_kvs.commands.replies import (
 )
 
 _ONE_LINE = bytes.maketrans(b"\r\n", b"  ")
-_CONVERTED_US = 3
-"""The cost of passing one item to a script, or back."""
-_TOO_MANY = (
-    "this passes too many items between a script and its commands; 100,000 are safe"
-)
+_CONVERTED_US = 2.5
+"""What it costs the Lua process to take one item, or to return it."""
 
 
 def to_lua(reply: Reply, protocol: int, meter: Meter) -> object:
@@ -32,8 +29,13 @@ def to_lua(reply: Reply, protocol: int, meter: Meter) -> object:
     :raises TooLarge: if it exceeds a limit of the meter.
     """
     if isinstance(reply, list | dict | Shaped):
-        meter.charge(_CONVERTED_US * _count(reply), _TOO_MANY)
+        _charge(_count(reply), meter)
     return _converted(reply, protocol)
+
+
+def _charge(items: int, meter: Meter) -> None:
+    meter.charge(ITEM_US * items)
+    meter.charge_done(_CONVERTED_US * items)
 
 
 def _count(reply: Reply) -> int:
@@ -97,8 +99,8 @@ def from_lua(value: object, meter: Meter) -> Reply:
     if isinstance(value, int):
         return value
     if isinstance(value, list):
-        meter.charge(_CONVERTED_US * len(value), _TOO_MANY)
-        return [from_lua(item, meter) for item in value]
+        _charge(len(value), meter)
+        return [from_lua(item, meter) for item in meter.each(value)]
     assert isinstance(value, dict), value
     [(kind, content)] = value.items()
     if kind == b"double":

@@ -8,7 +8,7 @@ refusal that ends the script, aborts its transaction, and nothing is written.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from twisted_kvs.commands.args import Args
 from twisted_kvs.commands.command import Command, Trait
@@ -17,7 +17,6 @@ from twisted_kvs.commands.refusals import REASONS, unknown
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.errors import BadRequest
 
-from .clearing import CLEARING_SCRIPTS, Window
 from .conversions import from_lua, to_lua
 from .extras import EXTRAS
 from .source import parse_script, script_hash
@@ -35,22 +34,15 @@ def evaluate(
     The client's node turns EVALSHA into EVAL, unless it lacks the script or an earlier
     command of the step has it.
     """
-    script = _Script(keyspace, args, commands, may_write=may_write)
-    return script.run(script.call)
+    return _Script(keyspace, args, commands, may_write=may_write).run()
 
 
-def evaluate_part(keyspace: Keyspace, args: Args, *, commands: _Commands) -> Reply:
-    """
-    KVS.CLEAR: run one part of a script that clears a queue; the arguments are those of
-    EVAL.  Return the script's result, and whether another part must follow.
-    """
-    script = _Script(keyspace, args, commands, may_write=True)
-    if not script.clears:
-        # A node of 0.5.0 asks this for any script, and then sends it whole.
-        raise BadRequest("this script cannot run in parts")
-    window = Window(script.call)
-    result = script.run(window.call)
-    return [result, int(window.finish(result))]
+def kill(keyspace: Keyspace, args: Args) -> Reply:
+    """KVS.KILL: end the scripts of this node's long steps; return how many run."""
+    if token := keyspace.access.token:
+        token.check_right("write")
+        token.check_key("")
+    return keyspace.scripts.lua.kill()
 
 
 class _Script:
@@ -60,25 +52,21 @@ class _Script:
         self, keyspace: Keyspace, args: Args, commands: _Commands, *, may_write: bool
     ) -> None:
         self._keyspace, self._args, self._commands = keyspace, args, commands
-        self._request, writes = read_request(args, keyspace.scripts.sources)
+        self._request, writes = _read_request(args, keyspace.scripts.sources)
         self._may_write = may_write and writes
         self._refusals: set[str] = set()
-        self.clears = self._request[1] in CLEARING_SCRIPTS
 
-    def run(self, call: Callable[[list[bytes]], Reply]) -> Reply:
-        """Return the script's result; ``call`` serves its commands."""
+    def run(self) -> Reply:
         scripts, access = self._keyspace.scripts, self._keyspace.access
 
         def serve(words: list[bytes], protocol: int) -> object:
-            converted = to_lua(call(words), protocol, scripts.meter)
+            converted = to_lua(self._call(words), protocol, scripts.meter)
             scripts.end_call()
             return converted
 
         access.has_written = False
         try:
-            value = scripts.run(
-                self._request, serve, may_write=self._may_write, clears=self.clears
-            )
+            value = scripts.run(self._request, serve)
         finally:
             access.has_written = None
         result, refusals = from_lua(value, scripts.meter), tuple(self._refusals)
@@ -87,12 +75,10 @@ class _Script:
             raise BadRequest(str(result).removeprefix("ERR "))
         return result
 
-    def call(self, words: list[bytes]) -> Reply:
+    def _call(self, words: list[bytes]) -> Reply:
         """Run one command of the script."""
         name, args = words[0].upper(), self._args
         entry = self._commands.get(name) or EXTRAS.get(name)
-        scripts = self._keyspace.scripts
-        scripts.is_flush &= entry is not None and Trait.FLUSHES in entry.traits
         try:
             command = _checked(entry, words, may_write=self._may_write)
         except RedisError as error:
@@ -105,7 +91,7 @@ class _Script:
         return reply
 
 
-def read_request(
+def _read_request(
     args: Args, sources: dict[bytes, bytes]
 ) -> tuple[Sequence[object], bool]:
     """

@@ -309,10 +309,9 @@ class SequenceDraft(SequenceView):
 
     def push(self, contents: list[bytes], *, left: bool) -> bytes:
         """Add elements to one end of a list, one by one; return the last position."""
-        self.rows.charge(_PUSH_US * len(contents))
         distance, position = outermost(self.edges()), b""
         entries, new_tag = [], self.draft.new_tag
-        for content in contents:
+        for content in self.rows.meter.charging(contents, _PUSH_US):
             tag = new_tag()
             distance = max(distance + 1, int.from_bytes(tag[:STAMP_BYTES]))
             position = at_distance(distance, tag, left=left)
@@ -322,9 +321,8 @@ class SequenceDraft(SequenceView):
 
     def extend(self, entries: list[tuple[bytes, bytes]]) -> None:
         """Add entries to a stream, given their ascending ids and their contents."""
-        self.rows.charge(_PUSH_US * len(entries))
-        new_tag = self.draft.new_tag
-        self._append([(at + new_tag(), 0, one) for at, one in entries], left=False)
+        new_tag, each = self.draft.new_tag, self.rows.meter.charging(entries, _PUSH_US)
+        self._append([(at + new_tag(), 0, one) for at, one in each], left=False)
 
     def _append(self, entries: list[Entry], *, left: bool) -> None:
         """Store new elements, whose positions move outwards and end with their tags."""

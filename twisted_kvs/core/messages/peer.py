@@ -39,9 +39,11 @@ from twisted_kvs.core.wire import Cuts, Natural, PeerMessage, SiteName, WireVect
 from .forwards import Forward, Forwarded, ForwardGets
 from .requests import Executed, Ticket
 
-MESSAGE_BYTES_MAX = 2 * VALUE_BYTES_MAX + 4 * 2**20
+REPLY_BYTES_MAX = 8 * VALUE_BYTES_MAX
+"""Limit for the replies of one step (R52)."""
+MESSAGE_BYTES_MAX = REPLY_BYTES_MAX + 4 * 2**20
 """Limit for one peer message, packed and unpacked.  Parts of deltas (R7) and batches of
-pushes (R8) have one large value at most, the reply to a Redis command two."""
+pushes (R8) have one large value at most."""
 READS_SENT_MAX = 50_000
 """Limit for the keys whose last read one message reports, for LRU eviction (R45)."""
 AWAITED_MAX, ASKED_KEYS_MAX = 1024, 5000
@@ -185,6 +187,8 @@ class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tr
     receiver may use the sender's vectors for compaction only if it has them (R12)."""
     cuts: Cuts = {}
     """Nodes exchange data only if they agree on their cuts (R28)."""
+    held_back: WireVector | None = None
+    """If set, the sender's report for compaction in place of ``vv`` (R52)."""
 
 
 class Delta(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
@@ -230,7 +234,7 @@ class Hello(PeerMessage, frozen=True, tag="Hello"):
     """Whether the sender wants its site's turn to pull a large delta from another site;
     one node at a time does that, to save bandwidth (R41)."""
     blocks: bool = False
-    """Whether a long transaction or script is about to block the sender (R30)."""
+    """Whether work that cannot pause is about to block the sender (R30)."""
     reads: Annotated[
         dict[Natural, Natural], msgspec.Meta(max_length=READS_SENT_MAX)
     ] = {}

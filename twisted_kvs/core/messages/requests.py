@@ -119,9 +119,6 @@ WRITES_MAX = 500
 DELIMITERS_MAX = 8
 """Limit for the delimiter characters of a key listing; each is searched for in every
 key of a page."""
-STEP_WRITES_MAX = 10_000
-"""Limit for the keys that one Redis command or transaction writes.  It is high because
-libraries put all keys of a task into one transaction."""
 
 
 class Selection(
@@ -295,13 +292,11 @@ class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
     whole: bool = False
     """Whether the first failing command aborts the step, so that nothing is written."""
     divisible: bool = False
-    """Whether the client's node can run this in parts, if it is too large for a
-    turn."""
+    """Only for a replica of 0.5.0: whether the client's node can run this in parts."""
     wait: Wait | None = None
     """Set if the step is one blocking command whose client waits."""
     cursor: bytes | None = None
-    """Set if the step is one part of a command; see ``Keyspace.cursor``.  Its reply is
-    then a pair: that of the part, and the cursor of the next one."""
+    """Only for a replica of 0.5.0: where this part of a command begins."""
     list_reads: dict[str, ListRead] | None = None
     """What the client's node knows of reads of the step's lists."""
 
@@ -366,7 +361,7 @@ class RequestOptions(
     failed.  The node that runs it first pulls from the other replicas, which may have
     their last writes (R30)."""
     patient: bool = False
-    """For a read: whether the sender waits long enough for many megabytes."""
+    """Whether the sender waits long enough for many megabytes, or for a long step."""
     repeats_after_s: Annotated[float, msgspec.Meta(ge=0)] | None = None
     """For retried steps: how long ago a replica got them and did not answer; None on
     the first try.  A retry runs only commands that cannot count twice (R33)."""

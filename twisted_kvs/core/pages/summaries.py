@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from copy import copy
 
 from sortedcontainers import SortedDict, SortedList, SortedSet
 
@@ -73,6 +74,23 @@ class Summary:
     def leaves(self) -> int:
         """How many leaves have items."""
         return len(self._leaves)
+
+    def fits(self, pages: PageTree, *, ranked: bool) -> bool:
+        """Return whether this is of the same trees, and has an order if needed."""
+        is_related = not set(self.shape[0]).isdisjoint(pages.trees)
+        return is_related and not (ranked and self.ranking is None)
+
+    @classmethod
+    def copy_of(cls, source: Summary, pages: PageTree, *, ranked: bool) -> Summary:
+        """Return an independent summary, for a viewer with changes of its own."""
+        self = copy(source)
+        self.ranking, self._leaves = None, self._leaves.copy()
+        if ranked and source.ranking is not None:
+            self.ranking = Ranking(SortedList(source.ranking.entries))
+            self.ranking.untrack()
+        self.dirty = self.dirty | self._unsettled | self._recent | set(pages.unstored)
+        self._viewer, self._unsettled, self._recent = None, set(pages.unstored), set()
+        return self
 
     def note(self, path: str) -> None:
         """Note that the items under a path have changed, for some viewer."""
@@ -140,12 +158,6 @@ class Summary:
         self.count += count
         self.size_bytes += size if count > 0 else -size
 
-    def entries(self, first: str) -> Iterator[tuple[str, tuple[bytes, ...]]]:
-        """Yield the leaves with items from a path on, with their entries if ranked."""
-        coarser = [first[:n] for n in range(len(first)) if first[:n] in self._leaves]
-        for path in self._leaves.irange(coarser[0] if coarser else first):
-            yield path, self._leaves[path][1]
-
     def entry(self, name: bytes) -> bytes | None:
         """Return the entry of a member of a ranked summary; None if there is none."""
         path = path_of(name)
@@ -165,7 +177,11 @@ class Summary:
 class Summaries:
     """The summaries of a node, by the key of their collection."""
 
-    def __init__(self) -> None:
+    def __init__(
+        self, source: Callable[[str], Summary | None] = lambda _: None
+    ) -> None:
+        """:param source: finds a summary to copy, which is faster than to build one."""
+        self._source = source
         self._kept: dict[str, Summary] = {}
         """The one that was used least recently comes first."""
         self.size_bytes = 0
@@ -180,13 +196,14 @@ class Summaries:
     def of(self, pages: PageTree, *, ranked: bool) -> Summary:
         """Return the summary of a collection; a new one if the kept one is unfit."""
         summary = self._kept.get(pages.key)
-        if (
-            summary is None
-            or (ranked and summary.ranking is None)
-            or set(summary.shape[0]).isdisjoint(pages.trees)
-        ):
+        if summary is None or not summary.fits(pages, ranked=ranked):
             self.drop(pages.key)
-            summary = self._kept[pages.key] = Summary(pages, ranked=ranked)
+            other = self._source(pages.key)
+            if other is not None and other.fits(pages, ranked=ranked):
+                summary = Summary.copy_of(other, pages, ranked=ranked)
+            else:
+                summary = Summary(pages, ranked=ranked)
+            self._kept[pages.key] = summary
             self.size_bytes += summary.size_bytes
         return summary
 

@@ -75,7 +75,7 @@ class AppliedState:
         self._commits = CommitCollector(self.antichains, self._close_commit)
         self.cuts = Cuts(self._commits.state_changed)
         self._graveyard = Graveyard(reader, graves_min=graves_min)
-        self.staging = Staging(self._commits, rng)
+        self.staging = Staging(self._commits, self.antichains.views, rng)
         """The multi-part deltas being received; ``finish_stage`` makes one visible."""
         self.executed = ExecutedRequests()
         self.editor = CrdtEditor(

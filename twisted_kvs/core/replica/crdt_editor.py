@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container
 from contextlib import suppress
+from copy import copy
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -71,6 +73,19 @@ class Forgettable(NamedTuple):
     writers_kept: int = Settings().writers_kept
 
 
+@dataclass(slots=True)
+class _Clock:
+    """The stamps of one process."""
+
+    stamp: int = 2**32
+    """The last one; never goes back.  With lower stamps a packed cell could be as short
+    as a tag, and the two are told apart by length."""
+
+    def tick(self) -> int:
+        self.stamp += 1
+        return self.stamp - 1
+
+
 class CrdtEditor:
     """
     Turns the siblings of a key into a ``Draft``.  Supplies the stamps of the changes,
@@ -90,9 +105,7 @@ class CrdtEditor:
         :param protocol: returns the version that all members are known to speak (R29).
         """
         self._actor, self._evicts, self._protocol = actor, evicts, protocol
-        self._stamp = 2**32
-        """The last stamp; never goes back.  Starts at 2**32: with lower stamps a packed
-        cell could be as short as a tag, and the two are told apart by length."""
+        self._clock = _Clock()
         self._known = Forgettable()
         self._doubted: dict[Dot, None] = {}
 
@@ -105,6 +118,12 @@ class CrdtEditor:
     def kept_from_us(self) -> int:
         """The time from which history is kept for a removed node (R34)."""
         return self._known.kept_from_us
+
+    def for_long_step(self, actor: Actor) -> CrdtEditor:
+        """Return an editor with another writer, which learns nothing more (R52)."""
+        editor = copy(self)
+        editor._actor = lambda: actor  # noqa: SLF001 - of the same class
+        return editor
 
     def learn(self, known: Forgettable) -> None:
         """Update the knowledge that decides which CRDT history may be dropped."""
@@ -121,7 +140,8 @@ class CrdtEditor:
         Such a version has arrived after its key dropped the history needed to merge it,
         as from a node that was removed for long.
         """
-        found, self._doubted = list(self._doubted), {}
+        found = list(self._doubted)
+        self._doubted.clear()
         return found
 
     def begin(self, siblings: Antichain, wall_us: int) -> Draft:
@@ -180,12 +200,13 @@ class CrdtEditor:
         floor, kept = history.horizon, self._known.writers_kept
         if len(history.seen) > kept:
             floor = max(floor, sorted(history.seen.values())[-kept - 1])
-        self._stamp = max(wall_us, self._stamp + 1, floor + 1)
+        clock = self._clock
+        clock.stamp = max(wall_us, clock.stamp + 1, floor + 1)
         if self._evicts and _is_new(history):
-            history.generation = self._stamp
+            history.generation = clock.stamp
         history.strict_ttl = self._protocol() >= STRICT_TTL_PROTOCOL
         writer = writer_of(self._actor(), history.generation)
-        return Draft(state, self._tick, writer, wall_us)
+        return Draft(state, clock.tick, writer, wall_us)
 
     def forgetting(self, shown: Version) -> bytes:
         """
@@ -201,11 +222,7 @@ class CrdtEditor:
 
     def new_tag(self) -> bytes:
         """Return a tag that no other change or pop in the cluster has."""
-        return make_tag(self._tick(), writer_of(self._actor()))
-
-    def _tick(self) -> int:
-        self._stamp += 1
-        return self._stamp - 1
+        return make_tag(self._clock.tick(), writer_of(self._actor()))
 
     def replacing(
         self, siblings: Antichain, value: bytes | None, expires: int, wall_us: int

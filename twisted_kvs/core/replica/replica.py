@@ -26,6 +26,7 @@ with one causal context for the whole node as in DottedDB (SRDS 2017).
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import reduce
 
 from msgspec.structs import replace
 
@@ -63,6 +64,7 @@ from twisted_kvs.core.versions import (
 )
 
 from .applied import AppliedState
+from .crdt_editor import CrdtEditor
 from .outcomes import Compacted, Minted, Stage, Taken
 from .reader import Change
 from .stage_changes import ValidateStage
@@ -209,16 +211,16 @@ class Replica(AppliedState):
         payload = Payload(including(past, last), self._lamport)
         minted, commit = [], self._commits.number
         for write in writes:
-            key, value, expires = write
-            siblings = self.antichains.applied(key)
-            if (
-                merges(value) or (siblings and has_crdt(siblings))
-            ) and key not in edited:
-                write = key, *self.editor.replacing(siblings, value, expires, ts)
-            stamp = renewed.get(key, ts) if renewed else ts
-            version = writer.mint(write, ts=stamp, past=past)
-            if value and len(value) > LARGE_BYTES:
-                version = replace(version, sampled=True)
+            siblings = self.antichains.applied(key := write[0])
+            version = new_version(
+                writer,
+                write,
+                siblings,
+                editor=None if key in edited else self.editor,
+                ts=ts,
+                stamp=renewed.get(key, ts) if renewed else ts,
+                past=past,
+            )
             if keeps_siblings and not all(covers(past, old.dot) for old in siblings):
                 staying = [old for old in siblings if not covers(past, old.dot)]
                 self.add_concurrent(version := shown_among(version, staying))
@@ -317,6 +319,15 @@ class Replica(AppliedState):
         """
         return self._clock if self.idle else self.durable.clock
 
+    @property
+    def held_back(self) -> VersionVector | None:
+        """
+        What this node reports while long steps may write: their writes do not come
+        after more (R12, R52).  None if no such step runs.
+        """
+        views = [view.frontier.vv for view in self.antichains.views if view.locks]
+        return reduce(meet, views, self.durable.vv) if views else None
+
     def apply_push(
         self, versions: list[Version], lamport: int, executed: Sequence[Executed] = ()
     ) -> Taken:
@@ -385,6 +396,12 @@ class Replica(AppliedState):
         if not taken or self.staging.void(stage, self._vv):
             self.staging.drop(stage)
             return None
+        return self.validate(stage)
+
+    def validate(self, stage: Stage) -> int:
+        """Do what ``finish_stage`` does, without its checks; return the commit."""
+        for view in self.antichains.views:
+            view.end_stage(stage.number, is_valid=True)
         if self._commits.dirty:
             self._commits.close()
         covered = self._vv
@@ -529,6 +546,14 @@ class Replica(AppliedState):
         self._commits.minted(version)
         self._vv = including(self._vv, version.dot)
 
+    def add_batch(self, versions: Sequence[Version]) -> None:
+        """Call ``add_concurrent`` for all versions of one batch (R21)."""
+        for version in versions:
+            self._merge(version, self.antichains.applied(version.key))
+            self._commits.minted(version)
+        self._vv = including(self._vv, versions[-1].dot)
+        self._clock = join(self._clock, versions[-1].upto)
+
     def raise_floor(self, upto: VersionVector) -> None:
         """
         Raise the floor to ``upto``, which VV must cover.  A peer that lacks such writes
@@ -549,6 +574,30 @@ class Replica(AppliedState):
     def _change(self, key: str, siblings: Antichain, before: Antichain) -> None:
         self.antichains.change(key, siblings, self._commits.number, before=before)
         self._commits.touch(key)
+
+
+def new_version(
+    writer: Writer,
+    write: tuple[str, bytes | None, int],
+    siblings: Antichain,
+    *,
+    editor: CrdtEditor | None,
+    ts: int,
+    stamp: int,
+    past: VersionVector,
+) -> Version:
+    """
+    Mint the version of a client's write.
+
+    :param editor: records in a CRDT what the write replaces; None if it has that.
+    :param stamp: the timestamp of the version; ``ts`` unless it is a renewal.
+    """
+    key, value, expires = write
+    if editor and (merges(value) or (siblings and has_crdt(siblings))):
+        write = key, *editor.replacing(siblings, value, expires, ts)
+    version = writer.mint(write, ts=stamp, past=past)
+    is_large = value and len(value) > LARGE_BYTES
+    return replace(version, sampled=True) if is_large else version
 
 
 def _self_contained(siblings: Antichain) -> list[Version]:

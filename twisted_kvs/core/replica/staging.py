@@ -18,6 +18,7 @@ from twisted_kvs.core.causality import (
     DOT_COUNTER_MAX,
     EMPTY,
     Actor,
+    Dot,
     VersionVector,
     covers,
     join,
@@ -30,6 +31,7 @@ from twisted_kvs.core.versions import Version
 
 from .commits import CommitCollector
 from .outcomes import Stage
+from .pending import OpenView
 from .stage_changes import StagePart
 from .state import Commit
 
@@ -42,9 +44,11 @@ real write reaches it."""
 class Staging:
     """The stages of one replica that are not valid yet."""
 
-    def __init__(self, commits: CommitCollector, rng: random.Random) -> None:
+    def __init__(
+        self, commits: CommitCollector, views: list[OpenView], rng: random.Random
+    ) -> None:
         """:param rng: draws the number of the first stage."""
-        self._commits = commits
+        self._commits, self._views = commits, views
         self._last = rng.getrandbits(STAGE_BITS)
         self._receiving: set[int] = set()
         self._stored: set[int] = set()
@@ -76,6 +80,12 @@ class Staging:
             folded=delta.folded,
         )
 
+    def begin_own(self, last: Dot, cuts: VersionVector) -> Stage:
+        """Begin a stage for the batch of a long step, which ends with a dot (R52)."""
+        self._last += 1
+        self._receiving.add(self._last)
+        return Stage(self._last, EMPTY, dict([last]), 0, EMPTY, cuts=cuts)
+
     def resume(self, stage: Stage, delta: Delta) -> None:
         """
         Continue an interrupted stage from a later snapshot of the sender, which leaves
@@ -106,12 +116,18 @@ class Staging:
             stage.relists, stage.folded = True, delta.folded
 
     def add(
-        self, stage: Stage, versions: list[Version], live: LiveDots | None = None
+        self,
+        stage: Stage,
+        versions: list[Version],
+        live: LiveDots | None = None,
+        *,
+        unseen_by: OpenView | None = None,
     ) -> int:
         """
         Store one part of a stage, and return the commit that makes it durable.
 
         :param live: in a full join, more dots that are live at the sender (R10).
+        :param unseen_by: the view of the long step that has made the versions.
         :raises BadPeerMessage: if the claim does not cover a version, or ``live`` is
             unexpected or out of order.  The caller must then ``drop`` the stage.
         """
@@ -124,6 +140,10 @@ class Staging:
             self._commits.close()
         part = StagePart(stage.number, tuple(versions), live or {}, stage.relists)
         self._commits.stage(part)
+        for view in self._views:
+            if view is not unseen_by:
+                keys = [version.key for version in versions]
+                view.staging(stage.number, keys, is_first=not stage.versions)
         stage.relists = False
         for version in versions:
             stage.upto = join(stage.upto, version.upto)
@@ -144,6 +164,8 @@ class Staging:
         """Abandon a stage, and free its disk space."""
         self._drop(stage.number)
         self._receiving.discard(stage.number)
+        for view in self._views:
+            view.end_stage(stage.number, is_valid=False)
 
     def drop_leftovers(self) -> None:
         """

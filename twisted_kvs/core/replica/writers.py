@@ -1,5 +1,5 @@
 """
-The two actors under which one process writes (R1, R3).
+The actors under which one process writes (R1, R3).
 
 Each write of an actor causally follows the actor's previous write, and so everything
 that the previous one followed.  If a client's payload names writes that are missing
@@ -19,7 +19,7 @@ from twisted_kvs.core.causality import (
     Actor,
     Name,
     VersionVector,
-    both_actors,
+    all_actors,
     including,
     join,
     leq,
@@ -72,7 +72,7 @@ class Writer:
 
 class Writers:
     """
-    The two actors of one process start.
+    The two actors of one process start, and the spare ones for its long steps (R52).
 
     Invariant: the node's version vector covers the past of every write of the first
     actor.
@@ -81,8 +81,12 @@ class Writers:
     def __init__(self, name: Name, rng: random.Random) -> None:
         """Draw a new incarnation."""
         drawn = make_actor(name, rng.getrandbits(INCARNATION_BITS))
-        first, second = both_actors(drawn)
-        self.first, self.second = Writer(first), Writer(second, after_missing=True)
+        self.first, self.second, *self.spare = map(Writer, all_actors(drawn))
+        self.second.after_missing = True
+
+    @property
+    def _all(self) -> tuple[Writer, ...]:
+        return self.first, self.second, *self.spare
 
     def begin(
         self, past: VersionVector, vv: VersionVector, *, writes: int
@@ -102,14 +106,14 @@ class Writers:
 
     @property
     def used(self) -> bool:
-        """Whether either actor has written anything."""
-        return self.first.counter > 0 or self.second.counter > 0
+        """Whether any actor has written anything."""
+        return any(writer.counter for writer in self._all)
 
     def is_unsent(self, version: Version) -> bool:
         """Return whether a version is an own write that no peer is known to have."""
         return any(
             version.actor == writer.actor and version.counter > writer.known
-            for writer in (self.first, self.second)
+            for writer in self._all
         )
 
     def clash(self, vv: VersionVector) -> VersionVector:
@@ -125,7 +129,7 @@ class Writers:
             the same one everywhere.
         """
         clashes = {}
-        for writer in (self.first, self.second):
+        for writer in self._all:
             theirs = vv.get(writer.actor, 0)
             if theirs > writer.counter:
                 clashes[writer.actor] = writer.known

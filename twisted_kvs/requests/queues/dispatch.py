@@ -117,9 +117,9 @@ class Dispatcher:
         self.room.written(keys if commit.validate is None else None)
         self._serve_soon()
 
-    def wake(self, key: str) -> None:
-        """Serve the blocked commands of a key that have lacked its summary (R47)."""
-        self.room.written([key])
+    def wake(self, key: str | None) -> None:
+        """Serve the blocked commands of a key that were not ready; None: all keys."""
+        self.room.written(None if key is None else [key])
         self._serve_soon()
 
     def _serve_soon(self) -> None:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field
-from itertools import islice, takewhile
+from itertools import groupby, islice, takewhile
 
-from twisted.internet.defer import ensureDeferred
+from twisted.internet.defer import ensureDeferred, gatherResults
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
@@ -20,7 +20,7 @@ from twisted_kvs.core.messages.peer import AskReceipts, HeldReceipts
 from twisted_kvs.core.replica.executed import CLIENTS_S
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
-from twisted_kvs.core.rows import RECEIPTS
+from twisted_kvs.core.rows import RECEIPTS, head_of
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import has_any_value
 from twisted_kvs.replication.messenger import Messenger
@@ -126,8 +126,14 @@ class Redelivery:
             held = await self._held(origin, AskReceipts(ages_s))
             # The latest pop is undone first, which restores the order of a list.
             if abandoned := sorted(ages_s.keys() - held):
-                with suppress(KVSError):
-                    await self._restore(origin, abandoned)
+                self.dispatcher.revoke(origin)
+                await gatherResults(
+                    [
+                        # A request for each list, since some may have to wait (R52).
+                        ensureDeferred(self._restore(origin, list(keys)))
+                        for _, keys in groupby(abandoned, head_of)
+                    ]
+                )
         finally:
             self._asking.remove(origin)
 
@@ -144,8 +150,10 @@ class Redelivery:
         return [key for key, age in asked.ages_s.items() if age < UNREACHED_S]
 
     async def _restore(self, origin: Name, keys: list[str]) -> None:
-        self.dispatcher.revoke(origin)
-        outcomes = await self.undo([[key] for key in keys])
+        try:
+            outcomes = await self.undo([[key] for key in keys])
+        except KVSError:
+            return
         replies = [one[0] for one in outcomes if isinstance(one, list)]
         if count := sum([one for one in replies if isinstance(one, int)]):
             self.restored += count

@@ -285,7 +285,9 @@ class Forwarder:
             if 0 <= left_s < settings.write_try_s[0] - settings.answer_reserve_s:
                 request = request.with_options(fetch_s=left_s)
         limit_s = request.limit - self.runtime.now()
-        trying = ensureDeferred(self.try_one(name, request, limit_s))
+        # The replica keeps the limit itself, unless a step turns out to be long.
+        more_s = settings.long_step_s if request.options.steps else 0.0
+        trying = ensureDeferred(self.try_one(name, request, limit_s, more_s))
         try:
             return await self._keepalive.wait(
                 trying, name, request.options.id, silence_s=silence_s + travel_s
@@ -295,11 +297,12 @@ class Forwarder:
             raise
 
     async def try_one(
-        self, name: Name, request: KeyRequest, limit_s: float
+        self, name: Name, request: KeyRequest, limit_s: float, more_s: float = 0.0
     ) -> Result | Refused:
         """
         Forward a request to one replica, once; return its result or its refusal.
 
+        :param more_s: how long to wait beyond the limit that the replica gets.
         :raises PeerError: if the replica does not answer properly.
         """
         replica, limit_s = self._replica_set.replica, max(limit_s, 0.001)
@@ -322,7 +325,7 @@ class Forwarder:
             budget_ms=int(max(limit_s - self.sites.delay_s(name), 0) * 1000),
         )
         asked_at = self.runtime.moment()
-        answer = await self.send(name, message, limit_s)
+        answer = await self.send(name, message, limit_s + more_s)
         if isinstance(answer, Refused):
             return answer
         result = None

@@ -8,8 +8,8 @@ gives up when that is no longer confirmed (R30).
 Silence is counted in ticks of a timer.  The ticks of a node that is busy itself come
 late, so it does not blame the replica for answers that it has not read yet.
 
-A replica cannot confirm anything during a long step.  So it first sends a *notice*, and
-its peers then wait until they would believe it dead.
+A replica cannot confirm anything during work that cannot pause.  So it first sends a
+*notice* of much such work, and its peers then wait until they would believe it dead.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ from twisted_kvs.replication.probes import Probes
 _T = TypeVar("_T")
 TICK_S = 0.05
 NOTICE_S = 0.1
-"""How long a node waits for its peers to confirm the notice of a long step."""
+"""How long a node waits for its peers to confirm a notice."""
 NOTICE_VALID_S = 0.5
-"""A long step that begins later than this after a notice needs a new one."""
+"""Work that begins later than this after a notice needs a new one."""
 
 
 @dataclass(slots=True, eq=False)
@@ -81,12 +81,12 @@ class KeepAlive:
         the process even after it was cancelled."""
         self._may_block_until = -math.inf
         self._noticing: IDelayedCall | None = None
-        """Ends the wait for the answers to the notice of a long step."""
+        """Ends the wait for the answers to a notice."""
         self._finishing = False
 
     def may_block(self, began: float) -> bool:
         """
-        Return whether the peers expect a long step to block this node now.
+        Return whether the peers expect a step to block this node now.
 
         If not, send a notice, and pause commands until the peers have answered.
 
@@ -116,7 +116,7 @@ class KeepAlive:
         self._runtime.turn.release()
 
     def finish(self) -> None:
-        """Let long steps run without a notice, because the node is stopping."""
+        """Let steps run without a notice, because the node is stopping."""
         self._finishing = True
 
     async def wait(

@@ -109,7 +109,7 @@ class Router:
             if answer := await forwarder.forward(request, replicas):
                 return answer
             raise NotServing("no replica has answered")
-        elif not (request.once or request.transfer_s):
+        elif not (request.once or request.transfer_s or request.options.patient):
             try_s = self.runtime.settings.write_try_s[route.unanswered]
             try_s += forwarder.sites.delay_s(replicas[0])
             limit_s = min(try_s, forwarder.left(request))

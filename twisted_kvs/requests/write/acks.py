@@ -45,6 +45,7 @@ class _Waiting(Struct):
     slow."""
     last: Minted
     copies: Deferred[int]
+    is_pushed: bool
 
 
 @dataclass(eq=False, repr=False)
@@ -64,7 +65,7 @@ class PendingAcks:
         """One timeout for all writes that wait for the disk.  A timer for each would
         wake the process even after it was cancelled."""
 
-    def confirmed(self, last: Minted, *, waits: bool) -> Deferred[int]:
+    def confirmed(self, last: Minted, *, waits: bool, is_pushed: bool) -> Deferred[int]:
         """
         Wait until the writes of a batch are durable and another replica has them.
 
@@ -73,6 +74,7 @@ class PendingAcks:
 
         :param last: the last write of the batch.
         :param waits: whether the clients wait for a slow disk, as Redis clients do.
+        :param is_pushed: False for a stage, which has to be pulled (R52).
         :returns: how many replicas are known to have the writes on disk.  Fails with
             ``StorageFull`` if the writes were rolled back, and with ``SlowDisk`` if
             they may or may not be stored.
@@ -80,7 +82,7 @@ class PendingAcks:
         copies: Deferred[int] = Deferred()
         settings, now = self.runtime.settings, self.runtime.now()
         until = now + (settings.redis_wait_s if waits else settings.request_s)
-        waiting = _Waiting(until, last, copies)
+        waiting = _Waiting(until, last, copies, is_pushed)
         if self._expiring is None:
             self._expire_at(until)
         together = self._waiting.get(last.commit)
@@ -125,8 +127,9 @@ class PendingAcks:
         if not writes:
             return
         durable_at = clock.seconds()
-        if self.runtime.settings.write_copies > 1 and not self.members.alone:
-            await self.pushes.acknowledged(writes[-1].last.version.dot)
+        pushed = next((one for one in reversed(writes) if one.is_pushed), None)
+        if pushed and self.runtime.settings.write_copies > 1 and not self.members.alone:
+            await self.pushes.acknowledged(pushed.last.version.dot)
         self.replica_set.committer.answered(after_s=clock.seconds() - durable_at)
         # A replica that has the last write of an actor has the others, too.
         last = {write.last.version.actor: write.last.version.dot for write in writes}

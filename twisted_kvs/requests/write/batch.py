@@ -32,6 +32,7 @@ from twisted_kvs.core.messages.results import Changed, Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.executed import LONG_BYTES_MAX, shortened
 from twisted_kvs.core.replica.hidden_siblings import put_hidden
+from twisted_kvs.core.replica.long_batch import LongBatch
 from twisted_kvs.core.replica.outcomes import Minted
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.versions import Antichain
@@ -71,6 +72,8 @@ class OpenBatch:
     edited: Collection[str] = ()
     """The keys whose new CRDT values were derived from this node's state, and so must
     not replace writes that it lacks (R33)."""
+    long: LongBatch | None = None
+    """Set if a long step has made the versions itself."""
     was_fresh = False
     """Whether this node's answers needed no stale mark when the batch began."""
 
@@ -163,12 +166,33 @@ class BatchWriter:
             written += more
         if self.on_minted:
             self.on_minted(batch, before)
-        last = written[-1]
+        self._confirm(batch, done, written[-1])
+
+    def apply_long(self, batch: OpenBatch, long: LongBatch) -> None:
+        """Apply the versions of a long step, and answer after the commit (R52)."""
+        replica, committer = self.replica_set.replica, self.replica_set.committer
+        watched = batch.values if self.on_minted else ()
+        before = {key: long.view.siblings(key) for key, _, _ in watched}
+        batch.long, last = long, long.apply()
+        committer.expect(long.versions)
+        executed = _executed(batch.accepted[0], [last], batch.wall_us)
+        if executed.id:
+            replica.executed.add(executed)
+        if self.on_minted:
+            self.on_minted(batch, before)
+        self._confirm(batch, [executed], last)
+
+    def _confirm(self, batch: OpenBatch, done: list[Executed], last: Minted) -> None:
+        first = batch.accepted[0].request
         is_derived = first.options.steps or batch.edited
         if is_derived and not leq(batch.vector, last.payload.vector):
             # The payload names missing writes, which the new versions must not replace.
             batch.unread = join(batch.unread, batch.vector)
-        self.pending_acks.confirmed(last, waits=first.waits).addCallbacks(
+        is_pushed = batch.long is None or bool(batch.long.versions)
+        copies = self.pending_acks.confirmed(
+            last, waits=first.waits, is_pushed=is_pushed
+        )
+        copies.addCallbacks(
             self._answer, fail_all, (batch, done, last), errbackArgs=(batch,)
         )
 

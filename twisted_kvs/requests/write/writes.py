@@ -16,6 +16,7 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.meter import RunLong
 from twisted_kvs.commands.steps import large_strings
 from twisted_kvs.core.errors import (
     NotPrimary,
@@ -30,6 +31,7 @@ from twisted_kvs.core.messages.requests import (
     Write,
 )
 from twisted_kvs.core.messages.results import Result
+from twisted_kvs.core.pages.tree import NotReady
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import MEDIA_TYPE_MAX, write_stored
@@ -47,6 +49,10 @@ from twisted_kvs.requests.staleness import StalenessBound
 
 from .coalescer import WriteCoalescer
 from .executor import WriteExecutor, too_slow
+from .long_writes import LongWrites
+
+LOCKED_S = 0.02
+"""The pause before a write is tried again whose key a long step has locked (R52)."""
 
 
 class WriteRequests:
@@ -63,6 +69,7 @@ class WriteRequests:
         fetch: CausalFetch,
         staleness_bound: StalenessBound,
         executor: WriteExecutor,
+        long_writes: LongWrites,
         large_values: LargeValues,
         in_flight: InFlight,
         standing: OwnStanding,
@@ -75,7 +82,7 @@ class WriteRequests:
         self._router = router
         self._fetch = fetch
         self._staleness_bound = staleness_bound
-        self._executor = executor
+        self._executor, self._long_writes = executor, long_writes
         self._large_values = large_values
         self.coalescer = WriteCoalescer(
             runtime, replica_set.committer, executor, on_executed=on_executed
@@ -168,11 +175,15 @@ class WriteRequests:
     ) -> Deferred[Result]:
         """
         Route a write anew that failed here because the disk is full or behind, or
-        because this node is no longer the primary or a serving replica.
+        because this node is no longer the primary or a serving replica, or a key is
+        locked.  Or run its step as a long one.
         """
+        if failure.check(RunLong):
+            long = self._in_flight.run(self._long_writes.execute(request))
+            return long.addErrback(self._reroute, request, began)
         may_wait = request.waits and self._runtime.now() < request.starts_by
         if not (may_wait and failure.type is Overloaded):
-            failure.trap(StorageFull, NotPrimary, Postponed)
+            failure.trap(StorageFull, NotPrimary, Postponed, NotReady)
         if failure.check(NotPrimary):
             request = request.after_busy_primary(self._runtime.now() - began)
         return self.route(request)
@@ -218,6 +229,18 @@ class WriteRequests:
                 await self._staleness_bound.pull_from(
                     self._replica_set.serving_peers(), request
                 )
+        while True:
+            try:
+                return await self._execute_now(request)
+            except RunLong:
+                return await self._long_writes.execute(request)
+            except NotReady:
+                if self._runtime.now() + LOCKED_S > request.starts_by:
+                    raise
+            await deferLater(self._runtime.clock, LOCKED_S)
+            request.check_client()
+
+    async def _execute_now(self, request: KeyRequest) -> Result:
         executing = self.coalescer.execute(request)
         # The request has waited before, or its sender does not wait as long.
         began = self._runtime.now()

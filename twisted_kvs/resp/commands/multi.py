@@ -17,13 +17,15 @@ from twisted_kvs.core.errors import KVSError, TooLarge
 from twisted_kvs.metrics import Kind
 from twisted_kvs.resp.client import Later, RedisClient
 from twisted_kvs.resp.scripts import shortened, source_of
-from twisted_kvs.resp.wire import encode, encode_error
+from twisted_kvs.resp.wire import encode, encode_error, is_large
 
 from .publish import check_message, publish
 
-QUEUED_MAX, QUEUED_WORDS_MAX = 10_000, 50_000
+QUEUED_MAX, QUEUED_WORDS_MAX = 100_000, 1_000_000
 """Limits for the commands between MULTI and EXEC, and for their arguments."""
 WATCHED_MAX = 10_000
+_CHECKED_WORDS_MAX = 50_000
+"""The keys of a larger command are checked only by EXEC, which can pause."""
 BRACKETS = (b"MULTI", b"DISCARD")
 """Commands that are never refused for overload: the next ones would run at once instead
 of being queued, or the reverse."""
@@ -47,7 +49,7 @@ def enqueue(client: RedisClient, call: RedisCall) -> None:
         call = replace(call, database=client.queued_database)
     token, length = client.token(), sum(map(len, call.words))
     # Without a token, only the length of a key can be wrong.
-    if (token or length > NAME_BYTES_MAX) and len(call.words) <= QUEUED_WORDS_MAX:
+    if (token or length > NAME_BYTES_MAX) and len(call.words) <= _CHECKED_WORDS_MAX:
         call.allowed(token)
     if call.command.name == "client" and call.words[0].upper() in _BEFORE_MULTI:
         raise RedisError(f"ERR send CLIENT {call.words[0].decode()} before MULTI")
@@ -99,7 +101,7 @@ async def execute(client: RedisClient, args: Args) -> Reply:
         raise RedisError("ERR EXEC without MULTI")
     client.forget_transaction()
     if client.shared.router is not None:
-        client.shared.router.check(queue, client.own_address)
+        await client.shared.router.check_long(queue, client.own_address)
     if spoilt:
         raise RedisError("EXECABORT Transaction discarded because of previous errors.")
     replies: list[Reply] = []
@@ -131,7 +133,10 @@ async def execute(client: RedisClient, args: Args) -> Reply:
                 sent[len(replies)] = ensureDeferred(_without_keys(client, call, size))
             if isinstance(reply, KVSError):
                 client.count_error([call.command.name.encode(), *call.words[:1]], reply)
-            wire = encode(reply, client.protocol)
+            wire = encode(
+                await client.encoded(reply) if is_large(reply) else reply,
+                client.protocol,
+            )
             replies.append(Encoded(wire))
             size += len(wire)
     for place, count in sent.items():

@@ -3,24 +3,47 @@
 from __future__ import annotations
 
 from twisted_kvs.commands.args import Args
+from twisted_kvs.commands.command import RedisCall
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Status
 from twisted_kvs.commands.scripts.source import parse_script
-from twisted_kvs.resp.client import RedisClient
+from twisted_kvs.commands.steps import plan
+from twisted_kvs.commands.table import KILL
+from twisted_kvs.core.errors import Forbidden
+from twisted_kvs.core.messages.requests import Needs
+from twisted_kvs.requests.steps import Routing, StepBatch
+from twisted_kvs.resp.client import Later, RedisClient
 
 _HELP = (
-    "SCRIPT <subcommand> [<arg> ...]. It concerns only this node. Subcommands are:",
+    "SCRIPT <subcommand> [<arg> ...]. Subcommands are:",
     "EXISTS <sha1> [<sha1> ...]",
-    "    Say which of these scripts the node knows.",
+    "    Say which of these scripts this node knows.",
     "FLUSH [ASYNC|SYNC]",
-    "    Forget all scripts.",
+    "    Let this node forget all scripts.",
     "KILL",
-    "    Do nothing: the node itself ends a script that takes too long.",
+    "    End the long scripts at this node and at the primary; they write nothing.",
     "LOAD <script>",
     "    Keep a script for EVALSHA, and return its hash.",
 )
 
 
-def script(client: RedisClient, args: Args) -> Reply:
+async def _kill(client: RedisClient) -> Reply:
+    node, call = client.shared.node, RedisCall(KILL, [], 0, 0)
+    batch = StepBatch.of(plan([call], {}, client.token()))
+    sites = dict.fromkeys([node.members.sites.own, ""])
+    # Scripts run at any of the primaries, or after READONLY at the client's node.
+    for routing in (
+        Routing(Needs.READS, False),
+        *[Routing(Needs.READS, True, site=site) for site in sites],
+    ):
+        [outcome] = await node.steps.run(client, batch, routing)
+        if isinstance(outcome, Forbidden):
+            raise outcome
+        if isinstance(outcome, list) and outcome[0]:
+            return OK
+    raise RedisError("NOTBUSY No scripts in execution right now.")
+
+
+def script(client: RedisClient, args: Args) -> Reply | Later:
     """SCRIPT: load, look up or flush the Lua scripts in this node's script cache."""
     known = client.shared.scripts
     match args.take().upper(), args.rest():
@@ -40,7 +63,7 @@ def script(client: RedisClient, args: Args) -> Reply:
             known.clear()
             return OK
         case b"KILL", []:
-            raise RedisError("NOTBUSY No scripts in execution right now.")
+            return _kill(client)
         case b"HELP", []:
             return [Status(line) for line in _HELP]
     raise RedisError(

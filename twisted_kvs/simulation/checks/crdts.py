@@ -64,7 +64,7 @@ from twisted_kvs.simulation.world.cluster import Process
 from twisted_kvs.simulation.world.redis_calls import renews
 
 from .facts import Facts
-from .invariants import ReadKey
+from .made import Made
 from .pages import PageChecks, is_in, paging_of, trees_in, versions_of
 
 KEYS = COUNTER, HASH, SET, ZSET = "m.counter", "m.hash", "m.set", "m.zset"
@@ -99,28 +99,20 @@ class CrdtChecks:
         """The versions that each command has made, to check that an increment counted
         as often as its reply allows."""
 
-    def made(
-        self,
-        process: Process,
-        dot: Dot,
-        siblings: Antichain,
-        run: list[Words],
-        *,
-        by_redis: bool = False,
-    ) -> None:
+    def made(self, made: Made, dot: Dot, run: list[Words], *, by_redis: bool) -> None:
         """
         Model a new version, and check its timestamp and TTL.
 
-        :param siblings: the versions that the key had before.
         :param run: the commands that have made the version.
         :param by_redis: False if they stand for another kind of write.
         """
         write = self._oracle.writes[dot]
-        now, stamps = self._cluster.wall_us(process.name), [old.ts for old in siblings]
+        process, siblings = made.process, made.before[write.key]
+        now, stamps = made.wall_us, [old.ts for old in siblings]
         kept = any(map(renews, run)) and write.ts in stamps
         kept = kept or dot in self._oracle.evictions
         raised = is_plain(write) and write.ts - 1 in stamps
-        assert kept or raised or write.ts == now, f"{write} was made at {now}"
+        assert kept or raised or write.ts == made.ts, f"{write} was made at {made.ts}"
         if self._has_many_writers(self._oracle.by_key[write.key]):
             self._ahead.update(both_actors(write.actor))
         if write.key not in KEYS:
@@ -128,8 +120,7 @@ class CrdtChecks:
         entry = self._new_entry(process, write, now)
         for old in siblings:
             entry.take(self._entry(old.dot))
-        replica, had = process.node.replica, set(entry.added)
-        known = self._known(write.key, replica.applied.vv, but=write)
+        had, known = set(entry.added), self._known(write.key, made.vv, but=write)
         bounds = self.bounds(known, siblings)
         entry.added |= self._revived(known, siblings)[1] & bounds.may
         entry.unsure |= (entry.added & bounds.may) - bounds.must
@@ -160,7 +151,7 @@ class CrdtChecks:
             # A plain value does not record whether it ever had a TTL.
             ttls = {ttl if ttl.expires else NO_TTL for ttl in ttls}
         entry.ttls_seen = entry.ttls_seen.union(*[one.ttls_seen for one in joined])
-        keeps_head = not replica.has_all() or bool(paging and paging.is_partial)
+        keeps_head = not made.had_all or bool(paging and paging.is_partial)
         before = Before(ttls, bounds, keeps_head and is_paged(write.value))
         self._take_ttl(entry, ttls_after(run, before, write, now))
         self._add(entry)
@@ -176,15 +167,11 @@ class CrdtChecks:
         return entry
 
     def answered(
-        self,
-        process: Process,
-        key: str,
-        read: ReadKey,
-        answered: Sequence[tuple[Words, object]],
+        self, made: Made, key: str, answered: Sequence[tuple[Words, object]]
     ) -> None:
-        """Check the replies to commands against what ``read`` showed before them."""
-        siblings, vv = read(key), process.node.replica.applied.vv
-        shown = visible(siblings, wall_us=self._cluster.wall_us(process.name))
+        """Check the replies to commands against what they have found."""
+        read, siblings, vv = made.found, made.found(key), made.vv
+        shown = visible(siblings, wall_us=made.wall_us)
         before = numbers_of(self._pages.whole(shown, read))
         # The key exists, although the node may see none of its items.
         is_open = not before and self._lacked(self._known(key, vv), siblings)

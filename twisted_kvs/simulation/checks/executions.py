@@ -5,20 +5,21 @@ does not record.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 
 from twisted_kvs.commands.replies import unpack_reply
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.rows import is_internal
-from twisted_kvs.core.versions import Antichain, Version
-from twisted_kvs.requests.write.batch import Accepted, OpenBatch
+from twisted_kvs.core.versions import Version
+from twisted_kvs.requests.write.batch import Accepted
 from twisted_kvs.simulation.model.collection_replies import READS
 from twisted_kvs.simulation.model.linearizability import Words
 from twisted_kvs.simulation.violation import Violation, checking
-from twisted_kvs.simulation.world.cluster import Process, SimulatedCluster
+from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
 from .crdts import HASH, KEYS, RACED_KEYS, SET, ZSET, CrdtChecks
 from .invariants import minted
+from .made import Made
 from .renewals import RenewalChecks
 
 
@@ -38,13 +39,11 @@ class Executions:
         self._cluster, self._mint, self._is_strict = cluster, mint, is_strict
         self._merges, self._renewals = merges, renewals
 
-    def minted(
-        self, process: Process, batch: OpenBatch, before: Mapping[str, Antichain]
-    ) -> None:
-        """:param before: the siblings that the keys of the batch had before it."""
+    def minted(self, made: Made) -> None:
+        process = made.process
         written = [
             (key, one)
-            for one in batch.accepted
+            for one in made.batch.accepted
             for key, _, _ in one.values
             if one.request.options.steps or key in KEYS or key in RACED_KEYS
             if not is_internal(key)
@@ -56,40 +55,24 @@ class Executions:
             for version in process.node.replica.uncommitted():
                 self._mint(version)
             for key, accepted in written if self._is_strict() else ():
-                self._check(process, key, before, accepted)
+                self._check(made, key, accepted)
         except Violation as violation:
             # Not raised here: the node would answer its client with it.
             self._cluster.deaths.append(violation)
 
-    def _check(
-        self,
-        process: Process,
-        key: str,
-        replaced: Mapping[str, Antichain],
-        accepted: Accepted,
-    ) -> None:
-        applied, by_redis = (
-            process.node.replica.antichains.applied,
-            bool(accepted.replies),
-        )
-        before, siblings, answered = (
-            replaced[key],
-            applied(key),
-            commands_of(accepted, key),
-        )
+    def _check(self, made: Made, key: str, accepted: Accepted) -> None:
+        before, siblings = made.before[key], made.left(key)
+        answered, by_redis = commands_of(accepted, key), bool(accepted.replies)
         run = [words for words, _ in answered if words[0] not in READS]
         [write] = [minted(v) for v in siblings if all(v.dot != o.dot for o in before)]
         with checking("renewals"):
-            now = self._cluster.wall_us(process.name)
-            self._renewals.executed(write, run, siblings, wall_us=now)
+            self._renewals.executed(write, run, siblings, wall_us=made.wall_us)
         if key in KEYS or key in RACED_KEYS:
             with checking("merging"):
-                self._merges.made(process, write.dot, before, run, by_redis=by_redis)
+                self._merges.made(made, write.dot, run, by_redis=by_redis)
         if key in {HASH, SET, ZSET} and by_redis:
             with checking("merging"):
-                self._merges.answered(
-                    process, key, lambda k: replaced.get(k, applied(k)), answered
-                )
+                self._merges.answered(made, key, answered)
 
 
 def commands_of(accepted: Accepted, key: str) -> list[tuple[Words, object]]:

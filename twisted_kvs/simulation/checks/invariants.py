@@ -107,7 +107,9 @@ class Invariants:
     def check_rows(self, rows: Iterable[Version]) -> None:
         """Check that a store keeps what evictions name; a cache may hide the loss."""
         for row in rows:
-            assert row.evicted == self.oracle.writes[row.dot].evicted, f"stored: {row}"
+            # The stage of a long step has versions that are no writes yet (R52).
+            write = self.oracle.writes.get(row.dot)
+            assert row.evicted == (write.evicted if write else ()), f"stored: {row}"
 
     def demand_closed(
         self, vector: VersionVector, foreign: frozenset[str] = NO_KEYS

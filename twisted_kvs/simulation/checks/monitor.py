@@ -18,6 +18,7 @@ from twisted_kvs.core.causality import (
     Dot,
     Name,
     actor_name,
+    all_actors,
     both_actors,
     covers,
     leq,
@@ -56,6 +57,7 @@ from .ids import IdChecks
 from .invariants import Invariants, minted
 from .job_log import JobLog
 from .key_counts import check_key_counts
+from .made import Made
 from .pages import PageChecks
 from .refusals import RefusalChecks
 from .renewals import RenewalChecks
@@ -188,10 +190,35 @@ class Monitor:
     def _batch_made(
         self, process: Process, batch: OpenBatch, before: Mapping[str, Antichain]
     ) -> None:
+        made = Made(process, batch, before)
+        # The timers of a killed process still fire, but nothing leaves it.
+        if made.long and process in self.cluster.processes:
+            self._long_batch_made(made)
         if self.is_strict:
             self.jobs.minted(process, batch, before, self.timeline.now)
-            self._executions.minted(process, batch, before)
-            self.trims.minted(process, batch, before)
+            self._executions.minted(made)
+            self.trims.minted(made)
+
+    def _long_batch_made(self, made: Made) -> None:
+        long = made.batch.long
+        assert long is not None
+        self.events["long step"] += 1
+        self.events["long step staged"] += not long.versions
+        applied = made.process.node.replica.antichains.applied
+        self.events["long step beside a write"] += any(
+            len(applied(key)) > len(made.left(key)) for key in made.long
+        )
+        try:
+            for version in made.process.node.replica.uncommitted():
+                if version.dot not in self._versions and version.actor != long.last[0]:
+                    self._mint(version)
+            for version in made.long.values():
+                self._mint(version, made)
+            if self.is_strict:
+                with checking("stability"):
+                    self.stability.demand_held_back(made)
+        except Violation as violation:
+            self.cluster.deaths.append(violation)
 
     def _committing(self, name: Name, commit: Commit) -> None:
         try:
@@ -213,7 +240,7 @@ class Monitor:
         self.events["past forgotten"] += sum(p.count for p in commit.forget_ranges)
         self.events["dropped all data"] += commit.forget_all
 
-    def _mint(self, version: Version) -> None:
+    def _mint(self, version: Version, long: Made | None = None) -> None:
         known = self._versions.get(version.dot)
         if known is version:
             return
@@ -229,8 +256,8 @@ class Monitor:
             if self.is_strict and not is_internal(version.key):
                 self.unseen.minted(process.node, version)
                 self.repeats.minted(process, version)
-                vv = process.node.replica.applied.vv
-                now_us = self.cluster.wall_us(process.name)
+                vv = long.vv if long else process.node.replica.applied.vv
+                now_us = long.ts if long else self.cluster.wall_us(process.name)
                 with checking("renewals"):
                     self.renewals.minted(minted(version), vv, now_us)
         with checking("identity"):
@@ -244,7 +271,7 @@ class Monitor:
                 self.reads.values.setdefault(version.value, []).append(version.dot)
             self.events["sealed"] += version.is_seal
             if self._has_own_stamp(version):
-                self._check_stamp(version)
+                self._check_stamp(version, long)
         is_renewal = version.dot in self.oracle.renewals
         if version.value in self.conditions and self.is_strict and not is_renewal:
             with checking("conditions"):
@@ -293,8 +320,8 @@ class Monitor:
         running = (p.node.replica.applied.vv for p in self.cluster.processes)
         return self.on_disk(dot) or any(vv.get(dot[0], 0) >= dot[1] for vv in running)
 
-    def _check_stamp(self, version: Version) -> None:
-        now = self.cluster.wall_us(version.origin)
+    def _check_stamp(self, version: Version, long: Made | None) -> None:
+        now = long.ts if long else self.cluster.wall_us(version.origin)
         passed = (self.cluster.clock.seconds() - self._looked_at) * 1_000_000
         # A write that returns after it was given up keeps its timestamp (R28).
         assert now - passed - 2 <= version.ts <= now or not self.is_strict, (
@@ -562,4 +589,4 @@ class Monitor:
 
 
 def _writes_as(node: Node, actor: Actor) -> bool:
-    return actor in both_actors(node.replica.actor)
+    return actor in all_actors(node.replica.actor)

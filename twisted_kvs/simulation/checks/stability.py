@@ -37,6 +37,7 @@ from twisted_kvs.simulation.world.disk import SimulatedDisk
 
 from .crdts import CrdtChecks
 from .facts import Facts
+from .made import Made
 
 _APART = (Cause.REMOVED, Cause.NOT_ADDED)
 """A new replica is no member, so the other nodes do not wait for it."""
@@ -127,6 +128,22 @@ class StabilityChecks:
             elif won := shown_of(live):
                 assert 0 < won.expires <= passed_us, (
                     f"{seal} hides {won}, which has not expired by {passed_us}"
+                )
+
+    def demand_held_back(self, made: Made) -> None:
+        """Check that a long step's node has reported no write that it has missed."""
+        writer = made.process
+        had = writer.node.replica.applied.vv
+        reports = [writer.node.compactor.stable] + [
+            other.node.replica_set.of(writer.name).report or {}
+            for other in self._cluster.processes
+            if writer.name in other.node.members.peers
+            if other.node.members.peer(writer.name).boot_id == writer.boot_id
+        ]
+        for write in [w for key in made.long for w in self._oracle.by_key[key]]:
+            if write.ts >= 0 and covered(write, had) and not covered(write, made.vv):
+                assert not any(covered(write, one) for one in reports), (
+                    f"{writer.name} has reported {write}, and now writes beside it"
                 )
 
     def look(self) -> None:

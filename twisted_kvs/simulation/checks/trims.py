@@ -8,15 +8,15 @@ depend on where a read has run, and on what that replica had; no reply shows tha
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Container
 from dataclasses import dataclass, field
-from functools import partial
+from typing import Any
 
 from twisted_kvs.core.causality import Dot, VersionVector, covers
 from twisted_kvs.core.messages.results import Replied
 from twisted_kvs.core.versions import Antichain
+from twisted_kvs.requests.long_steps import LongStep
 from twisted_kvs.requests.request import KeyRequest
-from twisted_kvs.requests.write.batch import OpenBatch
 from twisted_kvs.simulation.excuses.events import Event
 from twisted_kvs.simulation.model.jobs import Act, QueueCall, jobs_in
 from twisted_kvs.simulation.model.linearizability import Words
@@ -25,6 +25,7 @@ from twisted_kvs.simulation.world.cluster import Process
 
 from .executions import commands_of
 from .facts import Facts
+from .made import Made
 
 
 @dataclass(slots=True)
@@ -77,14 +78,23 @@ class TrimChecks:
     def watch(self, process: Process) -> None:
         """Begin to see the reads of a new process."""
         lookups = process.node.reads._lookups
-        vars(lookups)["query"] = partial(self._watched, process, lookups.query)
+        query, run = lookups.query, lookups._long_steps.run
 
-    def _watched(
-        self,
-        process: Process,
-        query: Callable[[KeyRequest], Replied],
-        request: KeyRequest,
-    ) -> Replied:
+        def short(request: KeyRequest) -> Replied:
+            replied = query(request)
+            self._read(process, request)
+            return replied
+
+        def long(request: KeyRequest, attempt: Callable[[object], object]) -> object:
+            def watched(step: LongStep) -> Any:
+                self._read(process, request)
+                return attempt(step)
+
+            return run(request, watched)
+
+        vars(lookups)["query"], vars(lookups._long_steps)["run"] = short, long
+
+    def _read(self, process: Process, request: KeyRequest) -> None:
         replica = process.node.replica
         # The reads of several clients may share a request.
         for key in sorted(self.lists.keys() & {request.key, *request.keys}):
@@ -93,30 +103,24 @@ class TrimChecks:
             one.shown = one.within(replica.antichains.durable(key))
             if not one.shown <= one.covered(replica.durable.vv):
                 one.model = None  # A trim spares the elements of missing rows.
-        return query(request)
 
-    def minted(
-        self, process: Process, batch: OpenBatch, before: Mapping[str, Antichain]
-    ) -> None:
+    def minted(self, made: Made) -> None:
         """Record the writes of lists in a batch, and whether a trim has an excuse."""
-        for accepted in batch.accepted if self.lists else ():
+        for accepted in made.batch.accepted if self.lists else ():
             for key in self.lists.keys() & {key for key, _, _ in accepted.values}:
                 run = [words for words, _ in commands_of(accepted, key)]
-                self._written(process, key, before[key], run)
+                self._written(made, key, run)
                 is_trim = any(words[0] == "LTRIM" for words in run)
                 if is_trim and not self.lists[key].is_edited:
-                    self._trimmed(process, key)
+                    self._trimmed(made, key)
 
-    def _written(
-        self, process: Process, key: str, before: Antichain, run: list[Words]
-    ) -> None:
-        one, replica = self.lists[key], process.node.replica
-        built_on, had = one.within(before), one.covered(replica.applied.vv)
+    def _written(self, made: Made, key: str, run: list[Words]) -> None:
+        one, before = self.lists[key], made.before[key]
+        built_on, had = one.within(before), one.covered(made.vv)
         # Compaction drops the versions of an empty list.
         if had != one.writes.keys() or (one.model and built_on != had):
             one.model = None
-        after = replica.antichains.applied(key)
-        [dot] = {new.dot for new in after} - {old.dot for old in before}
+        [dot] = {new.dot for new in made.left(key)} - {old.dot for old in before}
         one.writes[dot] = built_on | had | {dot}
         for words in run:
             jobs = jobs_in(" ".join(words).encode())
@@ -125,9 +129,9 @@ class TrimChecks:
             if one.model is not None:
                 _apply(one.model, words, jobs)
 
-    def _trimmed(self, process: Process, key: str) -> None:
-        one, replica, now = self.lists[key], process.node.replica, self._timeline.now
-        merged = [dot for dot in one.earlier if covers(replica.applied.vv, dot)]
+    def _trimmed(self, made: Made, key: str) -> None:
+        one, process, now = self.lists[key], made.process, self._timeline.now
+        merged = [dot for dot in one.earlier if covers(made.vv, dot)]
         for reader, had in one.reads:
             if one.has_moved and reader is not process:
                 one.excused.append((now, Event.NODE_FAILURE))
@@ -136,7 +140,7 @@ class TrimChecks:
                 one.excused.append((now, Event.PARTITION))
             read = one.covered(had)
             one.in_order |= {job for job, known in one.insertions if read <= known}
-        [version] = replica.antichains.applied(key)
+        [version] = made.left(key)
         one.trims.append(version.dot)
 
     def check(self, calls: list[QueueCall]) -> None:

@@ -38,12 +38,13 @@ LUA = {
         "if old then redis.call('SET', KEYS[2], old) end "
         "redis.call('SET', KEYS[1], ARGV[1]) return old"
     ),
+    "slow": "return nil",
     "announce": (
         "redis.call('SET', KEYS[1], ARGV[1]) "
         "return redis.call('PUBLISH', ARGV[2], ARGV[1])"
     ),
 }
-"""By the names that calls use in place of the source.  The model lacks ``announce``."""
+"""By the names that calls use in place of the source.  The model lacks the last two."""
 
 Words: TypeAlias = tuple[str, ...]
 Value: TypeAlias = bytes | frozenset[bytes]

@@ -9,18 +9,27 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import lru_cache
+from types import MethodType
+from typing import cast
 
 from msgspec import msgpack
 
+from twisted_kvs.cluster.slices import Slices
+from twisted_kvs.core.errors import NeedsMore
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.lua.process import LuaProcess
 from twisted_kvs.lua.worker import OUT_OF_MEMORY, load_sandbox
 from twisted_kvs.simulation.model.linearizability import LUA
 
 _SOURCES = frozenset(source.encode() for source in LUA.values())
-_ADD = LUA["add"].encode()
-_sandbox = lru_cache(1)(load_sandbox)
-"""All nodes share one; no state passes between scripts."""
+_ADD, _SLOW = LUA["add"].encode(), LUA["slow"].encode()
+_REST_S = 0.25
+
+
+@lru_cache(1)
+def _idle_sandboxes() -> list[Callable[..., object]]:
+    """Return those that no long step is using; no state passes between scripts."""
+    return []
 
 
 class _Ended(Exception):
@@ -34,10 +43,19 @@ class SimulatedLua(LuaProcess):
     Any other script goes to a real Lua process, which can be killed if it never ends.
     """
 
-    def __init__(self, work: Callable[[float], None], settings: Settings) -> None:
+    def __init__(
+        self,
+        work: Callable[[float], None],
+        settings: Settings,
+        *,
+        is_long: bool = False,
+    ) -> None:
         """:param work: blocks the node for the given seconds of virtual time."""
-        super().__init__(settings)
+        super().__init__(settings, is_long=is_long)
         self._work = work
+
+    def _make_long(self) -> LuaProcess:
+        return SimulatedLua(self._work, self._settings, is_long=True)
 
     def run(
         self,
@@ -46,7 +64,10 @@ class SimulatedLua(LuaProcess):
         *,
         since_s: float,
     ) -> object:
-        """Run a script; ``add`` takes as many milliseconds as its argument says."""
+        """
+        Run a script.  ``add`` takes as many milliseconds as its argument says, and
+        ``slow`` as many seconds of a long step.
+        """
         source, _, _, arguments = script
         if source not in _SOURCES:
             return super().run(script, call, since_s=since_s)
@@ -55,6 +76,11 @@ class SimulatedLua(LuaProcess):
             took_s = int(arguments[0]) / 1000
             self.spent_s += took_s
             self._work(took_s)
+        if source == _SLOW and isinstance(arguments, list):
+            if not isinstance(self.pause, MethodType):
+                raise NeedsMore("this takes too long")
+            for _ in range(round(float(arguments[0]) / _REST_S)):
+                cast(Slices, self.pause.__self__).rest(_REST_S)
         return self._converse(msgpack.encode(["run", *script]), call)
 
     def _converse(
@@ -81,9 +107,12 @@ class SimulatedLua(LuaProcess):
                 errors.append(error)
                 waiting.append(msgpack.encode([]))  # That ends the script.
 
+        idle = _idle_sandboxes()
+        sandbox = idle.pop() if idle else load_sandbox()
         try:
-            _sandbox()(receive, send, 0, OUT_OF_MEMORY)
+            sandbox(receive, send, 0, OUT_OF_MEMORY)
         except _Ended:
+            idle.append(sandbox)
             if errors:
                 raise errors[0] from None
         assert results[0] == b"result", results

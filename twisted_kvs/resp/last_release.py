@@ -1,16 +1,14 @@
 """
-Runs commands with very many keys, such as MGET, MSET and DEL, in parts, so that other
-clients have their turn.  The same holds for commands that go through very many elements
-of a list, or items of a large collection.
+Runs large commands in parts, while the cluster has members of release 0.5.0 (R29).
 
-A command with up to ``WRITES_MAX`` keys runs atomically, unless the replica finds their
-values too large.  A command in parts is not atomic: it ends at the first error, and
-keeps what it has done.
+A replica of that release has no long steps (R52).  It refuses a large command, unless
+the step is *divisible*: then it asks for parts.  A command in parts is not atomic: it
+ends at the first error, and keeps what it has done.  Scripts are never divided.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from itertools import chain
 from typing import cast
 
@@ -18,16 +16,16 @@ from msgspec.structs import replace
 from twisted.internet.task import deferLater
 
 from twisted_kvs.commands.args import wrong_count
-from twisted_kvs.commands.command import RedisCall, Trait
+from twisted_kvs.commands.command import RedisCall
 from twisted_kvs.commands.families.lists import checked
 from twisted_kvs.commands.families.zsets import count_flags
 from twisted_kvs.commands.meter import BYTES_MAX, Meter
 from twisted_kvs.commands.replies import Encoded, Reply
-from twisted_kvs.commands.steps import IN_PARTS, StepPlan, plan
-from twisted_kvs.core.errors import KVSError, TooLarge
+from twisted_kvs.commands.steps import StepPlan, plan
+from twisted_kvs.core.errors import TooLarge
+from twisted_kvs.core.messages.peer import REPLY_BYTES_MAX
 from twisted_kvs.core.messages.requests import WRITES_MAX
 from twisted_kvs.core.pages.paths import path_of
-from twisted_kvs.requests.steps import StepBatch
 
 from .client import RedisClient
 from .wire import encode
@@ -37,16 +35,41 @@ STEP_KEYS = 10
 request early when it has met large values."""
 STEP_ITEMS = 200
 """Items in each atomic part; each may be in a page of its own."""
-REPLY_BYTES_MAX = 128 * 2**20
-"""Limit for the reply of a command that reads one key in parts."""
+_WITH_KEYS = {"del", "unlink", "mset", "mget", "exists", "touch"}
+_WITH_ELEMENTS = {"lpush", "rpush", "lrange"}
+_WITH_ITEMS = {
+    *("hset", "hmset", "hdel", "hmget", "sadd", "srem", "smismember"),
+    *("zadd", "zrem", "zmscore"),
+}
+_WITH_CURSOR = {
+    *("hgetall", "hkeys", "hvals", "smembers", "zrange", "zrevrange"),
+    *("zrangebyscore", "zrevrangebyscore", "zrangebylex", "zrevrangebylex"),
+    *("zremrangebyrank", "zremrangebyscore", "zremrangebylex"),
+}
+_DIVISIBLE = _WITH_KEYS | _WITH_ELEMENTS | _WITH_ITEMS | _WITH_CURSOR
 
 
-def is_long(call: RedisCall) -> bool:
-    """Return whether a command has so many keys or bytes that it runs in parts."""
-    keys = call.command.keys
-    if keys is None or Trait.MANY_KEYS not in call.command.traits:
-        return False
-    return len(call.words) > WRITES_MAX * keys.step or _exceeds_message(call)
+def is_divisible(client: RedisClient, call: RedisCall) -> bool:
+    """Return whether a command may have to run in parts."""
+    is_mixed = client.shared.node.long_steps.protocol.is_mixed
+    return is_mixed and call.command.name in _DIVISIBLE
+
+
+def plan_divisible(client: RedisClient, call: RedisCall) -> StepPlan | None:
+    """Plan a divisible step; None if it has too many keys or bytes even for a try."""
+    keys, has_keys = call.command.keys, call.command.name in _WITH_KEYS
+    assert keys is not None
+    if has_keys and (
+        len(call.words) > WRITES_MAX * keys.step or _exceeds_message(call)
+    ):
+        return None
+    return _plan(client, call)
+
+
+def _plan(client: RedisClient, call: RedisCall) -> StepPlan:
+    whole = plan([call], {}, client.token())
+    divisible = call.command.name not in _WITH_KEYS or len(whole.keys) > 1
+    return replace(whole, step=replace(whole.step, divisible=divisible))
 
 
 def _exceeds_message(call: RedisCall) -> bool:
@@ -56,20 +79,21 @@ def _exceeds_message(call: RedisCall) -> bool:
 
 
 async def run_whole_or_in_parts(client: RedisClient, call: RedisCall) -> Reply:
-    """Run a multi-key command atomically, or in parts if its values are too large."""
-    replies = await run_some(client, [plan([call], {}, client.token(), divisible=True)])
+    """Run a command atomically, or in parts if it is too large."""
+    whole = plan_divisible(client, call)
+    replies = await client.run_some([whole]) if whole else []
     return replies[0] if replies else await run_in_parts(client, call)
 
 
 async def run_in_parts(client: RedisClient, call: RedisCall) -> Reply:
     """
-    Run a multi-key command in parts; nothing is written if an argument is refused.
+    Run a command in parts; nothing is written if an argument is refused.
     """
-    if Trait.MANY_ELEMENTS in call.command.traits:
+    if call.command.name in _WITH_ELEMENTS:
         return await (_push if call.command.writes else _read_list)(client, call)
-    if Trait.MANY_ITEMS in call.command.traits:
+    if call.command.name in _WITH_ITEMS:
         return await _run_on_items(client, call)
-    if Trait.RESUMES in call.command.traits:
+    if call.command.name in _WITH_CURSOR:
         return await _resume(client, call)
     assert call.command.keys is not None
     width = call.command.keys.step
@@ -90,7 +114,7 @@ async def run_in_parts(client: RedisClient, call: RedisCall) -> Reply:
         plans = _plan_steps(client, part, step_keys * width)
         while plans:
             await client.shared.turn.keep()
-            replies = await run_some(client, plans)
+            replies = await client.run_some(plans)
             del plans[: len(replies)]
             if not replies:
                 [(_, words, _)] = plans[0].step.commands
@@ -154,7 +178,7 @@ async def _run_on_items(client: RedisClient, call: RedisCall) -> Reply:
         await _pause(client)
         words = chain(call.words[:at], *items[start : start + STEP_ITEMS])
         part = replace(call, words=list(words))
-        joined.add(*await run_some(client, [plan([part], {}, client.token())]))
+        joined.add(*await client.run_some([plan([part], {}, client.token())]))
     return joined.reply()
 
 
@@ -165,7 +189,7 @@ async def _resume(client: RedisClient, call: RedisCall) -> Reply:
         await _pause(client)
         whole = plan([call], {}, client.token())
         part = replace(whole, step=replace(whole.step, cursor=cursor))
-        [pair] = await run_some(client, [part])
+        [pair] = await client.run_some([part])
         reply, cursor = cast("tuple[Reply, Reply]", pair)
         joined.add(reply)
     return joined.reply()
@@ -176,7 +200,7 @@ async def _push(client: RedisClient, call: RedisCall) -> Reply:
     (key, *elements), args = call.words, call.args()
     checked(args, max(elements, key=len))
     if len(elements) == 1:
-        [length] = await run_some(client, [plan([call], {}, client.token())])
+        [length] = await client.run_some([plan([call], {}, client.token())])
         return length
     size = min(len(elements) // 2, WRITES_MAX)
     for at in range(0, len(elements), size):
@@ -192,7 +216,7 @@ async def _read_list(client: RedisClient, call: RedisCall) -> Reply:
     while cursor != b"0":
         await _pause(client)
         page = client.call(b"KVS.ELEMENTS", [key, b"list", cursor])
-        [reply] = await run_some(client, [plan([page], {}, client.token())])
+        [reply] = await client.run_some([plan([page], {}, client.token())])
         cursor, elements = cast("tuple[bytes, Reply]", reply)
         joined.add(elements)
     return joined.reply()
@@ -204,24 +228,4 @@ def _divide(call: RedisCall, words: int) -> Iterator[RedisCall]:
 
 
 def _plan_steps(client: RedisClient, call: RedisCall, words: int) -> list[StepPlan]:
-    token = client.token()
-    return [plan([step], {}, token, divisible=True) for step in _divide(call, words)]
-
-
-async def run_some(client: RedisClient, plans: Sequence[StepPlan]) -> list[Reply]:
-    """
-    Run the parts that fit into one request, and return the replies of those that ran;
-    none if the first part is too large and must be divided.
-    """
-    batch, replies = StepBatch(), list[Reply]()
-    for one in plans:
-        if not batch.add(StepBatch.of(one)):
-            break
-    for outcome in await client.run(batch):
-        if outcome == IN_PARTS:
-            break
-        reply = outcome[0] if isinstance(outcome, list) else outcome
-        if isinstance(reply, KVSError):
-            raise reply
-        replies.append(reply)
-    return replies
+    return [_plan(client, step) for step in _divide(call, words)]

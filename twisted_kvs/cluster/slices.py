@@ -1,0 +1,80 @@
+"""
+Runs long work in slices, between which the reactor has its turns (R52).
+
+The work runs in a greenlet, so it is ordinary code that may pause at any depth.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar, cast
+
+from greenlet import getcurrent, greenlet
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+
+from .turn_budget import TurnBudget
+
+_T = TypeVar("_T")
+SLICE_S, REST_S = 0.005, 0.0
+"""The length of a slice, and the least time until the next one."""
+WAIT_S = 0.002
+"""The pause of work that waits for something."""
+LOOK_US = 200
+"""The estimated work after which the clock is read."""
+
+
+class Slices:
+    """The slices of one piece of work."""
+
+    def __init__(self, clock: IReactorTime, turn: TurnBudget) -> None:
+        self._clock, self._turn = clock, turn
+        self._began, self._us = clock.seconds(), 0.0
+        self.worked_s = 0.0
+        """The length of all slices so far."""
+
+    def may_go_on(self) -> bool:
+        """Return whether the next slice may begin; an exception ends the work."""
+        return True
+
+    async def run(self, work: Callable[[], _T]) -> _T:
+        """Return the result of a function that calls ``pause`` often."""
+        task = greenlet(work)
+        answer = task.switch()
+        while not task.dead:
+            await self._next_turn(answer)
+            answer = task.switch()
+        return cast(_T, answer)
+
+    def pause(self, us: float) -> None:
+        """In ``run``: end the slice if work of so many microseconds would exceed it."""
+        self._us += us
+        if self._us >= LOOK_US:
+            self._us = 0.0
+            if self._clock.seconds() + us / 1e6 >= self._began + SLICE_S:
+                self.rest(REST_S)
+
+    def rest(self, seconds: float = WAIT_S) -> None:
+        """In ``run``: end the slice."""
+        reactor = getcurrent().parent
+        assert reactor is not None
+        reactor.switch(seconds)
+        while not self.may_go_on():
+            reactor.switch(WAIT_S)
+
+    async def keep(self) -> None:
+        """Outside ``run``: end the slice if it is used up."""
+        if self._clock.seconds() >= self._began + SLICE_S:
+            await self.wait(REST_S)
+
+    async def wait(self, seconds: float = WAIT_S) -> None:
+        """Outside ``run``: end the slice."""
+        await self._next_turn(seconds)
+        while not self.may_go_on():
+            await self._next_turn(WAIT_S)
+
+    async def _next_turn(self, seconds: float) -> None:
+        self.worked_s += min(self._clock.seconds() - self._began, 10 * SLICE_S)
+        await deferLater(self._clock, seconds)
+        await self._turn.keep()
+        self._began = self._clock.seconds()

@@ -1,0 +1,301 @@
+"""
+Runs the steps that do not fit into one turn of the reactor (R52).
+
+Such a step runs in slices, on a ``SnapshotView``, and in a *lane*: a Lua process and,
+for writes, an actor.  A node has two lanes for writes, and two for reads.
+
+Invariant: of two running steps, the younger never waits for the older.  It gives way:
+it drops its locks and its lane, and begins again when the older has ended.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
+from typing import TypeVar
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred, DeferredSemaphore
+from twisted.logger import Logger
+
+from twisted_kvs.cluster.protocol import CommonProtocol
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.cluster.slices import WAIT_S, Slices
+from twisted_kvs.commands.meter import BYTE_US, NOTICE_US
+from twisted_kvs.commands.steps import run_steps
+from twisted_kvs.commands.store_view import Edit, StateReader, StoreView
+from twisted_kvs.core.causality import EMPTY, LONG_STEPS_MAX, join
+from twisted_kvs.core.errors import KVSError, Overloaded, TooLarge
+from twisted_kvs.core.pages.summaries import Summaries, Summary
+from twisted_kvs.core.pages.tree import NotReady
+from twisted_kvs.core.queries.listing import join_upto
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.replica.snapshot_view import SnapshotView
+from twisted_kvs.core.rows import head_of
+from twisted_kvs.core.versions import Antichain
+from twisted_kvs.lua.process import LuaProcess
+from twisted_kvs.replication.standing import OwnStanding
+
+from .catching_up import check_caught_up
+from .in_flight import InFlight
+from .request import KeyRequest
+
+_T = TypeVar("_T")
+SMALL_S = 5.0
+"""After so much work a step is logged.  It also gives way to an older one if a third
+needs a lane, so that small steps do not queue behind two large ones."""
+_LOOKUP_US = 10
+
+
+class Interrupted(Exception):
+    """Ends a long step; unlike its error, it passes the handlers of commands."""
+
+    def __init__(self, error: KVSError) -> None:
+        self.error = error
+
+
+class Outdated(Exception):
+    """A long step must begin again; it keeps its locks."""
+
+
+class _GivesWay(Exception):
+    """A long step must begin again when an older one has ended."""
+
+    def __init__(self, older: LongStep) -> None:
+        self.ended: Deferred[None] = Deferred()
+        older.followers.append(self.ended)
+
+
+@dataclass(eq=False, repr=False)
+class LongSteps:
+    """The long steps of a node that write, or those that read."""
+
+    runtime: Runtime
+    replica: Replica
+    _: KW_ONLY
+    writes: bool
+    lua: LuaProcess
+    protocol: CommonProtocol
+    standing: OwnStanding
+    in_flight: InFlight
+    may_block: Callable[[float], bool]
+
+    def __post_init__(self) -> None:
+        self.running: list[LongStep] = []
+        """The oldest comes first."""
+        self.lanes = DeferredSemaphore(LONG_STEPS_MAX)
+        self._luas = [self.lua.for_long_steps() for _ in range(LONG_STEPS_MAX)]
+
+    def takes(self, request: KeyRequest) -> bool:
+        """Return whether a request's first step may become long without a new try."""
+        is_alone = len(request.options.steps) == 1
+        # A read finds out whether it fits into the time of its sender.
+        has_time = not (self.writes and request.is_hurried)
+        return (is_alone and has_time) or self.protocol.is_mixed
+
+    def admit(self, key: str) -> None:
+        """Raise ``NotReady`` if a short step must wait before it writes a key."""
+        if any(step.view.holds(key) for step in self.running):
+            raise NotReady("a long command or script uses this key; try again")
+        for step in self.running:
+            step.view.ordering([key])
+
+    async def run(
+        self, request: KeyRequest, attempt: Callable[[LongStep], Awaitable[_T]]
+    ) -> _T:
+        """
+        Call ``attempt`` for the first step of a request, until it has a result.
+
+        :raises TooLarge: if the time is up.
+        """
+        until = self.runtime.now() + self.runtime.settings.long_step_s
+        if request.is_hurried and not self.writes:
+            until = request.starts_by
+        while True:
+            try:
+                async with self.lanes:
+                    lane = min(
+                        {*range(LONG_STEPS_MAX)} - {s.lane for s in self.running}
+                    )
+                    step = LongStep(self, request, lane, self._luas[lane], until)
+                    return await step.repeat(attempt)
+            except _GivesWay as way:
+                await way.ended
+            except Interrupted as interrupted:
+                raise interrupted.error from None
+
+
+class LongStep(Slices):
+    """One long step in its lane."""
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        steps: LongSteps,
+        request: KeyRequest,
+        lane: int,
+        lua: LuaProcess,
+        until: float,
+    ) -> None:
+        super().__init__(steps.runtime.clock, steps.runtime.turn)
+        self._steps, self._runtime, self._replica = steps, steps.runtime, steps.replica
+        self._request, self.lane, self._lua, self._until = request, lane, lua, until
+        self.view = SnapshotView(steps.replica, locks=steps.writes)
+        self.followers: list[Deferred[None]] = []
+        self.check: Callable[[], None] = lambda: None
+        """Called before each slice; raises ``Interrupted`` or ``Outdated``."""
+        self.seen = EMPTY
+        """A closed vector that covers what a step that only reads has seen."""
+        self._has_begun = self._is_logged = self._notes_reads = False
+
+    async def repeat(self, attempt: Callable[[LongStep], Awaitable[_T]]) -> _T:
+        """Call ``attempt`` until it is not ``Outdated``."""
+        running, views = self._steps.running, self._replica.antichains.views
+        running.append(self)
+        views.append(self.view)
+        self._lua.lend(self.pause)
+        pause_s = 0.0
+        try:
+            while True:
+                await self.wait(pause_s)
+                # The node may have become a proxy since the last attempt.
+                check_caught_up(self._runtime, self._steps.standing, self._request)
+                self.view.restart()
+                self._has_begun, self.seen = True, self.view.frontier.closed
+                self._notes_reads = not (self.view.locks or self.seen)
+                with suppress(Outdated):
+                    return await attempt(self)
+                self._has_begun, pause_s = False, WAIT_S
+        finally:
+            running.remove(self)
+            views.remove(self.view)
+            self._lua.lend(None)
+            if self._is_logged:
+                self._lua.close()  # That frees its memory.
+            for follower in self.followers:
+                follower.callback(None)
+
+    def may_go_on(self) -> bool:
+        steps, view, left = self._steps, self.view, self._request.asker_left
+        if self._runtime.now() > self._until:
+            limit_s = self._runtime.settings.long_step_s
+            text = f"the limit for a command or script is {limit_s:.0f} s"
+            raise Interrupted(TooLarge(f"{text}; nothing was written"))
+        if steps.in_flight.stopping:
+            raise Interrupted(Overloaded("this node is stopping"))
+        if left is not None and left():
+            raise Interrupted(Overloaded("the sender no longer waits for this command"))
+        if self.worked_s > SMALL_S:
+            self._note_size()
+        if self._has_begun:
+            self.check()
+            # Members of 0.5.0 would compact what the step has not seen.
+            if view.is_void or (view.is_behind and steps.protocol.is_mixed):
+                raise Outdated
+        if self._replica.antichains.is_changing_all:
+            return False
+        view.resume()
+        return True
+
+    def _note_size(self) -> None:
+        if self._steps.lanes.waiting:
+            self._give_way()
+        if not self._is_logged:
+            self._is_logged = True
+            self._log.info(
+                "a long {name} has worked for {seconds:.0f} s, and goes on",
+                name=self._request.options.steps[0].commands[0][0].decode().upper(),
+                seconds=self.worked_s,
+            )
+
+    def _give_way(self) -> None:
+        if (oldest := self._steps.running[0]) is not self:
+            raise _GivesWay(oldest)
+
+    async def run_commands(
+        self, store_view: StoreView
+    ) -> tuple[list[bytes], dict[str, Edit]]:
+        """Do what ``run_steps`` does, on the step's view and in slices."""
+        view, node = self.view, store_view.node
+        store_view.long = self
+        store_view.node = replace(
+            node,
+            lua=self._lua,
+            # Those of the node follow whoever has used them last.
+            summaries=Summaries(self._summary),
+            is_stable=lambda key: not view.is_behind and node.is_stable(key),
+        )
+        store_view.state = StateReader(
+            siblings=self.siblings,
+            listed=self._listed,
+            search=view.search,
+            prepare=self._replica.antichains.prepare,
+            rows=view.rows,
+            has_all=lambda: view.locks and view.had_all,
+        )
+        store_view.writes = replace(store_view.writes, admit=self._admit)
+        store_view.pops = replace(store_view.pops, room=None)
+
+        def work() -> tuple[list[bytes], dict[str, Edit]]:
+            steps = self._request.options.steps[:1]
+            replies, edits = run_steps(steps, store_view, bool, is_alone=True)
+            self.pause(2 * BYTE_US * len(replies[0]))  # To send it.
+            return replies, edits
+
+        return await self.run(work)
+
+    def pause(self, us: float) -> None:
+        super().pause(us)
+        while us > NOTICE_US and not self._steps.may_block(self._runtime.now()):
+            self.rest()
+
+    def siblings(self, key: str) -> Antichain:
+        """Return the siblings of a key, and lock it."""
+        self.pause(_LOOKUP_US)
+        while self.view.is_overtaken(head_of(key)):
+            if self.view.is_behind:
+                self.view.lock(head_of(key))
+                raise Outdated
+            # A stage keeps the view from moving on.
+            self._give_way()
+            self.rest()
+        found = self.view.lock(key)
+        if self._notes_reads:
+            self.seen = join(self.seen, join_upto([found]))
+        return found
+
+    def lock_pattern(self, name: object, matches: Callable[[str], bool]) -> None:
+        self.view.lock_pattern(name, matches)
+        if self._notes_reads:
+            # A search jumps over deleted keys (R24).
+            self.seen = join(self.seen, self.view.frontier.clock)
+        if self.view.is_void:
+            raise Outdated
+
+    def _listed(self, first: str) -> Iterator[tuple[str, Antichain]]:
+        return ((key, self.siblings(key)) for key in self.view.rows.listed("", first))
+
+    def _summary(self, key: str) -> Summary | None:
+        summaries = self._replica.antichains.summaries
+        return None if self.view.has_changed_rows(key) else summaries.find(key)
+
+    def _admit(self, key: str) -> None:
+        while not self._is_free([key]):
+            self.rest()
+
+    async def admit(self, keys: Collection[str]) -> None:
+        """Wait until the other long step has locked none of the keys to write."""
+        while not self._is_free(keys):
+            await self.wait()
+        for other in self._steps.running:
+            if other is not self:
+                other.view.ordering(keys)
+
+    def _is_free(self, keys: Collection[str]) -> bool:
+        others = (one for one in self._steps.running if one is not self)
+        if any(any(map(other.view.holds, keys)) for other in others):
+            self._give_way()
+            return False
+        return True

@@ -1,0 +1,205 @@
+"""Executes a write request whose step is long, and stores its writes (R52)."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from dataclasses import KW_ONLY, dataclass
+from functools import partial
+from itertools import filterfalse
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.list_reads import made_by
+from twisted_kvs.core.errors import DiskFull, NotPrimary, StorageFull, TooLarge
+from twisted_kvs.core.messages.results import Changed, Rejected, Result
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.replica.long_batch import LongBatch
+from twisted_kvs.core.settings import LARGE_BYTES, transfer_s
+from twisted_kvs.eviction.evictor import Evictor
+from twisted_kvs.replication.exchange import Exchanges
+from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.requests.long_steps import Interrupted, LongStep, LongSteps, Outdated
+from twisted_kvs.requests.queues.dispatch import Dispatcher
+from twisted_kvs.requests.request import KeyRequest
+
+from .acks import LOOK_MAX_S, LOOK_S
+from .batch import Accepted, BatchWriter, NewValue, OpenBatch
+from .executor import WriteExecutor
+
+APPLIED_MAX = 2000
+"""More writes of a long step are staged: one turn and one commit would be too long."""
+_AT_ONCE = 50
+_PULLED_S = 0.0005
+"""How long the answer may wait for a copy, for each staged version."""
+
+
+class _Executed(Exception):
+    """Another try of the request has been executed meanwhile."""
+
+
+@dataclass(eq=False, repr=False)
+class LongWrites:
+    """Runs the long steps that may write."""
+
+    runtime: Runtime
+    members: Members
+    replica_set: ReplicaSet
+    _: KW_ONLY
+    steps: LongSteps
+    executor: WriteExecutor
+    batch_writer: BatchWriter
+    primary_order: PrimaryOrder
+    dispatcher: Dispatcher
+    evictor: Evictor
+    exchanges: Exchanges
+
+    async def execute(self, request: KeyRequest) -> Result:
+        """Return the result of a request whose first step has raised ``RunLong``."""
+        runtime, settings = self.runtime, self.runtime.settings
+        until = runtime.now() + settings.long_step_s + settings.redis_wait_s
+        request = replace(request, waits_until=until)
+        try:
+            return await (
+                await self.steps.run(request, partial(self._attempt, request))
+            )
+        except _Executed:
+            return await self.executor.execute_as(request, lambda _: False)
+        except TooLarge as error:
+            # As a result: after an error, the sender would try again.
+            return Rejected.of(error)
+        except DiskFull as full:
+            raise StorageFull(str(full)) from None
+        finally:
+            # Blocked commands may have met its locks.
+            self.dispatcher.wake(None)
+
+    async def _attempt(self, request: KeyRequest, step: LongStep) -> Awaitable[Result]:
+        """Run the step, and apply its writes; the answer needs no lane."""
+        replica, executor = self.replica_set.replica, self.executor
+        self._watch(request, step)
+        batch = executor.begin(request)
+        store_view = executor.store_view(request, batch)
+        writer = replica.writers.spare[step.lane]
+        editor = replica.editor.for_long_step(writer.actor)
+        store_view.writes = replace(store_view.writes, editor=editor)
+        for write in request.writes:
+            if write.expects is not None:
+                step.view.lock(write.key)
+        replies, edits = await step.run_commands(store_view)
+        values = await step.run(
+            partial(executor.values_of, request, store_view, edits, batch, step.pause)
+        )
+        del edits
+        payload = Payload(batch.vector, batch.lamport)
+        versions = LongBatch(replica, step.view, writer, editor, payload)
+        try:
+            is_staged = bool(values) and await self._mint(step, versions, batch, values)
+
+            def add(accepted: Accepted) -> bool:
+                accepted.replies, accepted.values = replies, values
+                if store_view.list_reads is not None:
+                    store_view.list_reads.end_step()
+                accepted.list_reads = made_by(store_view.list_reads)
+                if values:
+                    batch.accepted, batch.values = [accepted], values
+                    self.batch_writer.apply_long(batch, versions)
+                    self.dispatcher.wake(None)  # Blocked clients come first (R44).
+                return bool(values)
+
+            answer = executor.execute_as(request, add)
+        finally:
+            versions.drop()
+            self.replica_set.committer.kick()
+        step.view.unlock()
+        # The report stays held back until the writes are on disk.
+        await self.replica_set.committer.drained()
+        return self._copied(answer, batch) if is_staged else answer
+
+    def _watch(self, request: KeyRequest, step: LongStep) -> None:
+        """Let a step end when it could no longer write."""
+        replica, order = (
+            self.replica_set.replica,
+            self.primary_order.of(request.options.site),
+        )
+        began, term = self.runtime.now(), order.term
+        writers, cuts = replica.writers, replica.cuts.known
+        cluster = self.primary_order
+        pops_in = cluster.term if cluster.is_primary else None
+
+        def check() -> None:
+            if self.executor.find(request) is not None:
+                raise _Executed
+            if request.needs_primary and not (order.is_primary and order.term == term):
+                why = f"{self.members.me} is not the primary any more"
+                raise Interrupted(NotPrimary(why, self.runtime.now() - began))
+            if replica.writers is not writers or replica.cuts.known != cuts:
+                raise Outdated
+            # The primary of a site may have been that of the cluster, too (R43, R48).
+            if pops_in is not None and not (
+                cluster.is_primary and cluster.term == pops_in
+            ):
+                raise Outdated
+
+        step.check = check
+
+    async def _mint(
+        self,
+        step: LongStep,
+        versions: LongBatch,
+        batch: OpenBatch,
+        values: list[NewValue],
+    ) -> bool:
+        """Make the versions, so that they can be applied; return whether in a stage."""
+        replica, committer = self.replica_set.replica, self.replica_set.committer
+        for key, _, _ in () if step.view.had_all else values:
+            await step.keep()
+            versions.follow(key)
+        batch.size = sum([len(value) for _, value, _ in values if value])
+        is_staged = len(values) > APPLIED_MAX or batch.size > LARGE_BYTES
+        versions.begin(len(values), ts=self.runtime.wall_us(), staged=is_staged)
+        self.evictor.charge(batch.size, values)
+        stored, part_max = 0, 2 * self.runtime.settings.fold_versions
+        for at, write in enumerate(values):
+            await step.keep()
+            if at % _AT_ONCE == 0:
+                replica.antichains.prepare(
+                    [one[0] for one in values[at : at + _AT_ONCE]]
+                )
+            versions.mint(write, batch.renewed or {}, batch.edited)
+            is_full = len(versions.versions) >= part_max or versions.size > LARGE_BYTES
+            if is_staged and (is_full or at == len(values) - 1):
+                await committer.durable(stored)
+                await step.wait(0)
+                await step.admit([one.key for one in versions.versions])
+                stored = versions.store()
+                committer.kick()
+        if is_staged:
+            await committer.durable(stored)
+            await step.wait(0)
+        await step.admit([one.key for one in versions.versions])
+        return is_staged
+
+    async def _copied(self, answer: Deferred[Result], batch: OpenBatch) -> Result:
+        """Wait until a near replica has pulled a staged batch; longer if large."""
+        runtime, replica_set, result = self.runtime, self.replica_set, await answer
+        if not (batch.accepted and isinstance(result, Changed) and result.executed):
+            return result
+        settings, dot, wait_s = runtime.settings, result.executed.last, LOOK_S
+        wanted = max(settings.write_copies, batch.accepted[0].request.options.copies)
+        until = runtime.now() + settings.push_ack_s + transfer_s(batch.size)
+        until += _PULLED_S * len(batch.values)
+        while replica_set.copies(dot) < wanted and runtime.now() < until:
+            lacking = set(replica_set.serving_peers()) - set(replica_set.holders(dot))
+            near = sorted(filterfalse(self.members.sites.is_distant, lacking))
+            if not near or self.steps.in_flight.stopping:
+                break
+            for name in near:
+                self.exchanges.start(name)
+            await deferLater(runtime.clock, wait_s)
+            wait_s = min(2 * wait_s, LOOK_MAX_S)
+        return replace(result, copies=replica_set.copies(dot))

@@ -1,0 +1,47 @@
+"""What a batch of writes has built on: its node's state, or a long step's snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from twisted_kvs.core.causality import VersionVector
+from twisted_kvs.core.versions import Antichain, Version, insert
+from twisted_kvs.requests.write.batch import OpenBatch
+from twisted_kvs.simulation.model.oracle import joined
+from twisted_kvs.simulation.world.cluster import Process
+
+
+class Made:
+    """One batch, in the turn in which its node has applied it."""
+
+    def __init__(
+        self, process: Process, batch: OpenBatch, before: Mapping[str, Antichain]
+    ) -> None:
+        """:param before: the siblings that the batch has found at its keys."""
+        self.process, self.batch, self.before = process, batch, before
+        replica = process.node.replica
+        self._read = replica.antichains.applied
+        self.vv: VersionVector = replica.applied.vv
+        """What the batch has seen, and the batch itself."""
+        self.had_all = replica.has_all()
+        self.wall_us = self.ts = process.node.runtime.wall_us()
+        """The time for the commands, and that of the versions."""
+        self.long: dict[str, Version] = {}
+        """The versions of a long step."""
+        if (long := batch.long) is not None:
+            actor, last = long.last
+            for key in before:
+                [self.long[key]] = [v for v in self._read(key) if v.actor == actor]
+            self._read, self.had_all = long.view.siblings, long.view.had_all
+            self.vv = joined(long.view.frontier.vv, {actor: last})
+            self.wall_us, self.ts = batch.wall_us, long.ts
+
+    def found(self, key: str) -> Antichain:
+        """Return the siblings of any key before the batch."""
+        return self.before[key] if key in self.before else self._read(key)
+
+    def left(self, key: str) -> Antichain:
+        """Return the siblings of a written key, without later concurrent writes."""
+        return (
+            insert(self.before[key], self.long[key]) if self.long else self._read(key)
+        )
