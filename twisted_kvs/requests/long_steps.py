@@ -45,6 +45,8 @@ _T = TypeVar("_T")
 SMALL_S = 5.0
 """After so much work a step is logged.  It also gives way to an older one if a third
 needs a lane, so that small steps do not queue behind two large ones."""
+_HURRIED_S = 0.03
+"""The least time for a read whose sender is about to give up."""
 _LOOKUP_US = 10
 
 
@@ -111,7 +113,7 @@ class LongSteps:
         """
         until = self.runtime.now() + self.runtime.settings.long_step_s
         if request.is_hurried and not self.writes:
-            until = request.starts_by
+            until = max(request.starts_by, self.runtime.now() + _HURRIED_S)
         while True:
             try:
                 async with self.lanes:

@@ -254,8 +254,9 @@ class StepRequests:
             )
         if outcomes[0] == ALONE:
             first = StepBatch.of(batch.plans[0])
-            # Steps that have shared a request were routed like the strictest one.
-            return self.run(client, first, replace(routing, alone=True))
+            # Steps that have shared a request were routed like the strictest one.  The
+            # replica has just pulled from the members, if it had to.
+            return self.run(client, first, replace(routing, alone=True, recent=False))
         if outcomes[0] != LEAVE_SITE:
             return outcomes
         # Equal pops of a pipeline share the trip; other steps stay at their site.

@@ -16,7 +16,7 @@ from random import Random
 
 from .fault_kinds import FAULTS, NODE, Form, Op, form
 from .histories import SETTINGS, Plan
-from .knobs import draw_knobs
+from .knobs import LOOK, SHORT, draw_knobs
 from .modes import (
     EVICTIONS,
     MERGING,
@@ -65,6 +65,9 @@ def draw(
     """
     rng = Random(f"rare paths {seed}")
     plan = replace(draw_usual(seed, modes, allowed), knobs=draw_knobs(rng))
+    if plan.page_items and SHORT in dict(plan.knobs):
+        # Each page would end a slice, and small commands would queue for seconds.
+        plan = replace(plan, knobs=tuple((dict(plan.knobs) | {LOOK: 1500}).items()))
     # Sites have their own layouts, and groups need their splits.
     may_shift = all(MODES[name].commands for name in modes) and "partition" in allowed
     if may_shift and rng.random() < SHIFTING_SHARE:

@@ -29,7 +29,8 @@ Knobs: TypeAlias = tuple[tuple[str, float], ...]
 _FEW = (1, 2, 5)
 _BYTES = (1, 100, 1000)
 _LARGE, _BUFFERED = "core.settings.LARGE_BYTES", "storage.sqlite.fresh.SMALL_BYTES"
-_SHORT = "commands.meter.SHORT_US_MAX"
+LOOK = "cluster.slices.LOOK_US"
+SHORT = "commands.meter.SHORT_US_MAX"
 _SLICES = ("cluster.slices.SLICE_S", 0.0), ("cluster.slices.REST_S", 0.001)
 """If small steps are long, they end a slice whenever they look at the clock."""
 KNOBS: Mapping[str, tuple[float, ...]] = {
@@ -45,8 +46,8 @@ KNOBS: Mapping[str, tuple[float, ...]] = {
     "writers_kept": (1, 2),
     "tombstone_bytes_min": (1, 500),
     "compact_held_s": (1.0, 3.0),
-    "cluster.slices.LOOK_US": (30, 600),
-    _SHORT: (1, 110, 250),
+    LOOK: (30, 600),
+    SHORT: (1, 110, 250),
     "core.freed.FREED_BYTES_MIN": (1,),
     "core.messages.codec.COMPRESS_ABOVE_BYTES": (300,),
     "core.messages.forwards.GETS_BYTES_MAX": (1, 100),
@@ -126,7 +127,7 @@ def turned(knobs: Knobs, settings: Settings) -> Iterator[Settings]:
     fields: dict[str, Any] = {name: to for name, to in knobs if "." not in name}
     # The write buffer takes no large value.
     knobs += tuple((_BUFFERED, to) for name, to in knobs if name == _LARGE)
-    knobs += _SLICES if _SHORT in dict(knobs) else ()
+    knobs += _SLICES if SHORT in dict(knobs) else ()
     # All imports come first: a module would keep the value that it has imported.
     places = [(at, to) for name, to in knobs if "." in name for at in _places(name)]
     with ExitStack() as undo:
