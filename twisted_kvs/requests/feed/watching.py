@@ -52,7 +52,7 @@ CHECKPOINT_S = 10.0
 CATCH_UP_S = 5.0
 """How long a node tries to get the writes of a checkpoint; then it resets the
 reader."""
-RETRY_S = 0.1
+RETRY_S, MISSED_S = 0.1, 0.5
 RELAY_WAIT_S = 0.15
 """How long a replica waits for a change before it answers a relaying node.  Less than
 ``read_hedge_s``, or a second replica would be asked, too."""
@@ -108,6 +108,8 @@ class Watches:
         """Covers the changes that replicas have reported to this relaying node.  It is
         sent with each request, so that a page covers the change that woke its
         reader."""
+        self.reports = 0
+        """How often replicas have reported changes to this relaying node."""
         self.readers: set[Watch] = set()
         self.lines = self.resets = 0
         """How many lines of the change feed were sent, and how many of them were
@@ -344,6 +346,7 @@ class Watches:
                 if found.reset or found.entries or since == NOW:
                     # Readers may have missed what has changed before the first page.
                     keys = [entry.key for entry in found.entries]
+                    self.reports += 1
                     self.waiters.changed(None if since == NOW or found.reset else keys)
                 since = found.checkpoint
         finally:
@@ -369,6 +372,8 @@ class Watch:
         self._first: Watched | None = None
         self._is_live = self._ended = False
         self._told_at = -math.inf
+        self._reports = 0
+        """``Watches.reports`` when this reader last asked a replica."""
         self._live_at = owner.runtime.now()
         self._behind_until: float | None = None
         """The deadline for finding a replica that covers the reader's checkpoint; None
@@ -432,7 +437,11 @@ class Watch:
         owner, options, now = self._owner, self._options, self._owner.runtime.now
         self._feed = None
         if self._is_live and (left_s := self._idle_s()) > 0:
+            if owner.reports != self._reports:
+                # That report has not woken this reader, and its page may be older.
+                left_s = min(left_s, MISSED_S)
             await owner.wait_for_others(options.prefix, left_s)
+        self._reports = owner.reports
         found = await owner.ask(options, join_payloads([self._payload, owner.heard]))
         if found is None:
             if self._behind_until is None:
