@@ -202,6 +202,8 @@ class SiteTests(ChartCase):
         found = dict(variables(pod(self.render(*self.PARIS, *patterns))))
         self.assertEqual(found["KVS_ID_KEYS"], "bull:*:id")
         self.assertEqual(found["KVS_ORDERED_KEYS"], "bull:*,3/*")
+        found = dict(variables(pod(self.render("majorityKeys={docket:*,4/*}"))))
+        self.assertEqual(found["KVS_MAJORITY_KEYS"], "docket:*,4/*")
 
     def test_further_site(self) -> None:
         """Its nodes join; they need the cluster's secret and an open network."""

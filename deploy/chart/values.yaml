@@ -37,6 +37,9 @@ site:
   idKeys: []
   orderedKeys: []
 
+# KVS_MAJORITY_KEYS, with or without sites: docs/guide/sites.md.  For Docket it is ["docket:*"].
+majorityKeys: []
+
 # The secret with the entries "secrets" (signs the messages of nodes) and "auth" (signs access tokens).
 secret:
   # Default: the name of the release.

@@ -105,7 +105,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} and another member have different KVS_ID_KEYS or KVS_ORDERED_KEYS"
+          summary: "{{ $labels.instance }} and another member have different key patterns"
           see: docs/guide/sites.md#settings-for-queues
       - alert: KvsJobsAtRisk
         expr: max without (group) (kvs_libraries_at_risk) > 0
@@ -114,6 +114,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has seen a queue library that lacks its settings for several sites"
           see: docs/guide/sites.md#settings-for-queues
+      - alert: KvsMajorityKeysWait
+        expr: max without (group) (kvs_majority_keys_waiting) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Commands for majority keys fail at {{ $labels.instance }}; kvs status says why"
+          see: docs/operations/troubleshooting.md#majority-keys-wait
       - alert: KvsValueDamaged
         expr: sum without (group) (kvs_damaged_values) > 0
         labels:

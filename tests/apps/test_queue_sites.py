@@ -7,12 +7,18 @@ Runs job queues at two distant sites, with the settings that the manual names.
 from __future__ import annotations
 
 import re
+import subprocess
+import sys
+import time
 from collections.abc import Sequence
 from functools import partial
+from itertools import chain, count
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from tests.process.asking import status
 from tests.process.harness import PROJECT, NodeProcess
+from tests.process.redis_servers import converse
 
 from .test_queues import ON_STREAMS, QueueCase, without
 
@@ -21,6 +27,7 @@ SITES = "aab"
 NEED_SETTINGS = "arq", "bullmq", "gitea"
 """Without settings, even their plain jobs are not safe at several sites."""
 JOINING = "celery", "rq"
+CAP_BYTES, PAGE_BYTES, USERS = 4 * 2**20, 50_000, 20
 on_lists = partial(without, *ON_STREAMS)
 
 
@@ -29,6 +36,7 @@ class Row(NamedTuple):
 
     ordered_keys: list[str]
     id_keys: list[str]
+    majority_keys: list[str]
 
 
 def read_table() -> dict[str, Row]:
@@ -37,8 +45,8 @@ def read_table() -> dict[str, Row]:
     section = page.partition("## Settings for queues\n")[2].partition("\n## ")[0]
     rows: dict[str, Row] = {}
     for line in re.findall(r"^\|.*", section, re.MULTILINE)[2:]:
-        _, names, ordered, ids, _, _ = line.split("|")
-        row = Row(*(re.findall(r"(?<=[`,])[^`, ]+", cell) for cell in (ordered, ids)))
+        _, names, *cells, _, _ = line.split("|")
+        row = Row(*(re.findall(r"(?<=[`,])[^`, ]+", cell) for cell in cells))
         rows |= dict.fromkeys(names.strip().lower().split(", "), row)
     return rows
 
@@ -46,10 +54,7 @@ def read_table() -> dict[str, Row]:
 def patterns_for(libraries: Sequence[str]) -> Row:
     """Join the rows of some libraries."""
     rows = [read_table()[library] for library in libraries]
-    return Row(
-        sorted(pattern for row in rows for pattern in row.ordered_keys),
-        sorted(pattern for row in rows for pattern in row.id_keys),
-    )
+    return Row(*[sorted(chain(*[row[at] for row in rows])) for at in range(3)])
 
 
 def advice(node: NodeProcess) -> Any:
@@ -57,10 +62,8 @@ def advice(node: NodeProcess) -> Any:
     return status(node.name)["key_patterns"]
 
 
-class SiteTests(QueueCase):
+class SitesCase(QueueCase):
     """Two distant sites have producers and workers of the same queues."""
-
-    supervised = ("arq",)
 
     def run_at_both(self, libraries: Sequence[str], **settings: str) -> None:
         """Start the libraries at both sites, and run plain and scheduled jobs once."""
@@ -103,9 +106,15 @@ class SiteTests(QueueCase):
         for node in self.nodes:
             self.assertEqual(advice(node)["libraries_at_risk"], [])
 
+
+class SiteTests(SitesCase):
+    """Both sides of a partition go on."""
+
+    supervised = ("arq",)
+
     def test_with_the_settings(self) -> None:
         """Each job runs once; through a cut and a kill, none is lost or stuck."""
-        ordered, ids = map(",".join, patterns_for(on_lists()))
+        ordered, ids, _ = map(",".join, patterns_for(on_lists()))
         self.run_at_both(on_lists(), KVS_ORDERED_KEYS=ordered, KVS_ID_KEYS=ids)
         for node in self.nodes[1:]:
             self.run_joined(node)
@@ -145,7 +154,7 @@ class SiteTests(QueueCase):
         self.wait_for(unnamed)
         found = advice(near)
         self.assertEqual(len(found["libraries_at_risk"]), len(wanted), found)
-        advised = found["advised_ordered_keys"], found["advised_id_keys"]
+        advised = [found[f"advised_{name}"] for name in Row._fields]
         self.assertEqual(Row(*map(sorted, advised)), patterns_for(wanted))
         if popping := on_lists(*NEED_SETTINGS):
             self.connect(far, popping)
@@ -157,3 +166,88 @@ class SiteTests(QueueCase):
         self.run_at_both(on_lists("bullmq", "gitea"), KVS_REDIS_LOCAL="1")
         self.assertEqual(self.repeated(), [])
         self.assert_no_risk()
+
+
+class MajorityTests(SitesCase):
+    """Docket and Gitea on majority keys, beside Taskiq, sessions and a cache."""
+
+    supervised = ("docket",)
+
+    def browse(self, line: str) -> str:
+        """Return the text of a page of Django at the far site."""
+        assert self.django.stdin and self.django.stdout
+        print(line, file=self.django.stdin, flush=True)
+        code, _, text = self.django.stdout.readline().strip().partition(" ")
+        self.assertEqual(code, "200", line)
+        return text
+
+    def assert_logged_in(self) -> None:
+        users = [self.browse(f"/user {session}") for session in self.sessions]
+        self.assertEqual(users, ["ada"] * USERS)
+
+    def turn_cache_over(self, node: NodeProcess) -> None:
+        """Write twice the cap, while the users go on."""
+        for _ in range(2 * CAP_BYTES // PAGE_BYTES // 8):
+            self.assert_logged_in()
+            pages = [f"page:{next(self.pages)}" for _ in range(8)]
+            writes = [["SET", page, bytes(PAGE_BYTES), "EX", 3600] for page in pages]
+            self.assertEqual(converse(self.ports[node], writes), b"+OK\r\n" * 9)
+            time.sleep(0.3)
+
+    def test_cut_and_kill(self) -> None:
+        """No job is lost or stuck, and no active user is logged out."""
+        libraries = sorted({"docket", "gitea", "taskiq"}.intersection(without()))
+        if not libraries:
+            self.skipTest("needs Docket, Gitea or Taskiq")
+        patterns = *patterns_for(["docket"]).majority_keys, "*_queue", "*_queue_unique"
+        self.run_at_both(
+            libraries,
+            KVS_MAJORITY_KEYS=",".join(patterns),
+            KVS_DATA_BYTES_MAX=str(CAP_BYTES),
+            KVS_VALUE_BYTES_MAX="1MiB",
+            KVS_EVICTION_POLICY="volatile-lru",
+        )
+        self.assertEqual(self.repeated(), [])
+        self.assert_no_risk()
+        primary, near, far = self.nodes
+        url = "redis://{}:{}".format(*self.ports[far])
+        self.django = subprocess.Popen(
+            [sys.executable, Path(__file__).with_name("django_site.py"), url],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        )
+        self.addCleanup(self.django.communicate)
+        self.sessions = [self.browse("/login") for _ in range(USERS)]
+        self.pages = count()
+        self.turn_cache_over(near)
+
+        # Gitea's producer exits if its site refuses a job.
+        busy = [one for one in self.clients if one.library != "gitea"]
+        for client in busy * 2:
+            client.put("fault", 3)
+        self.cut_off(far)
+        self.wait_for(lambda: not advice(far)["majority_keys_wait"])
+        for client in self.clients:
+            if client in busy or client.server == self.ports[near]:
+                client.put("cut")
+        self.turn_cache_over(near)
+        self.assertEqual(
+            converse(self.ports[near], [["KEYS", "*sessions*"]])[:2], b"*0"
+        )
+        served = {c.queued[-1] for c in self.clients if c.server == self.ports[near]}
+        self.wait_for(lambda: served & self.missing())
+        self.assert_logged_in()
+        self.cut_off(None)
+        self.turn_cache_over(near)
+        self.wait_for(self.missing)
+
+        self.get_busy()
+        self.kill(primary)
+        self.go_on()
+        self.bring_back(primary)
+        self.wait_for(self.missing)
+        self.assert_logged_in()
+        self.repeated("fault")
+        self.run_jobs("healed", [0, 2])
+        self.assertEqual(self.repeated("healed"), [])

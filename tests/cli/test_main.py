@@ -358,7 +358,7 @@ class StatusTableTests(SynchronousTestCase):
         lines = [line.split() for line in status_table(STATUS).splitlines()]
         for wanted in (
             "0 10.0.0.1:80 0.3.0 replica serving itself - - -",
-            "1 10.0.0.2:80 - dead - never - - -",
+            "1 10.0.0.2:80 - dead - unknown - - -",
             "4 10.0.0.3:80 0.2.0 replica serving 0.3 s ago -61.5 s 1.2 s 7 writes",
         ):
             self.assertIn(wanted.split(), lines)

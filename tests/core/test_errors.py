@@ -30,6 +30,7 @@ STATUS = {
     errors.PeerRefused: 502,
     errors.PeerTimedOut: 502,
     errors.NotPrimary: 503,
+    errors.NoMajority: 503,
     errors.BadPeerMessage: 400,
     errors.Overloaded: 503,
     errors.NotServing: 503,

@@ -26,6 +26,8 @@ class Mutation:
     """The same for ``--queues``."""
     evictions: bool = False
     """The same for ``--evictions``."""
+    majority: bool = False
+    """The same for ``--majority``."""
     control: bool = False
     """The same for ``--control``."""
 
@@ -34,7 +36,7 @@ class Mutation:
         """The modes of its histories; without others, plain values and CRDTs."""
         if self.control:
             return ["control"]
-        names = "merging", "queues", "evictions", "sites", "groups"
+        names = "merging", "queues", "evictions", "sites", "groups", "majority"
         values = [] if self.merging or self.queues else ["plain", "merging"]
         return values + [name for name in names if getattr(self, name)]
 

@@ -30,6 +30,7 @@ from tests.simulation.broken_evictions import ABSENCES, EVICTIONS
 from tests.simulation.broken_groups import GROUPS
 from tests.simulation.broken_hiding import HIDING
 from tests.simulation.broken_long_steps import LONG_STEPS
+from tests.simulation.broken_majority import MAJORITY
 from tests.simulation.broken_pages import PAGES
 from tests.simulation.broken_preloads import PRELOADS
 from tests.simulation.broken_pushes import PACING
@@ -53,6 +54,7 @@ MUTATIONS = (
     *READS,
     *STEPS,
     *LONG_STEPS,
+    *MAJORITY,
     *TRACKING,
     *MERGES,
     *PAGES,

@@ -126,7 +126,9 @@ class DrawTests(SynchronousTestCase):
         """Without flags, each two of them are in some history together."""
         drawn = [set(draw(seed).modes) for seed in range(200)]
         for pair in combinations(MODES, 2):
-            self.assertTrue(any(modes.issuperset(pair) for modes in drawn), pair)
+            # A cap may evict majority keys, too.
+            meet = pair != ("evictions", "majority")
+            self.assertEqual(any(modes.issuperset(pair) for modes in drawn), meet, pair)
 
     def test_flags_name_the_modes(self) -> None:
         """Only the kinds of values are drawn, and only if no flag names one."""

@@ -19,6 +19,10 @@ from .receipts import MustLeaveSite
 from .store_view import Edit, StoreView
 
 
+class NeedsMajority(Exception):
+    """A step has met a majority key, in a request that no majority confirms (R53)."""
+
+
 class Access(Struct, gc=False):
     """What one step may do.  Each check raises a ``KVSError`` that ends the step."""
 
@@ -61,10 +65,14 @@ class Access(Struct, gc=False):
         Check that the token allows a key, and that it belongs to this group.
 
         :raises MustLeaveSite: for an ordered key that a script has not declared (R48).
+        :raises NeedsMajority: the same for a majority key.
         """
         if self.token is not None:
             self.token.check_right(right)
             self.token.check_key(key)
+        majority = self._store_view.majority_keys
+        if majority is not None and key in majority:
+            raise NeedsMajority
         ordered = self._store_view.writes.ordered_keys
         if ordered is not None and key in ordered:
             raise MustLeaveSite

@@ -1,5 +1,6 @@
 """
-The settings that choose keys: ``KVS_ID_KEYS`` and ``KVS_ORDERED_KEYS`` (R48).
+The settings that choose keys: ``KVS_ID_KEYS``, ``KVS_ORDERED_KEYS`` (R48) and
+``KVS_MAJORITY_KEYS`` (R53).
 
 A *pattern* is a glob of Redis, for all databases; or ``DATABASE/GLOB``, for one.
 """
@@ -128,9 +129,15 @@ def compiled(patterns: tuple[str, ...]) -> KeyPatterns | None:
     return KeyPatterns(patterns) if patterns else None
 
 
-def setting_lines(id_keys: Sequence[str], ordered_keys: Sequence[str]) -> list[str]:
+def setting_lines(
+    id_keys: Sequence[str], ordered_keys: Sequence[str], majority_keys: Sequence[str]
+) -> list[str]:
     """Return the lines that set these patterns, for a shell or a file of settings."""
-    settings = {"KVS_ID_KEYS": id_keys, "KVS_ORDERED_KEYS": ordered_keys}
+    settings = {
+        "KVS_ID_KEYS": id_keys,
+        "KVS_ORDERED_KEYS": ordered_keys,
+        "KVS_MAJORITY_KEYS": majority_keys,
+    }
     return [
         f"{name}={shlex.quote(','.join(one))}" for name, one in settings.items() if one
     ]

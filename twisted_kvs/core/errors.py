@@ -196,6 +196,15 @@ class NotPrimary(NotServing):
         self.queued_s = queued_s
 
 
+class NoMajority(NotServing):
+    """
+    The request has a key of ``KVS_MAJORITY_KEYS``, and most members have not confirmed
+    the primary; nothing was written (R53).
+    """
+
+    code = "no_majority"
+
+
 class StorageFull(Unanswered):
     """
     The disk is full, or another program has locked the database, and no other replica

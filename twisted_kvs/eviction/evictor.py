@@ -242,8 +242,9 @@ class Evictor:
 
     @property
     def _chooses(self) -> bool:
-        """Whether this node may choose victims: its copies are not about to change."""
-        return self._able and not self.standing.reaches_missing_data
+        """Whether this node may choose victims: its copies and reads are up to date."""
+        waits = self.standing.reaches_missing_data or self._sharing.awaits_reads()
+        return self._able and not waits
 
     def _excess(self, limit: int) -> int:
         """Return by how many bytes the applied state exceeds a limit, or 0."""

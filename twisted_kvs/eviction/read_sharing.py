@@ -16,6 +16,9 @@ from twisted_kvs.core.replica.recent_reads import ReadTimes
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.replica_set import ReplicaSet
 
+RETURN_S = 1.5
+"""The time in which a replica sends its reads after a partition."""
+
 
 @dataclass(slots=True)
 class _Unsent:
@@ -38,12 +41,28 @@ class ReadSharing:
 
     def __post_init__(self) -> None:
         self._unsent: dict[Name, _Unsent] = {}
+        self._away_at: dict[Name, float] = {}
+        """When each replica was last believed dead, if that is not long ago."""
+
+    def awaits_reads(self) -> bool:
+        """Whether a replica has just returned, so that its reads are on their way."""
+        return bool(self._away_at) and not self.members.alive().isdisjoint(
+            self._away_at
+        )
+
+    def _note_absences(self) -> None:
+        members, now, of = self.members, self.runtime.now(), self.replica_set.of
+        since = now - RETURN_S - 2 * members.longest_delay_s()
+        self._away_at = {name: at for name, at in self._away_at.items() if at > since}
+        away = [name for name in members.peers - members.alive() if of(name).place]
+        self._away_at |= dict.fromkeys(away, now)
 
     def beat(self) -> None:
         """Send the reads since the last call, if the policy is LRU."""
         reads, members = self.replica_set.replica.recent_reads, self.members
         if reads is None:
             return
+        self._note_absences()
         own, before, self._unsent = reads.take_own(), self._unsent, {}
         for peer in sorted(members.peers.intersection(members.replicas())):
             actor, unsent = self.replica_set.of(peer).actor, before.get(peer)

@@ -164,6 +164,7 @@ class Messenger:
             lag_ms=round(self._runtime.turn.lag_s * 1000),
             doubled=self._members.doubled(),
             patterns_mark=self._runtime.settings.patterns_mark,
+            held_back=tuple(sorted(self._primary_order.held_back)),
         )
 
     def vectors(self, peer: Name) -> Vectors:
@@ -202,7 +203,7 @@ class Messenger:
         # A request and an answer may overtake each other.  A node that forgot a
         # replica's place in the failover order could become a second primary (R23).
         if header.place or header.wall_us > state.wall_us:
-            state.place = header.place
+            state.place, state.held_back = header.place, header.held_back
         state.actor, state.redis = header.actor, header.redis
         state.retired, state.log = header.retired, header.log
         state.wall_us, state.release = header.wall_us, header.release

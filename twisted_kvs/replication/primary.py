@@ -6,18 +6,23 @@ The replicas stand in a queue, the failover order.  A replica that has caught up
 the last place, so a restarted replica does not displace the primary.  The first one in
 the queue acts as the primary only after a takeover; see ``takeover.py``.
 
+After a partition, a side keeps its primary until the other side's has its writes.
+
 Each site has a queue of its own, with the same places, and so a primary (R39).
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.core.causality import Name
+from twisted_kvs.core.causality import Name, VersionVector, leq
 
 from .replica_set import ReplicaSet
 from .standing import OwnStanding
+
+_CATCH_UPS = 2
+"""A replica that is back gets the backlog, and then the writes made meanwhile."""
 
 
 class PrimaryOrder:
@@ -44,6 +49,12 @@ class PrimaryOrder:
         self.last_decision = 0
         """The number of this node's latest commit when it last stopped being the
         primary.  It objects to a new primary until that commit is durable."""
+        self.has_unconfirmed: Callable[[], bool] = lambda: False
+        """Whether it also objects because a majority has yet to confirm some (R53)."""
+        self.held_back: set[Name] = set()
+        """The replicas that may have been the primary of another side."""
+        self._catching_up: dict[Name, tuple[int, VersionVector]] = {}
+        """For each that is back: how often it has caught up, and what it needs next."""
 
     def of(self, site: str) -> PrimaryOrder:
         """Return the failover order of a site; that of the cluster for no name."""
@@ -76,6 +87,43 @@ class PrimaryOrder:
         """
         List the live, reachable replicas that can be the primary, in failover order.
         """
+        queue, held = self._by_place(), self.held_back
+        if held and not held.isdisjoint(queue):
+            first = next((name for name in queue if name not in held), None)
+            held -= {n for n in held.intersection(queue) if not self._lags(n, first)}
+            queue.sort(key=held.__contains__)
+        return queue
+
+    def _lags(self, name: Name, first: Name | None) -> bool:
+        """Whether a replica that is back lacks the writes of this side's primary."""
+        of = self._replica_set.of
+        if first == self._members.me:
+            vv = self._replica_set.replica.durable.vv
+            for _ in range(_CATCH_UPS):
+                done, wanted = self._catching_up.setdefault(name, (0, vv))
+                if not leq(wanted, of(name).vv):
+                    return self._has_taken_over
+                if done + 1 == _CATCH_UPS:
+                    break
+                self._catching_up[name] = done + 1, vv
+            return False
+        return first is not None and name in of(first).held_back
+
+    def beat(self) -> None:
+        """Note the replicas that are out of reach; call it in each gossip round."""
+        queue, of, me = self.queue(), self._replica_set.of, self._members.me
+        place = next((self._place if n == me else of(n).place for n in queue), 0)
+        self.held_back = {
+            name
+            for name in self._members.peers
+            if 0 < of(name).place <= place
+            if name in self.held_back or name not in queue
+        }
+        back = self.held_back.intersection(queue)
+        self._catching_up = {n: v for n, v in self._catching_up.items() if n in back}
+        self.reconsider()
+
+    def _by_place(self) -> list[Name]:
         members = self._members
         places = {
             name: self.place if name == members.me else self._replica_set.of(name).place
@@ -158,6 +206,11 @@ class PrimaryOrder:
         self._resigned, self._may_return = True, may_return
         self._step_down_everywhere()
 
+    def go_last(self) -> None:
+        """Stop being the primary, and take the last place."""
+        self._place = 0
+        self._step_down_everywhere()
+
     def return_if_needed(self) -> None:
         """
         Let a draining node enter the failover order again if that is empty: replicas
@@ -198,7 +251,7 @@ class _SiteOrder(PrimaryOrder):
 
     def queue(self) -> list[Name]:
         site_of = self._members.sites.of
-        return sorted(super().queue(), key=lambda name: site_of(name) != self.site)
+        return sorted(self._by_place(), key=lambda name: site_of(name) != self.site)
 
     def return_if_needed(self) -> None:
         self._whole.return_if_needed()

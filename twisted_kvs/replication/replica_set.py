@@ -100,6 +100,8 @@ class PeerState:
     standing: Standing = Standing.LAGGING
     place: int = 0
     """The peer's place in the failover order; 0: it cannot be the primary (R23)."""
+    held_back: tuple[Name, ...] = ()
+    """The replicas to which the peer does not yield yet (R38)."""
     redis: RedisAddress | None = None
     """The address at which the peer accepts Redis clients; None if it accepts none."""
     holds_all: bool = False

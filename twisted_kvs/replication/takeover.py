@@ -214,6 +214,8 @@ class Takeover:
             before = self._before(asker)
         if primary_order.is_first() or before is not None:
             return True
+        if primary_order.has_unconfirmed():
+            return True
         replica = self.replica_set.replica
         return replica.durable_commit < min(
             primary_order.last_decision, replica.last_commit

@@ -73,13 +73,16 @@ class CausalFetch:
         """
         settings = self.runtime.settings
         left = deadline - settings.answer_reserve_s - self.runtime.now()
-        limit = min(settings.causal_read_s + self.members.longest_delay_s(), left)
+        delay_s = self.members.longest_delay_s()
+        limit = min(settings.causal_read_s + delay_s, left)
+        # A pull may have to follow one that is under way.
+        suffices = limit >= settings.causal_read_spread_s + 2 * delay_s
 
         def missing() -> VersionVector:
             return self.replica_set.replica.lacks(key, self._expanded(vector))
 
         if limit > 0:
-            await self._wait(_Fetch(self, missing, limit, timeout_means_lost=True))
+            await self._wait(_Fetch(self, missing, limit, timeout_means_lost=suffices))
 
     async def for_write(self, key: str, vector: VersionVector, deadline: float) -> None:
         """

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -140,11 +141,15 @@ class ForwardedRequests:
                 if request.options.tried:
                     # The takeover has fetched the last writes of these replicas.
                     request = request.with_options(tried=())
-            if request.operation.reads:
-                return await self.reads.read(request)
+            reads = request.operation.reads
+            run = self.reads.read if reads else self.writes.execute
+            if request.options.majority:
+                run = partial(self.router.majority.run, run)
+            if reads:
+                return await run(request)
             self.pushes.forwarders.append(sender)
             try:
-                return await self.writes.execute(request)
+                return await run(request)
             finally:
                 self.pushes.forwarders.remove(sender)
         except ValueDamaged:

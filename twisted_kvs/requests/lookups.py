@@ -30,7 +30,7 @@ from twisted_kvs.commands.store_view import (
     StateReader,
     StoreView,
 )
-from twisted_kvs.core.causality import Dot, Name, VersionVector, covers, join, leq
+from twisted_kvs.core.causality import Dot, Name, covers, join, leq
 from twisted_kvs.core.crdt.consumer_groups import count_groups
 from twisted_kvs.core.crdt.contents import has_rows, is_paged, kind_of
 from twisted_kvs.core.databases import in_words
@@ -174,7 +174,7 @@ class Lookups:
             rows=self._durable.rows,
             has_all=self._durable.has_all,
         )
-        store_view = self._store_view(state, vector)
+        store_view = self._store_view(state, request)
         try:
             replies, _ = run_steps(
                 request.options.steps,
@@ -201,7 +201,7 @@ class Lookups:
         replica, (vector, lamport) = self._replica_set.replica, request.payload
 
         async def attempt(step: LongStep) -> Replied:
-            store_view = self._store_view(self._durable, vector)
+            store_view = self._store_view(self._durable, request)
             replies, _ = await step.run_commands(store_view)
             if (reads := store_view.list_reads) is not None:
                 reads.end_step()
@@ -221,7 +221,7 @@ class Lookups:
         closed = join(vector, replica.durable.closed)
         return Replied(replies=[], payload=replica.seen((), Payload(closed, lamport)))
 
-    def _store_view(self, state: StateReader, past: VersionVector) -> StoreView:
+    def _store_view(self, state: StateReader, request: KeyRequest) -> StoreView:
         return StoreView(
             node=self._node,
             state=state,
@@ -229,8 +229,9 @@ class Lookups:
             pops=NO_POPS,
             wall_us=self._wall_us(),
             may_block=partial(self._may_block, self._runtime.now()),
+            majority_keys=self._site_rules.keys_to_confirm(request.options),
             long=None,
-            list_reads=self._site_rules.begin_reads(past),
+            list_reads=self._site_rules.begin_reads(request.payload.vector),
         )
 
     def _lacks_pages(self, keys: Iterable[Antichain]) -> bool:
@@ -259,6 +260,7 @@ class Lookups:
             pops=NO_POPS,
             wall_us=0,  # The read has found that the value has not expired.
             may_block=lambda: True,
+            majority_keys=None,
             long=None,
             list_reads=None,
         )

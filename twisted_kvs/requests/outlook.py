@@ -64,6 +64,7 @@ class Outlook:
     def beat(self) -> None:
         """Take note of the node's state; call after ``Compactor.beat``."""
         self._note_blocking_members()
+        self._store_sites()
         now = self._runtime.now()
         if not self._samples or now - self._samples[-1].at >= SAMPLE_INTERVAL_S:
             cap = self._runtime.settings.data_bytes_max
@@ -77,6 +78,18 @@ class Outlook:
         """Return the members that block compaction, and for how many seconds."""
         now = self._runtime.now()
         return {name: now - at.steady_s for name, at in self.blocked_since.items()}
+
+    def site_of(self, name: Name) -> str:
+        """Return a member's site as it was last announced, also before a restart."""
+        site = self._members.sites.of(name)
+        return self._replica_set.replica.sites.get(name, "") if site is None else site
+
+    def _store_sites(self) -> None:
+        replica, committer = self._replica_set.replica, self._replica_set.committer
+        sites = {n: site for n in self._members.view.order if (site := self.site_of(n))}
+        if sites != replica.sites and not committer.full:
+            replica.set_sites(sites)
+            committer.kick()
 
     def waiting_bytes(self) -> int:
         """Return the stored bytes that no client reads; compaction frees most."""

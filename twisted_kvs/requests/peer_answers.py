@@ -19,6 +19,7 @@ from twisted_kvs.core.messages.peer import (
     NOT_SERVING,
     AskEvicted,
     AskReceipts,
+    AskVote,
     CountSubscribers,
     Exchange,
     Hello,
@@ -49,6 +50,7 @@ from twisted_kvs.storage.committer import Committer
 
 from .from_peers import ForwardedRequests
 from .in_flight import InFlight
+from .majority.voter import Voter
 from .pubsub import PubSub
 from .queues.blocked import BlockedClients
 from .routing.keepalive import KeepAlive
@@ -79,6 +81,7 @@ class PeerAnswers:
     blocked: BlockedClients
     steps: StepRequests
     view_requests: ViewRequests
+    voter: Voter
 
     async def answer(
         self,
@@ -159,6 +162,8 @@ class PeerAnswers:
                 return self.steps.confirmations.answer(request, self.replica)
             case AskEvicted():
                 return self.outdated.answer(request)
+            case AskVote():
+                return await self.voter.answer(sender, boot_id, request)
             case Tell():
                 self.view_requests.told(sender, request)
                 await self.committer.durable(self.replica.last_commit)

@@ -200,6 +200,8 @@ class ReadRequests:
         result = await self._answer(request)
         if not isinstance(result, Replied) or result.replies:
             return result
+        if request.options.majority:
+            raise Overloaded("the commands read too much for the time of this request")
         # The commands read too much for the usual time limit.  The replica would look
         # dead, and a proxy would answer that the keys have no values.
         request = msgspec.structs.replace(

@@ -29,6 +29,7 @@ from twisted_kvs.replication.standing import OwnStanding
 
 from .causal_fetch import CausalFetch
 from .feed.watching import Watches
+from .majority.keys import MajorityKeys
 from .outlook import Outlook, full_in_s
 from .queues.redelivery import Redelivery
 from .site_advice import SiteAdvice
@@ -74,6 +75,7 @@ class Figures:
     cap_mismatches: int
     key_pattern_mismatches: int
     libraries_at_risk: int
+    majority_keys_wait: bool
     standing: Standing
     lags_s: dict[str, float]
     clocks_ahead_s: dict[str, float]
@@ -116,6 +118,7 @@ class Reports:
         redelivery: Redelivery,
         outlook: Outlook,
         advice: SiteAdvice,
+        majority: MajorityKeys,
     ) -> None:
         self._runtime, self._members, self._replica_set = runtime, members, replica_set
         self._standing, self._protocol, self._seed_join = standing, protocol, seed_join
@@ -124,6 +127,7 @@ class Reports:
         self._fetch, self._watches = fetch, watches
         self._primary_order, self._redelivery = primary_order, redelivery
         self._evictor, self._outlook, self._advice = evictor, outlook, advice
+        self._majority = majority
 
     def store(self) -> StoreFigures:
         """Return the size and health of the store."""
@@ -177,6 +181,7 @@ class Reports:
             cap_mismatches=len(self._evictor.other_caps()),
             key_pattern_mismatches=len(self._advice.others()),
             libraries_at_risk=len(self._advice.at_risk),
+            majority_keys_wait=self._majority_obstacle() is not None,
             standing=self._standing.level,
             lags_s=self.lags_s(),
             clocks_ahead_s={peer: replica_set.of(peer).clock_ahead_s for peer in peers},
@@ -190,7 +195,9 @@ class Reports:
             missing_writers=len(compactor.missing()),
             lost_writes=self._lost_writes.given_up,
             site=self._runtime.settings.site,
-            peer_sites={peer: site for peer in peers if (site := sites.of(peer))},
+            peer_sites={
+                peer: site for peer in peers if (site := self._outlook.site_of(peer))
+            },
             site_primaries={
                 s: name for s in self._sites() if (name := self._primary(s))
             },
@@ -203,7 +210,7 @@ class Reports:
         """Return the members of each site that this node has heard of."""
         members, found = self._members, dict[str, list[Name]]()
         for name in members.view.order or (members.me,):
-            if site := members.sites.of(name):
+            if site := self._outlook.site_of(name):
                 found.setdefault(site, []).append(name)
         return found
 
@@ -314,11 +321,17 @@ class Reports:
         return {
             "id_keys": list(settings.id_keys),
             "ordered_keys": list(settings.ordered_keys),
+            "majority_keys": list(settings.majority_keys),
+            "majority_keys_wait": self._majority_obstacle(),
             "other_patterns": advice.others(),
             "libraries_at_risk": list(advice.at_risk),
             "advised_id_keys": list(advice.id_keys),
             "advised_ordered_keys": list(advice.ordered_keys),
+            "advised_majority_keys": list(advice.majority_keys),
         }
+
+    def _majority_obstacle(self) -> str | None:
+        return self._majority.obstacle() if self._majority.patterns else None
 
     def _disk(self) -> dict[str, object]:
         free, _ = self._replica_set.storage.disk_space() or (None, None)
@@ -334,16 +347,19 @@ class Reports:
             self._replica_set.of(peer),
             self._replica_set.replica.durable.vv,
         )
-        heard = self._members.liveness.last_heard_s(peer, self._runtime.now())
+        liveness = self._members.liveness
+        heard = liveness.last_heard_s(peer, self._runtime.now())
+        heard = None if liveness.is_presumed(peer) else heard
+        ahead_s = round(state.clock_ahead_s, 3) if state.wall_us else None
         behind = self._replica_set.lag_s(peer)
         return {
             "alive": peer in self._members.alive(),
-            "site": self._members.sites.of(peer) or None,
+            "site": self._outlook.site_of(peer) or None,
             "round_trip_s": round(self._members.sites.round_trip_s(peer), 6) or None,
             "release": state.release,
             "auth_file": self._compare_auth_file(peer),
             "heard_s_ago": None if heard is None else round(heard, 3),
-            "clock_ahead_s": None if heard is None else round(state.clock_ahead_s, 3),
+            "clock_ahead_s": ahead_s,
             "standing": state.standing.name.lower(),
             "lag_s": None if behind is None else round(behind, 3),
             "writes_behind": _writes_behind(durable, state.vv)

@@ -136,11 +136,11 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def conditional(self) -> bool:
-        """Whether the request has a condition, such as ``If-Match`` or ``SET NX``."""
+        """Whether the request has a condition, such as ``SET NX``, or majority keys."""
         for write in self.writes:  # A generator takes longer.
             if write.expects is not None:
                 return True
-        return self.options.decided
+        return self.options.decided or self.options.majority
 
     @property
     def needs_primary(self) -> bool:
@@ -183,7 +183,7 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def once(self) -> bool:
         """Whether a second execution, at another replica, could do harm."""
-        return self.options.once or self.conditional
+        return self.options.once or (self.conditional and not self.operation.reads)
 
     @property
     def has_lists(self) -> bool:

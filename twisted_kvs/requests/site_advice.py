@@ -34,6 +34,8 @@ class Library(NamedTuple):
     needs_only_locks: bool = True
     """Whether ``KVS_REDIS_LOCAL`` is enough for it."""
     ids: str = ""
+    majority: tuple[str, ...] = ()
+    """In place of ``ordered``, if the changes of two sides must not merge."""
 
 
 LIBRARIES = (
@@ -56,6 +58,12 @@ LIBRARIES = (
         needs_only_locks=False,
     ),
     Library("Gitea", r"().+_queue_unique", ("*_queue_unique",), needs_only_locks=False),
+    Library(
+        "Docket or Prefect",
+        r"([^:]{1,60}):(?:worker-tasks|task-workers):.+",
+        (),
+        majority=("{}:*",),
+    ),
 )
 _MARKERS = re.compile("|".join([one.marker for one in LIBRARIES])).fullmatch
 _KEYS_MAX = 20
@@ -75,7 +83,8 @@ class SiteAdvice:
         """The libraries that were seen without their settings."""
         self.id_keys = list(settings.id_keys)
         self.ordered_keys = list(settings.ordered_keys)
-        """With ``id_keys``: this node's patterns, and those that they lack."""
+        self.majority_keys = list(settings.majority_keys)
+        """With the other two: this node's patterns, and those that they lack."""
         self._has_sites = False
         self._logged: list[Name] = []
 
@@ -90,7 +99,8 @@ class SiteAdvice:
         for peer in [peer for peer in self._logged if peer not in logged]:
             self._log.warn(
                 "{peer} has other key patterns than this node, so jobs may be lost or "
-                "run twice; give all nodes the same KVS_ID_KEYS and KVS_ORDERED_KEYS",
+                "run twice; give all nodes the same KVS_ID_KEYS, KVS_ORDERED_KEYS "
+                "and KVS_MAJORITY_KEYS",
                 peer=peer,
             )
 
@@ -119,20 +129,26 @@ class SiteAdvice:
     def _judge(self, library: Library, mark: str, found: re.Match[str]) -> None:
         settings, key = self._settings, found[0]
         prefix = quote(found[found.lastindex or 0])
-        ids, ordered = list[str](), list[str]()
         counter = mark + key.rpartition(":")[0] + ":id"
+        sample = mark + library.sample.format(key=key)
+        if sample in (compiled(settings.majority_keys) or ()):
+            return
+        ids, ordered = list[str](), list[str]()
+        majority = [one.format(prefix) for one in library.majority]
         if library.ids and counter not in (compiled(settings.id_keys) or ()):
             ids.append(library.ids.format(prefix))
-        sample = mark + library.sample.format(key=key)
         is_safe = library.needs_only_locks and settings.redis_local
         if not (is_safe or sample in (compiled(settings.ordered_keys) or ())):
             ordered += [one.format(prefix) for one in library.ordered]
-        if ids or ordered:
+        if ids or ordered or majority:
             self.at_risk.append(library.name)
             self.id_keys += ids
             self.ordered_keys += ordered
+            self.majority_keys += majority
             lines = setting_lines(
-                self.id_keys if ids else (), self.ordered_keys if ordered else ()
+                self.id_keys if ids else (),
+                self.ordered_keys if ordered else (),
+                self.majority_keys if majority else (),
             )
             self._log.warn(
                 "clients write keys of {library}, which can lose or repeat jobs at "

@@ -34,13 +34,22 @@ class SiteRules:
         self.list_reads = ListReads(members.me)
         self._ordered = compiled(settings.ordered_keys)
         has_site = members.sites.own or members.sites.is_solitary
-        self.ordered_keys = self._ordered if has_site else None
-        """The keys whose commands leave this node's site; None if none do."""
+        self.majority_keys = compiled(settings.majority_keys)
+        leaving = settings.ordered_keys if has_site else ()
+        self.ordered_keys = compiled(leaving + settings.majority_keys)
+        """The keys whose commands leave this node's site, and the majority keys."""
 
     def is_ordered(self, plan: StepPlan) -> bool:
         """Return whether a step names a key that leaves this node's site."""
-        keys = self.ordered_keys
-        return keys is not None and any(map(keys.__contains__, plan.declared_keys()))
+        return _names_any(plan, self.ordered_keys)
+
+    def needs_majority(self, plan: StepPlan) -> bool:
+        """Return whether a step names a majority key (R53)."""
+        return _names_any(plan, self.majority_keys)
+
+    def keys_to_confirm(self, options: RequestOptions) -> KeyPatterns | None:
+        """Return the keys that a request must leave to one for majority keys."""
+        return self.majority_keys if options.steps and not options.majority else None
 
     def keys_to_leave(self, options: RequestOptions) -> KeyPatterns | None:
         """Return the keys that a write request must leave to the cluster's primary."""
@@ -76,3 +85,7 @@ class SiteRules:
             return leq(past, vv)
         # VV also covers the writes that were given up (R28).
         return all(covers(vv, dot) and not cuts.above(dot) for dot in dots)
+
+
+def _names_any(plan: StepPlan, keys: KeyPatterns | None) -> bool:
+    return keys is not None and any(map(keys.__contains__, plan.declared_keys()))

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from itertools import takewhile
+from itertools import groupby, takewhile
 from typing import Any, Protocol
 
 from msgspec import Struct
@@ -23,9 +23,9 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
 from twisted_kvs.commands.command import Command, RedisCall, Trait
 from twisted_kvs.commands.replies import Popped, Reply, unpack_reply
-from twisted_kvs.commands.steps import ALONE, LEAVE_SITE, NOT_READY, StepPlan
+from twisted_kvs.commands.steps import ALONE, LEAVE_SITE, MAJORITY, NOT_READY, StepPlan
 from twisted_kvs.commands.steps import plan as plan_step
-from twisted_kvs.commands.table import CONFIRM, traits_of
+from twisted_kvs.commands.table import CONFIRM, KEEP, traits_of
 from twisted_kvs.core.errors import (
     KVSError,
     NotServing,
@@ -76,6 +76,8 @@ class Routing(Struct, frozen=True, gc=False):
     """The site whose primary runs the steps; empty: that of the cluster (R39)."""
     alone: bool = False
     """Whether the only step is long, so that it shares no request (R52)."""
+    majority: bool = False
+    """Whether the steps use majority keys (R53)."""
 
 
 class StepBatch(Struct):
@@ -189,6 +191,8 @@ class StepRequests:
 
     def travel(self, routing: Routing) -> bool:
         """Return whether steps with this routing will probably go to another node."""
+        if routing.majority:
+            return True
         if routing.ordered or routing.needs is Needs.DECISION:
             order = self._primary_order.of(routing.site)
             return not (order.is_primary and self._reads.answers_alone)
@@ -257,6 +261,10 @@ class StepRequests:
             # Steps that have shared a request were routed like the strictest one.  The
             # replica has just pulled from the members, if it had to.
             return self.run(client, first, replace(routing, alone=True, recent=False))
+        if outcomes[0] == MAJORITY:
+            first = StepBatch.of(batch.plans[0])
+            confirmed = replace(routing, ordered=True, site="", majority=True)
+            return self.run(client, first, confirmed)
         if outcomes[0] != LEAVE_SITE:
             return outcomes
         # Equal pops of a pipeline share the trip; other steps stay at their site.
@@ -379,7 +387,20 @@ class StepRequests:
         plans = [self._plan_own(command, call) for call in calls]
         routing = Routing(plans[0].needs, True, recent, site)
         result = await self.request(plans, routing, EMPTY_PAYLOAD)
+        if unpack_reply(result.replies[0]) == MAJORITY:
+            routing = replace(routing, site="", majority=True)
+            result = await self.request(plans, routing, EMPTY_PAYLOAD)
         return list(map(unpack_reply, result.replies))
+
+    async def keep(self, keys: list[str]) -> None:
+        """Renew keys with their present TTLs, each at its primary (R45)."""
+        ordered = self.rules.ordered_keys or ()
+        # A majority key might hold up the others for as long as the partition lasts.
+        keys = [key for key in keys if key not in (self.rules.majority_keys or ())]
+        for leaves, some in groupby(keys, ordered.__contains__):
+            calls, site = [[key] for key in some], "" if leaves else self._sites.own
+            while calls:
+                del calls[: len(await self.run_own(KEEP, calls, site=site))]
 
     def _plan_own(self, command: Command[Any, Any], call: list[str]) -> StepPlan:
         limit = self._runtime.settings.value_bytes_max
@@ -465,6 +486,8 @@ class StepRequests:
         stays = ordered and not conditions and plan.needs is not Needs.DECISION
         stays = stays and not self.rules.is_ordered(plan)
         routing = Routing(plan.needs, ordered, site=self._sites.own if stays else "")
+        if self.rules.needs_majority(plan):
+            routing = Routing(plan.needs, True, majority=True)
         options = replace(options, steps=self._steps_of([plan], routing))
         keys = (*conditions, *others)
 
@@ -490,16 +513,17 @@ class StepRequests:
     ) -> Deferred[Result]:
         reads = routing.needs is Needs.READS
         order = self._primary_order.of(routing.site)
-        decided = routing.needs is Needs.DECISION
+        decided, is_plain = routing.needs is Needs.DECISION, not routing.majority
         options = replace(
             options,
             decided=decided,
             origin=self._runtime.me if decided else None,
             once=routing.needs is Needs.MERGES,
             # A read that the primary has begun is in the order, however late it ends.
-            ordered=routing.ordered and not (reads and order.is_primary),
+            ordered=routing.ordered and not (reads and order.is_primary and is_plain),
             site=routing.site,
-            patient=routing.alone,
+            patient=routing.alone or (reads and routing.majority),
+            majority=routing.majority,
         )
         waits = waits or routing.alone
         if reads:

@@ -163,7 +163,8 @@ class BlockingCommand:
         else:
             leaves = self._call.command.writes or node.steps.rules.is_ordered(planned)
             site = "" if leaves else node.members.sites.own
-            routing = Routing(needs, True, not client.used, site)
+            majority = node.steps.rules.needs_majority(planned)
+            routing = Routing(needs, True, not client.used, site, majority=majority)
         [outcome] = await node.steps.run(self, batch, routing)
         client.used = True
         if not isinstance(outcome, Shaped):

@@ -84,8 +84,11 @@ class PipelineBatch:
         """Return whether a command may join the batch, given how each is routed."""
         rules = self._client.shared.node.steps.rules
         first = self.steps.plans[0]
-        if rules.ordered_keys and rules.is_ordered(step) != rules.is_ordered(first):
-            return False  # They have different primaries (R48).
+        if rules.ordered_keys and (
+            rules.is_ordered(step) != rules.is_ordered(first)
+            or rules.needs_majority(step) != rules.needs_majority(first)
+        ):
+            return False  # They have different primaries (R48), or only one may wait.
         if step.needs is self.steps.needs:
             return True
         # Reads of many keys may have long replies, which a write has no time for.

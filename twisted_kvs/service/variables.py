@@ -128,6 +128,13 @@ ORDERED_KEYS = Variable(
     "primary of the whole cluster, not that of the site; the same on all nodes "
     "(default: none)",
 )
+MAJORITY_KEYS = Variable(
+    "majority-keys",
+    "KVS_MAJORITY_KEYS",
+    "patterns and databases, such as docket:*, whose Redis commands are ordered, and "
+    "in a partition run only on the side with most members; the same on all nodes "
+    "(default: none)",
+)
 REDIS_SCRIPTS = Variable(
     "redis-scripts",
     "KVS_REDIS_SCRIPTS",
@@ -231,7 +238,7 @@ SECRET = "KVS_SECRET"  # noqa: S105 - the name of the variable
 VARIABLES = (
     *(K, VIEW, JOIN, IPPORT, LISTEN, DATA_DIR, SECRET_FILE, AUTH_FILE, DRAIN),
     *(REDIS_LISTEN, REDIS_ANNOUNCE, CORS_ORIGINS, GROUPS, SITE, OLD_SITE),
-    *(ID_KEYS, ORDERED_KEYS),
+    *(ID_KEYS, ORDERED_KEYS, MAJORITY_KEYS),
     *(TLS_CERT, TLS_KEY, TLS_CA, TLS),
     *(DATA_BYTES_MAX, EVICTION_POLICY),
     *(LOG_FORMAT, LOG_LEVEL),

@@ -19,6 +19,7 @@ from .histories import SETTINGS, Plan
 from .knobs import LOOK, SHORT, draw_knobs
 from .modes import (
     EVICTIONS,
+    MAJORITY,
     MERGING,
     MODES,
     PLAIN,
@@ -35,7 +36,7 @@ from .world.sites import FAR_S, Sites
 DESTRUCTIVE = "destructive"
 """Allowed like a kind of fault, in the histories that may lose an only copy."""
 DESTRUCTIVE_SHARE = 0.2
-SHIFTING_SHARE = 0.2
+SHIFTING_SHARE, MAJORITY_SHARE = 0.2, 0.12
 _SHIFT = form("shift_partition", range(12), (*["alone"] * 4, "too", "pair", "bridge"))
 _GAP = form("advance", (3, 10, 50, 300))
 _RESTART = form("restart", NODE)
@@ -63,6 +64,16 @@ def draw(
     :param modes: those that it must have; see ``draw_modes``.
     :param allowed: the kinds of faults that it may have.
     """
+    plan, rng = _draw_with_knobs(seed, modes, allowed), Random(f"majority {seed}")
+    if modes or plan.policy or rng.random() >= MAJORITY_SHARE:
+        return plan
+    history = *[one.draw(rng) for one in MAJORITY.opening], *plan.history
+    return replace(plan, modes=(*plan.modes, MAJORITY.name), history=history)
+
+
+def _draw_with_knobs(
+    seed: int, modes: Collection[str], allowed: Collection[str]
+) -> Plan:
     rng = Random(f"rare paths {seed}")
     plan = replace(draw_usual(seed, modes, allowed), knobs=draw_knobs(rng))
     if plan.page_items and SHORT in dict(plan.knobs):

@@ -15,11 +15,12 @@ from twisted_kvs.core.settings import PageSize, Settings
 from .fault_kinds import Op
 from .knobs import Knobs, turned
 from .model.jobs import ID_KEYS
-from .modes import GROUPS, MERGING, PLAIN
+from .modes import GROUPS, MAJORITY, MERGING, PLAIN
 from .scenarios.evictions import CAP_BYTES
 from .simulation import Simulation
 from .testbed import spell
 from .violation import Violation
+from .workloads.majority_clients import PATTERNS
 from .world.sites import Sites
 
 _CLIENTS = {one.name for mode in (PLAIN, MERGING, GROUPS) for one in mode.workloads}
@@ -161,6 +162,8 @@ def run(plan: Plan, observe: Callable[[str], None] | None = None) -> Simulation:
     settings = replace(
         SETTINGS[plan.settings], id_keys=ID_KEYS, ordered_keys=plan.ordered_keys
     )
+    if MAJORITY.name in plan.modes:
+        settings = replace(settings, majority_keys=PATTERNS)
     if plan.policy:
         settings = replace(
             settings, data_bytes_max=CAP_BYTES, eviction_policy=plan.policy

@@ -348,8 +348,24 @@ GROUPS = Mode(
     checkers=("groups",),
 )
 
+_USE_MAJORITY = form("use_majority_keys", DRAW)
+MAJORITY = Mode(
+    name="majority",
+    percent=0,  # ``drawing.draw`` adds it to some histories of other modes.
+    opening=(_USE_MAJORITY,),
+    workloads=(
+        form("advance", (700, 2500, 5000)),
+        form("move_majority", DRAW, needs="partition restart", weight=2),
+    ),
+    counts=range(1, 3),
+    checkers=("majority",),
+)
+
 MODES: Mapping[str, Mode] = MappingProxyType(
-    {mode.name: mode for mode in (PLAIN, MERGING, QUEUES, EVICTIONS, SITES, GROUPS)}
+    {
+        mode.name: mode
+        for mode in (PLAIN, MERGING, QUEUES, EVICTIONS, SITES, GROUPS, MAJORITY)
+    }
 )
 _VALUES = PLAIN, MERGING, QUEUES
 
@@ -362,7 +378,7 @@ def draw_modes(rng: Random, given: Collection[str]) -> tuple[Mode, ...]:
     """
     chosen = [MODES[name] for name in given]
     if not any(mode in chosen for mode in _VALUES):
-        able = _VALUES if given else MODES.values()
+        able = _VALUES if given else [one for one in MODES.values() if one.percent]
         chosen += [mode for mode in able if rng.randrange(100) < mode.percent]
     if not any(mode in chosen for mode in _VALUES):
         chosen.append(PLAIN)

@@ -53,6 +53,7 @@ from .workloads.caching_clients import CachingClients
 from .workloads.clients import PATIENCE_S, Clients
 from .workloads.crdt_clients import CrdtClients
 from .workloads.feed_streams import FeedStreams
+from .workloads.majority_clients import MajorityClients
 from .workloads.overload import Overload
 from .workloads.pubsub import PubSubClients
 from .workloads.queue_clients import QueueClients
@@ -151,12 +152,8 @@ class Simulation:
             redis_races=self.redis_races,
             quiet_periods=self.quiet_periods,
         )
-        self.workers = QueueClients(testbed, self.clients)
-        self.streams = StreamClients(testbed, self.clients)
-        self.queue_faults = QueueFaults(
-            testbed, self.injector, self.workers, self.streams
-        )
-        self.ids_and_trims = IdsAndTrims(testbed, self.clients, self.injector)
+        self._make_queue_parts()
+        self.majority = MajorityClients(testbed, self.clients)
         others = self.crdt_clients, self.workers, self.evictions
         self.absences = AbsenceScenarios(
             testbed, self.clients, self.injector, others=others
@@ -172,11 +169,21 @@ class Simulation:
         self.cluster.start(self.names)
         self.cluster.advance(SITES_START_S if sites else START_S)
 
+    def _make_queue_parts(self) -> None:
+        testbed = self.testbed
+        self.workers = QueueClients(testbed, self.clients)
+        self.streams = StreamClients(testbed, self.clients)
+        self.queue_faults = QueueFaults(
+            testbed, self.injector, self.workers, self.streams
+        )
+        self.ids_and_trims = IdsAndTrims(testbed, self.clients, self.injector)
+
     def _ends(self, process: Process, keep_disk: bool) -> None:
         self.monitor.ends(process, keep_disk)
         self.workers.lost_with(process)
         self.ids_and_trims.lost_with(process)
         self.streams.lost_with(process)
+        self.majority.lost_with(process)
 
     def run(
         self,
@@ -212,6 +219,7 @@ class Simulation:
         if afterwards and self.monitor.is_strict:
             self._serve_again(afterwards)
         self.ids_and_trims.conclude()
+        self.majority.conclude()
         if self.workers.calls or self.streams.calls:
             QueueDrain(self.testbed, self.workers, self.streams).conclude()
         self.pubsub.check()
@@ -282,6 +290,7 @@ class Simulation:
         self.workers.look()
         self.ids_and_trims.look()
         self.streams.look()
+        self.majority.look()
         now = self.cluster.clock.seconds()
         for session in self.clients.sessions:
             asking = session.asking
@@ -298,6 +307,7 @@ class Simulation:
 
     def _repair(self) -> float:
         """End all faults, and return the time from which the cluster can converge."""
+        self.majority.stop()
         self.ids_and_trims.hold()
         self.streams.hold()
         self.caching_clients.finish()

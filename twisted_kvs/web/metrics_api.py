@@ -296,8 +296,13 @@ class NodeCollector(Collector):
         )
         yield GaugeMetricFamily(
             "kvs_key_pattern_mismatches",
-            "Members with other KVS_ID_KEYS or KVS_ORDERED_KEYS than this node.",
+            "Members with other key patterns than this node.",
             figures.key_pattern_mismatches,
+        )
+        yield GaugeMetricFamily(
+            "kvs_majority_keys_waiting",
+            "1 while commands for the keys of KVS_MAJORITY_KEYS wait at this node.",
+            figures.majority_keys_wait,
         )
         yield GaugeMetricFamily(
             "kvs_libraries_at_risk",

@@ -238,6 +238,7 @@ _BATCH = KindFacts(
         errors.UnsupportedBody,
         errors.IdempotencyMismatch,
         errors.NotServing,
+        errors.NoMajority,
         errors.SlowDisk,
         errors.Unanswered,
         errors.StorageFull,

@@ -28,6 +28,10 @@
 - name: KVS_ORDERED_KEYS
   value: {{ join "," . | quote }}
 {{- end }}
+{{- with .Values.majorityKeys }}
+- name: KVS_MAJORITY_KEYS
+  value: {{ join "," . | quote }}
+{{- end }}
 {{- if gt (int .Values.groups) 1 }}
 # Each group adds its number to the two Redis ports below.
 - name: KVS_GROUPS

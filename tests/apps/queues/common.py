@@ -31,14 +31,14 @@ def note(name):
 
 
 def repeating(put):
-    """Wrap a producer whose script increments: a new primary does not repeat that."""
+    """Wrap a producer whose script increments, or whose keys may lack a majority."""
 
     def patiently(*order):
         while True:
             try:
                 return put(*order)
             except ResponseError as error:
-                if "UNKNOWN" not in str(error):
+                if not ("UNKNOWN" in str(error) or "KVS_MAJORITY_KEYS" in str(error)):
                     raise
                 print(error, file=sys.stderr)
                 time.sleep(1)

@@ -145,10 +145,11 @@ class InitTests(SynchronousTestCase):
         """All nodes get them, also later ones; a malformed one is refused."""
         self.assertIn("a ] for each [", self.init("a", "--id-keys", "[a", status=2))
         ordered = "--ordered-keys", "bull:*", "--ordered-keys", r"3/*,a\,b"
-        self.init("a", "--id-keys", "bull:*:id", *ordered)
+        self.init("a", "--id-keys", "bull:*:id", *ordered, "--majority-keys", "4/*")
         self.init("b")
         settings = self.node("b_8080").settings
         self.assertEqual(settings.id_keys, ("bull:*:id",))
+        self.assertEqual(settings.majority_keys, ("4/*",))
         self.assertEqual(settings.ordered_keys, ("bull:*", "3/*", r"a\,b"))
 
     def test_bad_sites(self) -> None:

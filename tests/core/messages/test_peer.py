@@ -47,9 +47,9 @@ class TagTests(SynchronousTestCase):
         """Requests keep their tags."""
         self.assert_tags(
             PeerRequest,
-            "AskEvicted "
-            "AskReceipts CountSubscribers Exchange Forward ForwardGets Hello Join "
-            "NextPart Preload PreloadedPush Publish Pull Push Served Tell",
+            "AskEvicted AskReceipts AskVote CountSubscribers Exchange Forward "
+            "ForwardGets Hello Join NextPart Preload PreloadedPush Publish Pull Push "
+            "Served Tell",
         )
 
     def test_answers(self) -> None:
@@ -59,7 +59,7 @@ class TagTests(SynchronousTestCase):
             "Evicted "
             "ExchangeAnswer Forwarded HeldReceipts HelloAnswer JoinAnswer PartAnswer "
             "PreloadAnswer PublishAnswer PullAnswer PushAnswer Refused ServedAnswer "
-            "SubscriberCounts TellAnswer",
+            "SubscriberCounts TellAnswer Vote",
         )
 
     def test_results(self) -> None:

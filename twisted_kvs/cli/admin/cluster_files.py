@@ -94,6 +94,7 @@ class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     groups: int = 1
     id_keys: tuple[str, ...] = ()
     ordered_keys: tuple[str, ...] = ()
+    majority_keys: tuple[str, ...] = ()
 
     def encode(self) -> bytes:
         return msgspec.json.format(msgspec.json.encode(self)) + b"\n"
@@ -150,6 +151,7 @@ class ClusterFiles:
             names = tuple(map(parse_host, plan.names))
             parse_patterns(",".join(plan.id_keys))
             parse_patterns(",".join(plan.ordered_keys))
+            parse_patterns(",".join(plan.majority_keys))
         return msgspec.structs.replace(plan, view=view, names=names)
 
     def add(
@@ -580,7 +582,7 @@ def _settings(
         f"IPPORT={node}",
         *membership,
         *([f"KVS_SITE={site}"] if site else []),
-        *setting_lines(plan.id_keys, plan.ordered_keys),
+        *setting_lines(plan.id_keys, plan.ordered_keys, plan.majority_keys),
         *([f"KVS_GROUPS={plan.groups}"] if plan.groups > 1 else []),
         *([f"KVS_REDIS_LISTEN={redis_port}"] if redis_port else []),
         f"KVS_SECRET_FILE={SECRET}",

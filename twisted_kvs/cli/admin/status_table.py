@@ -80,10 +80,13 @@ class _Usage(msgspec.Struct, frozen=True):
 class _KeyPatterns(msgspec.Struct, frozen=True):
     id_keys: list[str] = []
     ordered_keys: list[str] = []
+    majority_keys: list[str] = []
+    majority_keys_wait: str | None = None
     other_patterns: list[str] = []
     libraries_at_risk: list[str] = []
     advised_id_keys: list[str] = []
     advised_ordered_keys: list[str] = []
+    advised_majority_keys: list[str] = []
 
 
 class _Protocol(msgspec.Struct, frozen=True):
@@ -315,15 +318,19 @@ def _cap(data: _Usage) -> Iterator[str]:
 
 
 def _key_patterns(keys: _KeyPatterns) -> Iterator[str]:
-    if lines := setting_lines(keys.id_keys, keys.ordered_keys):
+    if lines := setting_lines(keys.id_keys, keys.ordered_keys, keys.majority_keys):
         yield f"key patterns: {' '.join(lines)}"
+    if keys.majority_keys_wait:
+        yield f"MAJORITY KEYS WAIT: {keys.majority_keys_wait}"
     for name in keys.other_patterns:
         yield (
-            f"{name} HAS OTHER KEY PATTERNS: give all nodes the same KVS_ID_KEYS and "
-            "KVS_ORDERED_KEYS"
+            f"{name} HAS OTHER KEY PATTERNS: give all nodes the same KVS_ID_KEYS, "
+            "KVS_ORDERED_KEYS and KVS_MAJORITY_KEYS"
         )
     if keys.libraries_at_risk:
-        lines = setting_lines(keys.advised_id_keys, keys.advised_ordered_keys)
+        lines = setting_lines(
+            keys.advised_id_keys, keys.advised_ordered_keys, keys.advised_majority_keys
+        )
         yield (
             f"JOBS ARE AT RISK at several sites ({', '.join(keys.libraries_at_risk)}): "
             f"set at all nodes: {' '.join(lines)}"
@@ -385,7 +392,9 @@ def _members(node: NodeStatus, groups: Sequence[NodeStatus]) -> list[Sequence[st
             continue
         if not peer.alive:
             role, standing = "dead", "-"
-        heard = "never" if peer.heard_s_ago is None else f"{peer.heard_s_ago:.1f} s ago"
+        heard = (
+            "unknown" if peer.heard_s_ago is None else f"{peer.heard_s_ago:.1f} s ago"
+        )
         ahead_s = peer.clock_ahead_s
         clock = "-" if ahead_s is None else f"{ahead_s:+z.1f} s"
         lag = "-" if peer.lag_s is None else f"{peer.lag_s:.1f} s"

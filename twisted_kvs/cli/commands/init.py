@@ -92,6 +92,14 @@ def _patterns(_: object, __: object, texts: Sequence[str]) -> tuple[str, ...] | 
     "order at all sites.",
 )
 @click.option(
+    "--majority-keys",
+    metavar="PATTERNS",
+    multiple=True,
+    callback=_patterns,
+    help="Keys and databases, such as 'docket:*', that in a partition only the side "
+    "with most members serves.",
+)
+@click.option(
     "--update-copies",
     is_flag=True,
     help="Give the directories of all nodes the present auth, secret and ca.crt.  "

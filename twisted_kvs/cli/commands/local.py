@@ -153,6 +153,11 @@ _fault_choice = click.Choice(tuple(FAULTS))
     help="In every history machines split into groups, and replicas move.",
 )
 @click.option(
+    "--majority",
+    is_flag=True,
+    help="Every history has clients of majority keys at all nodes.",
+)
+@click.option(
     "--control",
     is_flag=True,
     help="Every history compares a cluster with one that collects no garbage.",

@@ -59,7 +59,10 @@ _OTHER_LIBRARIES = {
     "Rack::Attack": r".*rack::attack:.+",
 }
 """Those that need no setting, each with a regular expression for its keys."""
-_IDLE_MARKERS = {"Bull or BullMQ": r"|(bull):.+:(?:id|meta)"}
+_IDLE_MARKERS = {
+    "Bull or BullMQ": r"|(bull):.+:(?:id|meta)",
+    "Docket or Prefect": r"|(docket|prefect-server):(?:queue|stream|runs:.+)",
+}
 """Keys that a library also has while no worker runs."""
 _MARKERS = tuple(
     re.compile(one.marker + _IDLE_MARKERS.get(one.name, "")) for one in LIBRARIES
@@ -95,6 +98,7 @@ class Fit:
     libraries: dict[str, None] = field(default_factory=dict)
     ordered_keys: dict[str, None] = field(default_factory=dict)
     id_keys: dict[str, None] = field(default_factory=dict)
+    majority_keys: dict[str, None] = field(default_factory=dict)
 
     @property
     def obstacles(self) -> list[str]:
@@ -122,7 +126,9 @@ class Fit:
     @property
     def site_settings(self) -> list[str]:
         """The lines that the libraries need at several sites."""
-        return setting_lines(list(self.id_keys), list(self.ordered_keys))
+        return setting_lines(
+            list(self.id_keys), list(self.ordered_keys), list(self.majority_keys)
+        )
 
     def leave_out(self, one: LeftOut) -> None:
         self.beyond_counts[one.why] += one.keys
@@ -250,8 +256,10 @@ def _recognize(fit: Fit, name: str) -> None:
         if marker.fullmatch(name):
             fit.libraries[library] = None
     for queue, marker in zip(LIBRARIES, _MARKERS, strict=True):
-        if (found := marker.fullmatch(name)) and len(fit.ordered_keys) < 20:
+        advised = len(fit.ordered_keys) + len(fit.majority_keys)
+        if (found := marker.fullmatch(name)) and advised < 20:
             prefix = quote(found[found.lastindex or 0])
             fit.libraries[queue.name] = None
             fit.ordered_keys |= dict.fromkeys(x.format(prefix) for x in queue.ordered)
+            fit.majority_keys |= dict.fromkeys(x.format(prefix) for x in queue.majority)
             fit.id_keys |= {queue.ids.format(prefix): None} if queue.ids else {}

@@ -21,6 +21,14 @@ def used(keyspace: Keyspace, args: Args) -> Reply:
     return [database_and_name(key)[1] for key in keyspace.loaded()]
 
 
+def keep(keyspace: Keyspace, args: Args) -> Reply:
+    """KVS.KEEP: renew a stored key with the TTL that it has (R45)."""
+    key = args.take().decode()
+    if expires := keyspace.expiry(key):
+        keyspace.renew(key, expires)
+    return int(bool(expires))
+
+
 def type_(keyspace: Keyspace, args: Args) -> Reply:
     """TYPE: return the Redis type of a key's value, or ``none``."""
     kind = keyspace.kind(args.key())

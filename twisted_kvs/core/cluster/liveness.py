@@ -178,6 +178,11 @@ class Liveness:
         evidence = self._watched.get(name)
         return None if evidence is None else max(0.0, now - evidence.last())
 
+    def is_presumed(self, name: Name) -> bool:
+        """Return whether a member has given no sign of life since this node started."""
+        evidence = self._watched.get(name)
+        return evidence is not None and max(evidence.direct, evidence.relayed) == _NEVER
+
     def _lives(self, evidence: _Evidence, now: float) -> bool:
         last = evidence.last()
         return last > evidence.found_dead and now - last < self._dead_after_s

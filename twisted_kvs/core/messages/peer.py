@@ -18,6 +18,7 @@ Requests and their answers; any request can also be answered by ``Refused``::
     NextPart  -> PartAnswer        ForwardGets -> Forwarded
     Publish   -> PublishAnswer     CountSubscribers -> SubscriberCounts
     Join      -> JoinAnswer        AskEvicted -> Evicted
+    AskVote   -> Vote
 """
 
 from __future__ import annotations
@@ -169,6 +170,9 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     """The members under whose names the sender hears two processes (R28)."""
     patterns_mark: Natural = 0
     """That of the sender's ``Settings``, to detect differing key patterns (R48)."""
+    held_back: tuple[Name, ...] = ()
+    """The replicas that stand last in the sender's failover order until they have its
+    side's writes (R38)."""
 
 
 class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
@@ -487,6 +491,29 @@ class Evicted(PeerMessage, frozen=True, tag="Evicted"):
     keys: list[str]
 
 
+class AskVote(PeerMessage, frozen=True, kw_only=True, tag="AskVote"):
+    """Asks a member to confirm the sender as the primary of majority keys (R53)."""
+
+    header: Header
+    base: WireVector
+    """What all unconfirmed requests of the sender have seen."""
+    upto: WireVector
+    """The writes that the next primary must have."""
+    vector: WireVector = {}
+    """A closed vector that covers ``upto``, if that is not closed itself."""
+    witness: bool = False
+    """Whether the member may vote without having these writes."""
+
+
+class Vote(PeerMessage, frozen=True, kw_only=True, tag="Vote"):
+    """Answers ``AskVote``."""
+
+    granted: bool
+    vector: WireVector = {}
+    """If the asker has missed writes that the member has recorded: a closed vector that
+    covers them."""
+
+
 NOT_SERVING = 421
 """Status of a refusal by a node that cannot serve a forwarded request: the asking peer
 should try another node.  Not 503: the peer would take it for overload, and for the
@@ -525,6 +552,7 @@ PeerRequest: TypeAlias = (
     | Served
     | AskReceipts
     | AskEvicted
+    | AskVote
 )
 PeerAnswer: TypeAlias = (
     HelloAnswer
@@ -541,5 +569,6 @@ PeerAnswer: TypeAlias = (
     | ServedAnswer
     | HeldReceipts
     | Evicted
+    | Vote
     | Refused
 )

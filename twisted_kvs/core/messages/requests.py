@@ -372,6 +372,8 @@ class RequestOptions(
     """The site whose primary runs the request; empty: that of the cluster (R39)."""
     origin: Name | None = None
     """For steps that may pop: the client's node, which confirms the pops (R43)."""
+    majority: bool = False
+    """Whether the request uses majority keys, so that most members confirm it (R53)."""
 
 
 NO_OPTIONS = RequestOptions()

@@ -40,7 +40,7 @@ from .pending import PendingSiblings
 from .reader import VersionReader
 from .recent_reads import RecentReads
 from .staging import Staging
-from .state import Commit, GraveyardChanges, ReplicaState
+from .state import Commit, GraveyardChanges, ReplicaState, Watermark
 from .writers import Writers
 
 
@@ -110,6 +110,7 @@ class AppliedState:
         self._lamport = stored.lamport
         self._holds_all = stored.holds_all
         self.blocked_since_us = stored.blocked_since_us
+        self.sites, self.watermark = stored.sites, stored.watermark
         self.bypass, self.forgotten = stored.bypass, stored.forgotten
         self.membership = Membership(
             stored.membership, on_change=self._commits.state_changed
@@ -174,6 +175,16 @@ class AppliedState:
     def set_blocked_since(self, since_us: dict[Name, int]) -> None:
         """Store, with the next commit, since when members block compaction."""
         self.blocked_since_us = since_us
+        self._commits.state_changed()
+
+    def set_sites(self, sites: dict[Name, str]) -> None:
+        """Store ``ReplicaState.sites`` with the next commit."""
+        self.sites = sites
+        self._commits.state_changed()
+
+    def set_watermark(self, watermark: Watermark) -> None:
+        """Store ``ReplicaState.watermark`` with the next commit (R53)."""
+        self.watermark = watermark
         self._commits.state_changed()
 
     def count_expired(self, wall_us: int) -> None:
@@ -273,6 +284,8 @@ class AppliedState:
             bypass=self.bypass,
             blocked_since_us=self.blocked_since_us,
             forgotten=self.forgotten,
+            sites=self.sites,
+            watermark=self.watermark,
         )
         return state, burials
 

@@ -13,6 +13,7 @@ from zlib import crc32
 
 READS_MAX = 250_000
 """Limit for the keys whose last read a node remembers; they take about 25 MB."""
+KEYS_MAX = 20_000
 
 
 class ReadTimes:
@@ -44,10 +45,14 @@ class RecentReads:
     def __init__(self) -> None:
         self.known = ReadTimes(READS_MAX)
         self._own: dict[int, int] = {}
+        self.keys: dict[str, None] | None = None
+        """While set, it collects the keys that are read here."""
 
     def note(self, key: str, wall_us: int) -> None:
         """Record that a client of this node has read a key."""
         self._own[crc32(key.encode())] = wall_us
+        if self.keys is not None and len(self.keys) < KEYS_MAX:
+            self.keys[key] = None
 
     def last_us(self, key: str) -> int:
         """Return the wall-clock time of the last known read of a key; 0 if none."""

@@ -17,6 +17,19 @@ from .reader import Change
 from .stage_changes import StagePart, ValidateStage
 
 
+class Watermark(msgspec.Struct, frozen=True, array_like=True):
+    """The writes that the next primary of majority keys must have (R53)."""
+
+    boot_id: int = 0
+    """Of the primary that has last raised it."""
+    vv: WireVector = {}
+    beyond: WireVector = {}
+    """The further writes that those of ``vv`` come after."""
+
+
+NO_WATERMARK = Watermark()
+
+
 class ReplicaState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A replica's vectors, Lamport counter and membership; every commit stores it."""
 
@@ -49,6 +62,9 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """A filter of the keys of these tombstones; see ``key_filter.py``."""
     blocked_since_us: dict[Name, int] = {}
     """The members that block compaction, and since when; only for operators."""
+    sites: dict[Name, str] = {}
+    """The sites that the members have last announced; only for operators."""
+    watermark: Watermark = NO_WATERMARK
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

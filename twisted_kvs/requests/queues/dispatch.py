@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from twisted.internet.defer import ensureDeferred
+from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
@@ -20,6 +20,8 @@ from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.requests.majority.keys import MajorityKeys
+from twisted_kvs.requests.request import KeyRequest
 
 from .blocked import BlockedClients
 
@@ -37,6 +39,7 @@ class Dispatcher:
         *,
         primary_order: PrimaryOrder,
         messenger: Messenger,
+        majority: MajorityKeys,
         serve: Callable[[str], Awaitable[object]],
     ) -> None:
         """
@@ -45,6 +48,7 @@ class Dispatcher:
         """
         self._runtime, self._members, self._serve = runtime, members, serve
         self._primary_order, self._messenger = primary_order, messenger
+        self._majority = majority
         self.room = WaitingRoom(runtime.now)
         self.clients = BlockedClients(runtime)
         self._sending: dict[Ticket, float] = {}
@@ -52,7 +56,9 @@ class Dispatcher:
         self._serves = False
         self._first: list[Name] = []
 
-    def take_served(self) -> Callable[[Result | Failure], Result | Failure]:
+    def take_served(
+        self, request: KeyRequest
+    ) -> Callable[[Result | Failure], Result | Failure]:
         """
         Take the outcomes of the commands that a write request has just unblocked.
 
@@ -61,19 +67,37 @@ class Dispatcher:
         served, self.room.served = dict(self.room.served), []
         self._sending.update(dict.fromkeys(served, self._runtime.now()))
 
-        def ended(result: Result | Failure) -> Result | Failure:
-            if isinstance(result, Failure):
-                self.room.revoke(served.__contains__)
-                for ticket in served:
-                    self._sending.pop(ticket, None)
-                return result
-            vector, lamport = result.payload
-            for node in dict.fromkeys([ticket.node for ticket in served]):
-                own = [one for one in served.items() if one[0].node == node]
-                ensureDeferred(self._send(node, Served(own, dict(vector), lamport)))
+        ended: Deferred[Result | None] = Deferred()
+        ensureDeferred(self._deliver(served, request, ended))
+
+        def end(result: Result | Failure) -> Result | Failure:
+            ended.callback(None if isinstance(result, Failure) else result)
             return result
 
-        return ended
+        return end
+
+    async def _deliver(
+        self,
+        served: dict[Ticket, bytes],
+        request: KeyRequest,
+        ended: Deferred[Result | None],
+    ) -> None:
+        if served and request.options.majority:
+            with self._majority.rounds.deciding(writes=True) as decision:
+                result = await ended
+                if result and not await self._majority.confirm(decision, request):
+                    result = None
+        else:
+            result = await ended
+        if result is None:
+            self.room.revoke(served.__contains__)
+            for ticket in served:
+                self._sending.pop(ticket, None)
+            return
+        vector, lamport = result.payload
+        for node in dict.fromkeys([ticket.node for ticket in served]):
+            own = [one for one in served.items() if one[0].node == node]
+            ensureDeferred(self._send(node, Served(own, dict(vector), lamport)))
 
     async def _send(self, node: Name, served: Served) -> None:
         answer: object = None

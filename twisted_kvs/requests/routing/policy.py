@@ -228,7 +228,9 @@ class RoutingPolicy:
         if not reads or (needs_primary and request.waits):
             route.request = request = self.forwarder.with_id(request)
         route.unanswered, route.overloaded = 0, None
-        if not reads and replica.executed.find(request.options.id) is not None:
+        # Only the primary knows whether a majority has confirmed a request (R53).
+        is_known = not reads and replica.executed.find(request.options.id) is not None
+        if is_known and not request.options.majority:
             route.stage = Stage.HERE
         elif needs_primary:
             route.stage, route.waits_since = Stage.PRIMARY, route.tried_at

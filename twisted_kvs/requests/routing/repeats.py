@@ -11,9 +11,9 @@ from __future__ import annotations
 from msgspec.structs import asdict, replace
 
 from twisted_kvs.commands.replies import pack_reply
-from twisted_kvs.commands.steps import ALONE, IN_PARTS, LEAVE_SITE, NOT_READY
+from twisted_kvs.commands.steps import ALONE, IN_PARTS, LEAVE_SITE, MAJORITY, NOT_READY
 from twisted_kvs.core.causality import actor_name
-from twisted_kvs.core.errors import CapReached
+from twisted_kvs.core.errors import CapReached, NoMajority
 from twisted_kvs.core.messages.requests import Executed
 from twisted_kvs.core.messages.results import Changed, Rejected, Result
 from twisted_kvs.core.replica.executed import ExecutedRequests, is_forwarding_id
@@ -21,7 +21,9 @@ from twisted_kvs.requests.request import KeyRequest
 
 from .policy import Route
 
-SENT_BACK = {pack_reply(one): one for one in (IN_PARTS, LEAVE_SITE, NOT_READY, ALONE)}
+SENT_BACK = {
+    pack_reply(one): one for one in (IN_PARTS, LEAVE_SITE, NOT_READY, ALONE, MAJORITY)
+}
 """The outcomes of a step that has not run, by their packed form."""
 
 
@@ -35,7 +37,9 @@ class Repeated(Changed, frozen=True, kw_only=True):
 def after_silence(route: Route, result: Result) -> Result:
     """Return what a result means, given that an earlier try may have run."""
     request = route.request
-    if isinstance(result, Rejected) and isinstance(result.error, CapReached):
+    if isinstance(result, Rejected) and isinstance(
+        result.error, CapReached | NoMajority
+    ):
         return Rejected.of(request.worded(result.error), result.payload)
     if not (request.options.steps and isinstance(result, Changed)):
         return result

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from twisted.internet.task import deferLater
 
@@ -18,6 +19,7 @@ from twisted_kvs.core.causality import Name, actor_name
 from twisted_kvs.core.errors import KVSError, NotServing, PeerUnreachable
 from twisted_kvs.core.messages.peer import NOT_PRIMARY, Refused
 from twisted_kvs.core.messages.results import Changed, Result
+from twisted_kvs.requests.majority.keys import MajorityKeys
 from twisted_kvs.requests.request import KeyRequest
 
 from .forwarding import Forwarder
@@ -36,6 +38,7 @@ class Router:
     runtime: Runtime
     policy: RoutingPolicy
     forwarder: Forwarder
+    majority: MajorityKeys
 
     async def answer(
         self,
@@ -53,6 +56,9 @@ class Router:
         :raises KVSError: if none has.
         """
         policy = self.policy
+        if request.options.majority:
+            self.majority.check_protocol()
+            run_here = partial(self.majority.run, run_here)
         route = policy.new_route(request)
         if chosen is not None:
             route.read_at(chosen)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Awaitable
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
@@ -24,6 +25,7 @@ from twisted_kvs.replication.exchange import Exchanges
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.requests.long_steps import Interrupted, LongStep, LongSteps, Outdated
+from twisted_kvs.requests.majority.keys import MajorityKeys
 from twisted_kvs.requests.queues.dispatch import Dispatcher
 from twisted_kvs.requests.request import KeyRequest
 
@@ -57,6 +59,7 @@ class LongWrites:
     dispatcher: Dispatcher
     evictor: Evictor
     exchanges: Exchanges
+    majority: MajorityKeys
 
     async def execute(self, request: KeyRequest) -> Result:
         """Return the result of a request whose first step has raised ``RunLong``."""
@@ -95,6 +98,9 @@ class LongWrites:
             partial(executor.values_of, request, store_view, edits, batch, step.pause)
         )
         del edits
+        if values and request.options.majority:
+            await self.majority.admit(request)
+            await step.wait(0)
         payload = Payload(batch.vector, batch.lamport)
         versions = LongBatch(replica, step.view, writer, editor, payload)
         try:
@@ -113,8 +119,10 @@ class LongWrites:
 
             answer = executor.execute_as(request, add)
         finally:
-            versions.drop()
-            self.replica_set.committer.kick()
+            # The garbage collector closes this coroutine when a simulation has ended.
+            if not isinstance(sys.exception(), GeneratorExit):
+                versions.drop()
+                self.replica_set.committer.kick()
         step.view.unlock()
         # The report stays held back until the writes are on disk.
         await self.replica_set.committer.drained()

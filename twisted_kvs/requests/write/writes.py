@@ -129,6 +129,13 @@ class WriteRequests:
             waits_until=now + settings.redis_wait_s if waits else 0.0,
             client_left=client_left,
         ).with_time_for_size(settings)
+        keys = self._router.majority.patterns
+        if options.majority or (
+            keys is not None
+            and request.conditional
+            and any(write.key in keys for write in writes)
+        ):
+            return self.route(request.with_options(majority=True, site=""))
         if request.has_lists:
             # Like an RPUSH: if two replicas executed the batch, the lists would have
             # each element twice (R42).

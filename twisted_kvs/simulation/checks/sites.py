@@ -31,6 +31,8 @@ class SiteChecks:
         self._slow_at = -math.inf
         """When a disk or the network was last so slow that nodes may take a near peer
         for a far one.  Slow replies are excused for a while after it."""
+        self._long_at = -math.inf
+        """When a long step last ran.  Commands may queue for its keys or its lane."""
 
     def look(self) -> None:
         """Record whether disks or messages are slow in this step."""
@@ -39,6 +41,8 @@ class SiteChecks:
             delays = [process.disk.delay_s[1] for process in cluster.processes]
             if max([cluster.network.faults.delay_s[1], *delays]) >= LATE_S:
                 self._slow_at = now
+            if any(one.node.long_steps.running for one in cluster.processes):
+                self._long_at = now
 
     def are_together(self, one: Name, other: Name) -> bool:
         """Return whether two nodes have the same ``KVS_SITE``, or neither has one."""
@@ -112,5 +116,6 @@ class SiteChecks:
         excuse = self._timeline.find(STALE, since=since) or slow
         excuse = excuse or self._timeline.find([Cause.BUSY], since=sent)
         waited = self._timeline.now - sent
-        if self._verdicts.judges("sites", excuse) and waited > FAR_S:
+        limit_s = self._timeline.far_s if self._long_at >= sent else FAR_S
+        if self._verdicts.judges("sites", excuse) and waited > limit_s:
             raise Violation("sites", f"{node} took {waited:.3f} s: {what}")

@@ -42,6 +42,10 @@ TWO_WINNERS = (
 """The faults after which two conditional writes that exclude each other may both
 succeed."""
 
+FORGETS_VOTES = (Cause.LOST_DISK, Cause.VIEW_CHANGE)
+"""The faults after which a command for a majority key may miss an acknowledged write:
+the members that have recorded it need no longer meet each majority (R53)."""
+
 NO_ORDER = (
     *TWO_WINNERS,
     Cause.KILL,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from random import Random
+
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.clients import Clients
 from twisted_kvs.simulation.workloads.redis_races import RedisRaces
@@ -12,7 +14,7 @@ from .quiet_periods import QuietPeriods
 
 
 class PrimaryChanges:
-    """The operations that change the primary in an otherwise healthy cluster."""
+    """The operations that change the primary while clients use it."""
 
     def __init__(
         self,
@@ -44,6 +46,18 @@ class PrimaryChanges:
         self._injector.stop_during(primary, race_again, drains=drains)
         self._injector.start(primary)
         self._end_race(draw)
+
+    @operation
+    def move_majority(self, draw: int) -> None:
+        """Three partitions follow each other, and nodes crash in them."""
+        rng, nodes = Random(draw), len(self._testbed.names)
+        for _ in range(3):
+            self._injector.heal()
+            self._injector.partition(rng.randrange(1, 2**nodes - 1))
+            self._testbed.cluster.advance(rng.choice((0.3, 2, 4.5, 4.5, 7)))
+            if rng.random() < 0.4:
+                self._injector.restart(rng.randrange(nodes))
+                self._testbed.cluster.advance(rng.choice((0, 5)))
 
     @operation
     def restart_slow_primary(self, draw: int) -> None:

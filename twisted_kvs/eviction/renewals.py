@@ -1,0 +1,91 @@
+"""
+Renews the keys that are read while a replica is out of reach (R45).
+
+That replica hears of no read, and evicts these keys.  A renewal with the same TTL is
+concurrent with the eviction, and wins against it at the heal.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
+
+from twisted.internet.defer import ensureDeferred
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.protocol import CommonProtocol
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import EMPTY, Name, covers
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.values import DAMAGED, merges
+from twisted_kvs.core.versions import visible
+from twisted_kvs.replication.replica_set import ReplicaSet
+
+VALUE_BYTES_MAX = 64 * 1024
+"""Larger values are not renewed: they are no sessions, and would have to be sent."""
+_AT_ONCE = 50
+
+
+@dataclass(eq=False, repr=False)
+class Renewals:
+    """Does nothing unless the policy is LRU."""
+
+    runtime: Runtime
+    members: Members
+    replica_set: ReplicaSet
+    _: KW_ONLY
+    protocol: CommonProtocol
+    renew: Callable[[list[str]], Awaitable[object]]
+    """Gives keys their present TTL again."""
+
+    def __post_init__(self) -> None:
+        self._away = frozenset[Name]()
+        self._had = EMPTY
+        """The replicas that are away have no write beyond this."""
+        self._runs = False
+
+    def beat(self) -> None:
+        """Renew what was read since the last call; call it in each gossip round."""
+        replica, members = self.replica_set.replica, self.members
+        if (reads := replica.recent_reads) is None:
+            return
+        before, self._away = self._away, frozenset(filter(self._is_away, members.peers))
+        if not self._away <= before:
+            self._had = replica.applied.vv
+        if not self._away or self.protocol.is_mixed:
+            reads.keys = None
+        elif not self._runs:
+            keys, reads.keys = reads.keys, {}
+            if keys:
+                self._runs = True
+                ensureDeferred(self._renew(list(keys)))
+
+    def _is_away(self, name: Name) -> bool:
+        state, members = self.replica_set.of(name), self.members
+        may_have_data = state.holds_all or state.release is None
+        return may_have_data and not (name in members.alive() and members.reaches(name))
+
+    async def _renew(self, keys: list[str]) -> None:
+        try:
+            for at in range(0, len(keys), _AT_ONCE):
+                await self.runtime.turn.keep()
+                if due := list(filter(self._is_due, keys[at : at + _AT_ONCE])):
+                    with suppress(KVSError):  # The next read brings them here again.
+                        await self.renew(due)
+        finally:
+            self._runs = False
+
+    def _is_due(self, key: str) -> bool:
+        siblings = self.replica_set.replica.antichains.applied(key)
+        shown = visible(siblings, wall_us=self.runtime.wall_us())
+        # A renewal without a TTL would undo a concurrent EXPIRE for good.
+        if shown is None or not shown.expires or shown.value in (None, DAMAGED):
+            return False
+        value = shown.value or b""
+        return (
+            len(value) <= VALUE_BYTES_MAX
+            # A delete of an evicted CRDT removes nothing, so a renewal would undo it.
+            and not any(merges(one.value) for one in siblings)
+            and all(covers(self._had, one.dot) for one in siblings)
+        )

@@ -1,0 +1,1 @@
+"""Keys that only the side with most members serves (R53)."""

@@ -1,0 +1,212 @@
+"""
+Runs the requests that use majority keys, at the primary (R53).
+
+Invariants: a write begins only while a majority has promised its votes.  A result
+leaves this node only when a majority has recorded all that the request has seen or
+written, and no other primary has decided anything that the request has missed.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+from dataclasses import KW_ONLY, dataclass
+
+from twisted.internet.task import deferLater
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.protocol import CommonProtocol
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.key_patterns import compiled
+from twisted_kvs.core.errors import NoMajority, NotPrimary, StorageFull, Unanswered
+from twisted_kvs.core.lru_cache import LruCache
+from twisted_kvs.core.messages.results import Changed, Rejected, Result
+from twisted_kvs.replication.lost_writes import LostWrites
+from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.requests.causal_fetch import CausalFetch
+from twisted_kvs.requests.in_flight import InFlight
+from twisted_kvs.requests.request import KeyRequest
+
+from .rounds import NO_VOTES, Decision, Rounds
+from .voter import Voter
+
+RETRY_S = 0.1
+"""The pause after a round without a majority."""
+CONFIRMED_MAX = 10_000
+"""The ids of so many confirmed requests are kept, to answer their retries."""
+UNCONFIRMED = (
+    "no majority has confirmed this command, but it may take effect; read the key "
+    "before you send it again"
+)
+
+
+@dataclass(eq=False, repr=False)
+class MajorityKeys:
+    """Lets requests wait for the votes of a majority, before and after they run."""
+
+    runtime: Runtime
+    members: Members
+    replica_set: ReplicaSet
+    _: KW_ONLY
+    primary_order: PrimaryOrder
+    protocol: CommonProtocol
+    messenger: Messenger
+    lost_writes: LostWrites
+    fetch: CausalFetch
+    in_flight: InFlight
+
+    def __post_init__(self) -> None:
+        base, order = (self.runtime, self.members, self.replica_set), self.primary_order
+        self.voter = Voter(*base, primary_order=order, fetch=self.fetch)
+        self.rounds = Rounds(
+            *base,
+            primary_order=order,
+            messenger=self.messenger,
+            lost_writes=self.lost_writes,
+            voter=self.voter,
+        )
+        self.patterns = compiled(self.runtime.settings.majority_keys)
+        self._confirmed = LruCache[str, bool](CONFIRMED_MAX, size=lambda *_: 1)
+        self._recorded_by: object = None
+        """The members and their processes when the last round of ``beat`` began."""
+        self._outvoted_since = math.inf
+        self.forget_outcome: Callable[[str], object] = lambda name: None
+        """Lets a request that has written nothing run anew, despite its id (R22)."""
+        self.primary_order.has_unconfirmed = self.rounds.has_unconfirmed
+
+    def obstacle(self) -> str | None:
+        """Return why majority keys wait at this node; None if they need not."""
+        rounds, count = self.rounds, len(self.members.view.order)
+        if self.protocol.is_mixed:
+            return "some members run a release without majority keys; update them"
+        if not rounds.is_majority(reached := rounds.reached()):
+            return (
+                f"this node reaches {len(reached)} of {count} members, which is no "
+                "majority; repair the network, or remove the members that are lost for "
+                "good"
+            )
+        if not self.primary_order.queue():
+            return "this node reaches no replica with the data; start one"
+        return rounds.failure if self.primary_order.is_primary else None
+
+    def beat(self) -> None:
+        """Let new or restarted members record the writes, and retry a failed round."""
+        if self.patterns is None or self.protocol.is_mixed:
+            return
+        if self.primary_order.is_primary:
+            members = self.members.view, self.members.last_restart
+            if self.rounds.failure or members != self._recorded_by:
+                self._recorded_by = members
+                self.rounds.next()
+        self._make_way()
+
+    def _make_way(self) -> None:
+        """Let another replica be the primary if most members live, but out of reach."""
+        order, rounds, now = self.primary_order, self.rounds, self.runtime.now()
+        is_outvoted = (
+            order.is_primary
+            and rounds.is_majority(self.members.alive())
+            and not rounds.is_majority(rounds.reached())
+        )
+        since = self._outvoted_since = (
+            min(now, self._outvoted_since) if is_outvoted else math.inf
+        )
+        if now - since > self.runtime.settings.dead_after_s and order.queue()[1:]:
+            order.go_last()
+
+    def check_protocol(self) -> None:
+        """Raise ``NoMajority`` while members of the last release cannot vote."""
+        if self.protocol.is_mixed:
+            raise self._refusal()
+
+    async def run(
+        self, execute: Callable[[KeyRequest], Awaitable[Result]], request: KeyRequest
+    ) -> Result:
+        """
+        Return the confirmed result of a request, or its rejection.
+
+        :raises NotPrimary: if another node must run it; nothing was written.
+        """
+        writes, name = not request.operation.reads, request.options.id
+        began, until = self.runtime.now(), self._limit(request)
+        executed = self.replica_set.replica.executed
+        try:
+            while True:
+                if writes and self._confirmed.get(name) and executed.find(name):
+                    return await execute(request)  # That repeats the first result.
+                self._check_primary()
+                if writes:
+                    await self.admit(request, until)
+                waited_s = self.runtime.now() - began
+                with self.rounds.deciding(writes=writes) as decision:
+                    result = await execute(request.after_busy_primary(waited_s))
+                    has_written = isinstance(result, Changed) and result.executed
+                    if isinstance(result, Changed) and result.repeated:
+                        # Another primary may have decided without the first try.
+                        return Rejected.of(Unanswered(UNCONFIRMED))
+                    if await self.confirm(decision, request):
+                        if has_written and name:
+                            self._confirmed.put(name, True)
+                        return result
+                if has_written:
+                    return Rejected.of(Unanswered(UNCONFIRMED))
+                self.forget_outcome(name)
+                await self._pause(request, until)
+        except NoMajority as refusal:
+            # As a result: after an error, the sender would try again.
+            return Rejected.of(request.worded(refusal))
+
+    async def admit(self, request: KeyRequest, until: float | None = None) -> None:
+        """
+        Wait until a write may begin.
+
+        :raises NoMajority: if the time is up.
+        :raises NotPrimary: if another node has taken over.
+        """
+        until = until or self.runtime.now() + self.runtime.settings.failover_s
+        while not self.rounds.is_recent:
+            self._check_primary()
+            if not (await self.rounds.next(until) and self.rounds.is_recent):
+                await self._pause(request, until)
+            request.check_client()
+
+    def check_lease(self) -> None:
+        """Raise ``NotPrimary`` unless a write may be made in this turn."""
+        if not self.rounds.has_lease:
+            raise NotPrimary(f"the votes for {self.members.me} have expired")
+
+    async def confirm(self, decision: Decision, request: KeyRequest) -> bool:
+        """Return whether a majority has confirmed a request whose result is durable."""
+        until, rounds = self._limit(request), self.rounds
+        while decision in rounds.open:
+            if await rounds.next(until):
+                return decision in rounds.open
+            if self._is_late(until) or not self.primary_order.is_primary:
+                break
+            await deferLater(self.runtime.clock, RETRY_S)
+        return False
+
+    def _limit(self, request: KeyRequest) -> float:
+        until = self.runtime.now() + self.runtime.settings.failover_s
+        return until if request.waits else min(until, request.starts_by)
+
+    def _is_late(self, until: float) -> bool:
+        return self.runtime.now() + RETRY_S >= until or self.in_flight.stopping
+
+    async def _pause(self, request: KeyRequest, until: float) -> None:
+        self._check_primary()
+        if self._is_late(until) or (request.asker_left and request.asker_left()):
+            raise self._refusal()
+        await deferLater(self.runtime.clock, RETRY_S)
+
+    def _check_primary(self) -> None:
+        if not self.primary_order.is_primary:
+            if prevented := self.replica_set.committer.prevented:
+                raise StorageFull(f"{prevented.means}, and no primary can be reached")
+            raise NotPrimary(f"{self.members.me} is not the primary any more")
+
+    def _refusal(self) -> NoMajority:
+        why = self.obstacle() or NO_VOTES
+        return NoMajority(f"KVS_MAJORITY_KEYS has a key of this command, and {why}")

@@ -1,0 +1,226 @@
+"""
+The rounds in which the primary collects the votes of a majority (R53).
+
+A round first asks the replicas, which vote when they have the primary's writes.  If
+that gives no majority, the other members only record that these writes exist.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import KW_ONLY, dataclass, field
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.cluster.sites import ANSWER_TRIPS
+from twisted_kvs.core.causality import Name, VersionVector
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.messages.peer import AskVote, Vote
+from twisted_kvs.replication.lost_writes import LostWrites
+from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.replication.replica_set import ReplicaSet
+
+from .voter import LEASE_S, Voter
+
+RECENT_S = 0.1
+"""A write begins only so soon after a round.  In a new partition it would stay
+unacknowledged, and appear at the heal."""
+LACKS_WRITES = (
+    "the primary lacks writes that an earlier one may have acknowledged; start that "
+    "node, or remove it if it is lost for good"
+)
+NO_VOTES = "too few members have confirmed the primary"
+
+
+@dataclass(eq=False, slots=True)
+class Decision:
+    """A request from before it runs until a majority has confirmed it."""
+
+    base: VersionVector
+    """It sees at least these writes."""
+    writes: bool
+
+
+@dataclass(eq=False, slots=True)
+class _Poll:
+    """The questions of one round that have the same form."""
+
+    asked: AskVote
+    granted: set[Name]
+    awaited: set[Name]
+    ended: Deferred[None] = field(default_factory=Deferred)
+    lacks_writes: bool = False
+
+
+@dataclass(eq=False, repr=False)
+class Rounds:
+    """Runs one round at a time, for all requests that wait."""
+
+    _log = Logger()
+
+    runtime: Runtime
+    members: Members
+    replica_set: ReplicaSet
+    _: KW_ONLY
+    primary_order: PrimaryOrder
+    messenger: Messenger
+    lost_writes: LostWrites
+    voter: Voter
+
+    def __post_init__(self) -> None:
+        self.open: dict[Decision, None] = {}
+        """The decisions that can still be confirmed, the oldest first."""
+        self.failure: str | None = None
+        """Why the last round has failed; None if it has not."""
+        self._waiting: list[Deferred[bool]] = []
+        self._runs = False
+        self._term, self._began, self._ended = -1, 0.0, 0.0
+        """Of the last round that has given this node, as the primary, a majority."""
+        self._lines: defaultdict[Name, DeferredLock] = defaultdict(DeferredLock)
+        self._behind: set[Name] = set()
+        """The replicas whose last vote was missing; no round waits for them."""
+
+    @property
+    def has_lease(self) -> bool:
+        """Whether no other primary can have a majority yet."""
+        return self.primary_order.is_primary and self.would_write
+
+    @property
+    def would_write(self) -> bool:
+        """The same, unless this node finds out that it must step down."""
+        is_same = self.primary_order.term == self._term
+        return is_same and self.runtime.now() < self._began + LEASE_S
+
+    @property
+    def is_recent(self) -> bool:
+        """Whether a write may begin without a further round."""
+        recent_s = RECENT_S + self.members.longest_delay_s()
+        return self.has_lease and self.runtime.now() < self._ended + recent_s
+
+    def has_unconfirmed(self) -> bool:
+        """Whether the next primary should wait for the replies to some writes."""
+        is_late = self.runtime.now() >= self._began + LEASE_S
+        return not is_late and any(one.writes for one in self.open)
+
+    def reached(self) -> list[Name]:
+        """List the members that this node can ask, itself included."""
+        members, alive = self.members, self.members.alive()
+        order = members.view.order or (members.me,)
+        return [name for name in order if name in alive and members.reaches(name)]
+
+    def is_majority(self, names: Collection[Name]) -> bool:
+        """Return whether these are most members, or half of them with the first."""
+        order = self.members.view.order or (self.members.me,)
+        votes = 2 * sum(name in names for name in order) + (order[0] in names)
+        return votes > len(order)
+
+    @contextmanager
+    def deciding(self, *, writes: bool) -> Iterator[Decision]:
+        """Keep a decision open; rounds then fail if another primary was ahead of it."""
+        decision = Decision(self.replica_set.replica.durable.vv, writes)
+        self.open[decision] = None
+        try:
+            yield decision
+        finally:
+            self.open.pop(decision, None)
+
+    def next(self, until: float | None = None) -> Deferred[bool]:
+        """Return whether a round that begins from now on gets a majority in time."""
+        self._waiting.append(granted := Deferred[bool]())
+        if until is not None:
+            left_s = max(until - self.runtime.now(), 0)
+            granted.addTimeout(left_s, self.runtime.clock, lambda *_: False)
+        if not self._runs:
+            self._runs = True
+            ensureDeferred(self._run())
+        return granted
+
+    async def _run(self) -> None:
+        while self._waiting:
+            # The other requests of the same commit join this round.
+            await deferLater(self.runtime.clock, 0)
+            waiting, self._waiting = self._waiting, []
+            try:
+                self.failure = await self._round()
+            except Exception:
+                self._log.failure("internal error while asking for votes")
+                self.failure = NO_VOTES
+            for granted in waiting:
+                if not granted.called:
+                    granted.callback(self.failure is None)
+        self._runs = False
+
+    async def _round(self) -> str | None:
+        """Return why there is no majority for all that is on this node's disk."""
+        order, durable = self.primary_order, self.replica_set.replica.durable
+        reached, began = self.reached(), self.runtime.now()
+        term = order.term if order.is_primary else None
+        if not self.is_majority(reached):
+            return NO_VOTES
+        asked = AskVote(
+            header=self.messenger.header(),
+            base=dict(next(iter(self.open)).base if self.open else durable.vv),
+            upto=dict(durable.vv),
+            vector={} if durable.closed else dict(durable.clock),
+        )
+        replicas = [name for name in reached if name in self.members.replicas()]
+        polls = [_Poll(asked, granted := set[Name](), set(replicas) - self._behind)]
+        await self._poll(polls[0], replicas)
+        if not self.is_majority(granted):
+            others = [name for name in reached if name not in granted]
+            polls.append(_Poll(replace(asked, witness=True), granted, set(others)))
+            await self._poll(polls[1], others)
+        if self.is_majority(granted):
+            if term is not None:
+                self._term, self._began, self._ended = term, began, self.runtime.now()
+            return None
+        if not any(poll.lacks_writes for poll in polls):
+            return NO_VOTES
+        self.open.clear()
+        return LACKS_WRITES
+
+    async def _poll(self, poll: _Poll, names: list[Name]) -> None:
+        if poll.awaited:
+            for name in names:
+                ensureDeferred(self._ask(name, poll))
+            await poll.ended
+        else:
+            self._behind.clear()
+
+    async def _ask(self, name: Name, poll: _Poll) -> None:
+        vote: object = None
+        # One question at a time, or those of fast rounds would pile up at a far member.
+        async with self._lines[name]:
+            if poll.ended.called:
+                return
+            with suppress(KVSError):
+                vote = await self._send(name, poll.asked)
+        is_granted = isinstance(vote, Vote) and vote.granted
+        if is_granted:
+            poll.granted.add(name)
+        elif isinstance(vote, Vote) and vote.vector:
+            poll.lacks_writes = True
+            self.lost_writes.wanted(vote.vector)
+        if not poll.asked.witness:
+            (self._behind.discard if is_granted else self._behind.add)(name)
+        poll.awaited.discard(name)
+        is_decided = not poll.awaited or self.is_majority(poll.granted)
+        if is_decided and not poll.ended.called:
+            poll.ended.callback(None)
+
+    async def _send(self, name: Name, asked: AskVote) -> object:
+        runtime, settings = self.runtime, self.runtime.settings
+        if name == runtime.me:
+            return await self.voter.answer(name, runtime.boot_id, asked)
+        limit_s = settings.request_s + ANSWER_TRIPS * self.members.sites.delay_s(name)
+        return await self.messenger.ask(
+            name, asked, connect_s=settings.gossip_connect_s, total_s=limit_s
+        )

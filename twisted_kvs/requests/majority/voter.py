@@ -1,0 +1,77 @@
+"""
+A member's vote for the primary of majority keys (R53).
+
+Invariants: a member votes for one process at a time.  It votes for no process that may
+have decided without the writes that it has recorded for another.
+"""
+
+from __future__ import annotations
+
+from dataclasses import KW_ONLY, dataclass
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import Name, join, leq
+from twisted_kvs.core.messages.peer import AskVote, Vote
+from twisted_kvs.core.replica.state import Watermark
+from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.requests.causal_fetch import CausalFetch
+
+LEASE_S, PROMISED_S = 2.0, 2.5
+"""For how long the primary may rely on a vote since it has asked, and for how long the
+member then votes for no other."""
+
+
+@dataclass(eq=False, repr=False)
+class Voter:
+    """Answers ``AskVote``, also that of this node itself."""
+
+    runtime: Runtime
+    members: Members
+    replica_set: ReplicaSet
+    _: KW_ONLY
+    primary_order: PrimaryOrder
+    fetch: CausalFetch
+
+    def __post_init__(self) -> None:
+        self._holder: tuple[Name, int] | None = None
+        """The name and boot id that have the vote; None: unknown, after a start."""
+        self._until = self.runtime.now() + PROMISED_S
+
+    async def answer(self, name: Name, boot_id: int, asked: AskVote) -> Vote:
+        """Vote for a process if that is safe, and record the writes that it names."""
+        runtime, committer = self.runtime, self.replica_set.committer
+        replica = self.replica_set.replica
+        if not (asked.witness or leq(asked.upto, replica.durable.vv)):
+            deadline = runtime.now() + runtime.settings.request_s
+            await self.fetch.for_read("", asked.upto, deadline)
+            if not leq(asked.upto, replica.durable.vv):
+                return Vote(granted=False)
+        mark = replica.watermark
+        if mark.boot_id != boot_id and not leq(mark.vv, asked.base):
+            return Vote(granted=False, vector=dict(join(mark.vv, mark.beyond)))
+        if self._holder != (name, boot_id) and not self._is_free():
+            return Vote(granted=False)
+        self._holder, self._until = (name, boot_id), runtime.now() + PROMISED_S
+        if not leq(asked.upto, mark.vv):
+            vv, beyond = join(mark.vv, asked.upto), join(mark.beyond, asked.vector)
+            beyond = {a: n for a, n in beyond.items() if n > vv.get(a, 0)}
+            replica.set_watermark(Watermark(boot_id, dict(vv), beyond))
+        if committer.stored.watermark != replica.watermark:
+            await committer.durable(replica.last_commit)
+        return Vote(granted=True)
+
+    def _is_free(self) -> bool:
+        """Whether the process that has the vote can no longer begin a write."""
+        if self.runtime.now() >= self._until or self.members.alone:
+            return True
+        if self._holder is None:
+            return False
+        name, boot_id = self._holder
+        if name == self.members.me:
+            return not self.primary_order.is_primary
+        has_restarted = self.members.peer(name).boot_id not in (boot_id, 0)
+        return has_restarted or (
+            name in self.members.peers and not self.replica_set.of(name).place
+        )
