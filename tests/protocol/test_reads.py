@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from twisted.internet.defer import ensureDeferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocol.names import A, B, C
@@ -73,6 +74,16 @@ class LostDotTests(SynchronousTestCase):
 
 class FarReadTests(SynchronousTestCase):
     """Reads are fresh although their writes are far away."""
+
+    def test_short_wait_loses_nothing(self) -> None:
+        """A request without the time for a pull does not make later reads stale."""
+        simulation = Simulation(nodes=2, k=2, sites=Sites("ab", 300))
+        cluster, (near, far) = simulation.cluster, simulation.names
+        cluster.advance(5)
+        node, wanted = cluster.nodes[near], {cluster.nodes[far].replica.actor: 1}
+        ensureDeferred(node.fetch.for_read("", wanted, node.runtime.now() + 0.3))
+        cluster.advance(0.25)
+        self.assertEqual(node.fetch.obtainable(wanted), wanted)
 
     @slow
     def test_session_moves_to_a_far_proxy(self) -> None:
