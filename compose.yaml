@@ -3,7 +3,7 @@
 #   docker compose up -d
 #
 # or docker-compose, from 1.28 on.  HTTP clients use 127.0.0.1:8081 to 8084, Redis clients
-# 6381 to 6384.  What may be set:
+# 6381 to 6384.  With --profile balancer, 6379 leads to the primary.  What may be set:
 #
 #   KVS_SECRET    the cluster's secret; without it a well-known one is used
 #   KVS_FILES     a directory with secrets, which the nodes have at /run/kvs; it and its files
@@ -97,6 +97,19 @@ services:
     networks:
       kvs:
         ipv4_address: "${KVS_NET:-10.77.0}.24"
+  balancer:
+    profiles: [balancer]
+    image: haproxy:lts-alpine
+    restart: unless-stopped
+    read_only: true
+    cap_drop: [ALL]
+    security_opt: ["no-new-privileges:true"]
+    environment:
+      KVS_NET: "${KVS_NET:-10.77.0}"
+    ports:
+      - "${KVS_PUBLISH:-127.0.0.1}:6379:6379"
+    volumes: ["./deploy/haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro"]
+    networks: [kvs]
 
 networks:
   kvs:

@@ -5,11 +5,14 @@ from __future__ import annotations
 import json
 import random
 import secrets
+import subprocess
+import contextlib
 from pathlib import Path
 
 from tests.process.asking import ask, get, is_replica, put
 from tests.process.balancing import is_ready
 from tests.process.harness import PROJECT, wait_until
+from tests.process.test_haproxy import HAPROXY
 from twisted_kvs.core.auth.access_tokens import AccessToken, encode_token
 
 from .docker import IMAGE, OURS, PREFIX, command
@@ -68,6 +71,38 @@ class ComposeTests(ContainerCase):
         for name in self.names:
             read = get(name, "key", written.payload)
             self.assertEqual((read.fields["value"], read.stale), ("value", False))
+        self.compose("down", "--volumes")
+
+    def test_balancer(self) -> None:
+        """The balancer's file leads to the primary; this machine's HAProxy runs it."""
+        import redis
+
+        if HAPROXY is None:
+            self.skipTest("needs haproxy")
+        self.compose("up", "--detach", "--no-build")
+        self.wait_ready()
+        host = self.settings["KVS_PUBLISH"]
+        balancer = subprocess.Popen(
+            [HAPROXY, "-q", "-db", "-f", PROJECT / "deploy/haproxy.cfg"],
+            env={"KVS_NET": self.settings["KVS_NET"], "KVS_BALANCER": f"{host}:6379"},
+        )
+        self.addCleanup(balancer.wait)
+        self.addCleanup(balancer.kill)
+
+        def reached() -> str:
+            with contextlib.suppress(redis.RedisError), redis.Redis(host) as client:
+                return str(client.client_info()["laddr"]).replace("6379", "8080")
+            return ""
+
+        def is_led() -> bool:
+            [node, *others] = {reached() for _ in range(8)}
+            if others or not node:
+                return False
+            return ask(node, "GET", "/health/primary").status == 200
+
+        wait_until("clients reach the primary", is_led, 20)
+        self.compose("kill", f"kvs{reached().partition(':')[0][-1]}")
+        wait_until("they reach the next one", is_led, 30)
         self.compose("down", "--volumes")
 
     def test_files(self) -> None:

@@ -213,7 +213,7 @@ def match_of(
     answers = Answers(node) if isinstance(node, Node) else node
     clients = ClientApi(node, answers, clock or Clock(), wall_us=lambda: WALL_US)
     unused: list[Any] = [None] * len(dataclasses.fields(OperatorApi))
-    health = HealthApi(lambda: None)
+    health = HealthApi(lambda: None, lambda: True)
     dispatcher = Dispatcher(clients, peers, health, OperatorApi(*unused))
     endpoints = dispatcher.endpoints
     for name, operation in operators.items():

@@ -1,4 +1,4 @@
-"""``/health/live`` and ``/health/ready``, also while the node is overloaded."""
+"""The routes below ``/health``, also while the node is overloaded."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from twisted_kvs.web.port.request import HttpRequest, Route
 
 GET = b"GET %b HTTP/1.1\r\nHost: x\r\n\r\n"
 KEY = GET % b"/kv-store/k"
-LIVE, READY = b"/health/live", b"/health/ready"
+LIVE, READY, PRIMARY = b"/health/live", b"/health/ready", b"/health/primary"
 
 
 class HealthCase(ServerCase):
@@ -21,13 +21,15 @@ class HealthCase(ServerCase):
     settings = Settings(requests_in_flight_max=2)
 
     obstacle: str | None = None
+    is_primary = True
 
     def match(self, request: HttpRequest) -> Route:
         """Return the route of a request."""
         if request.path.startswith(b"/kv-store/"):
             return super().match(request)
-        health = HealthApi(lambda: self.obstacle)
-        match = match_of(FakeOperations(), live=health.live, ready=health.ready)
+        health = HealthApi(lambda: self.obstacle, lambda: self.is_primary)
+        routes = {name: getattr(health, name) for name in ("live", "ready", "primary")}
+        match = match_of(FakeOperations(), **routes)
         return match(request)
 
 
@@ -65,6 +67,18 @@ class AnswerTests(HealthCase):
         self.assertIn("it stops", json.loads(answer.body)["msg"])
         self.assertEqual(answer.headers["retry-after"], "1")
 
+    def test_primary(self) -> None:
+        """Only a primary that is ready says so."""
+        answer = self.ask(GET % PRIMARY)
+        self.assertEqual(json.loads(answer.body)["primary"], True)
+        for self.obstacle, self.is_primary, why in (
+            ("it stops", True, "it stops"),
+            (None, False, "not the primary"),
+        ):
+            answer = self.ask(GET % PRIMARY)
+            self.assertEqual(answer.status, 503)
+            self.assertIn(why, json.loads(answer.body)["msg"])
+
     def test_head(self) -> None:
         """Monitors that send HEAD get the status of GET."""
         for self.obstacle, status in ((None, 200), ("it stops", 503)):
@@ -94,7 +108,7 @@ class OverloadTests(HealthCase):
 
     def test_health_is_answered(self) -> None:
         """Health checks are answered, and do not count as requests in flight."""
-        for path in (LIVE, READY, LIVE + b"?verbose"):
+        for path in (LIVE, READY, PRIMARY, LIVE + b"?verbose"):
             self.assertEqual(self.ask(GET % path).status, 200)
         self.assertEqual(self.site.state.clients.requests.used, 2)
 

@@ -46,6 +46,7 @@ def machine_operations(links: Links) -> OfMachine:
     return {
         b"/health/live": partial(ask_all, _first),
         b"/health/ready": partial(ask_all, _first),
+        b"/health/primary": partial(ask_all, _first),
         b"/kv-store/get_node_details": partial(ask_all, _details),
         b"/kv-store/get_all_replicas": partial(ask_all, _replicas),
         b"/kv-store/update_view": update_view,

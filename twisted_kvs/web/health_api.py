@@ -1,9 +1,9 @@
 """
-Health checks: ``/health/live`` and ``/health/ready``.
+Health checks: ``/health/live``, ``/health/ready`` and ``/health/primary``.
 
 A process is live if it answers; ``requests/readiness.py`` says when a node is ready.
 
-Invariant: both are answered at once, even by an overloaded node (see ``Right.NONE``).
+Invariant: all are answered at once, even by an overloaded node (see ``Right.NONE``).
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from .port.request import HttpRequest, Right
 
 _ALIVE = Answer(200, to_json({"result": "success", "live": True}))
 _READY = Answer(200, to_json({"result": "success", "ready": True}))
+_PRIMARY = Answer(200, to_json({"result": "success", "primary": True}))
 
 
 class NotReady(KVSError):
@@ -34,9 +35,14 @@ class HealthApi:
 
     app = app
 
-    def __init__(self, obstacle: Callable[[], str | None]) -> None:
-        """:param obstacle: returns why the node is not ready, or None."""
-        self._obstacle = obstacle
+    def __init__(
+        self, obstacle: Callable[[], str | None], is_primary: Callable[[], bool]
+    ) -> None:
+        """
+        :param obstacle: returns why the node is not ready, or None.
+        :param is_primary: returns whether the node orders its clients' Redis commands.
+        """
+        self._obstacle, self._is_primary = obstacle, is_primary
 
     @app.route("/health/live", methods=["GET"])
     @answers(Kind.HEALTH, Right.NONE)
@@ -52,3 +58,12 @@ class HealthApi:
         if obstacle is not None:
             raise NotReady(f"not ready: {obstacle}")
         return _READY
+
+    @app.route("/health/primary", methods=["GET"])
+    @answers(Kind.HEALTH, Right.NONE)
+    def primary(self, request: HttpRequest) -> Answer:
+        """Return 200 if the node is ready, and the primary of its site."""
+        self.ready(request)
+        if not self._is_primary():
+            raise NotReady("this node is ready, but it is not the primary")
+        return _PRIMARY

@@ -67,6 +67,10 @@ def make_port(
     def obstacle() -> str | None:
         return node.obstacle(draining=state.draining)
 
+    def is_primary() -> bool:
+        sites = node.members.sites
+        return sites.is_solitary or node.primary_order.of(sites.own).is_primary
+
     collector = NodeCollector(
         node,
         port=state,
@@ -93,7 +97,7 @@ def make_port(
             counts=counts,
         ),
         PeerApi(node, gate=gate),
-        HealthApi(obstacle),
+        HealthApi(obstacle, is_primary),
         OperatorApi(
             node, state, counts, activity, metrics, backlogs, client_gate, run_command
         ),

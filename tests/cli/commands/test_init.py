@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import ssl
 import subprocess
@@ -89,6 +90,28 @@ class InitTests(SynchronousTestCase):
         self.assertIn("nothing written", self.init("a", "paris=d"))
         self.assertIn("resembles paris", self.init("pariss=f"))
 
+    def test_balancers(self) -> None:
+        """Each site's file for HAProxy names only its nodes, with both their ports."""
+        self.init("berlin=a,b", "paris=c:9000,[fd00::1]")
+        config = (self.top / "haproxy-paris.cfg").read_text()
+        self.assertEqual(
+            re.findall(r"^ +server \w+ (.*)", config, re.MULTILINE),
+            ["[fd00::1]:6379 port 8080", "c:6379 port 9000 resolvers system"] * 2,
+        )
+
+    def test_balancer_follows_the_nodes(self) -> None:
+        """Until the operator removes the first line of its file."""
+        path = self.top / "haproxy.cfg"
+        self.init("a")
+        self.init("b")
+        self.assertIn("b:6379", path.read_text())
+        shutil.rmtree(self.top / "a_8080")
+        self.init("--start-over")
+        self.assertNotIn("a:6379", path.read_text())
+        path.write_text(edited := path.read_text().partition("\n")[2])
+        self.init("c")
+        self.assertEqual(path.read_text(), edited)
+
     def test_client_files(self) -> None:
         """Each site has a file with only its nodes, and without a token."""
         printed = self.init("berlin=a,b", "paris=c,c:9000")
@@ -121,7 +144,7 @@ class InitTests(SynchronousTestCase):
         self.assertIn("e:8080  replica  paris", self.init("--start-over"))
         after, founders = self.files(), ("a:8080", "c:8080", "a:9000", "e:8080")
         changed = {Path(name).name for name in after if after[name] != before[name]}
-        self.assertEqual(changed, {"cluster.json", "node.env", "secret"})
+        self.assertEqual(changed, {"cluster.json", "haproxy-paris.cfg", "node.env", "secret"})
         for name in founders:
             directory = name.replace(":", "_")
             node = self.node(directory)
@@ -218,7 +241,8 @@ class InitTests(SynchronousTestCase):
         }
         public = {name for name, mode in modes.items() if mode != 0o600}
         of_node = {"a_8080/ca.crt", "a_8080/node.crt", "a_8080/node.env"}
-        self.assertEqual(public, {".gitignore", "ca.crt", "cluster.json", *of_node})
+        of_cluster = {".gitignore", "ca.crt", "cluster.json", "haproxy.cfg"}
+        self.assertEqual(public, of_cluster | of_node)
         self.assertEqual(set(modes.values()), {0o600, 0o644})
         self.assertEqual(self.top.stat().st_mode & 0o777, 0o700)
 
@@ -241,7 +265,8 @@ class InitTests(SynchronousTestCase):
         printed = self.init("a:7000", "a:7002", "a:1")
         self.assertEqual(printed.count("kvs serve"), 1)
         added = self.files().items() - before.items()
-        self.assertEqual({name.partition("/")[0] for name, _ in added}, {"a_1"})
+        tops = {name.partition("/")[0] for name, _ in added}
+        self.assertEqual(tops, {"a_1", "haproxy.cfg"})
         new = self.node("a_1")
         self.assertEqual((new.first_view, new.join), ((), ("a:7000", "a:7002")))
         self.assertIsNone(new.replica_count)

@@ -5,7 +5,7 @@ Invariants:
 
 * A file is only ever created.  So a second call completes an interrupted one, and a
   file that the operator has deleted is made anew.  Only ``update_copies`` and
-  ``start_over`` replace files.
+  ``start_over`` replace files, apart from those marked as ``GENERATED``.
 * Once ``cluster.json`` exists, only ``start_over`` makes a new secret, and no new CA is
   made: a node with a new one could not talk to the others.
 * Nothing is written before all files are made, so bad input leaves nothing behind.
@@ -61,6 +61,7 @@ from .certificate_authority import (
     make_ca,
     make_key,
 )
+from .haproxy import GENERATED, haproxy_config
 
 PLAN, CLIENT_ENV, NODE_ENV = "cluster.json", "client.env", "node.env"
 SECRET, AUTH, GITIGNORE = "secret", "auth", ".gitignore"
@@ -195,11 +196,22 @@ class ClusterFiles:
                 )
         self._make(top / CLIENT_ENV, lambda: self._client_settings(list(redis_ports)))
         all_sites = {**sites, **self.read_sites()}
-        for site in sorted({*all_sites.values()} - {""}):
-            own = {
-                n: port for n, port in redis_ports.items() if all_sites.get(n) == site
-            }
-            self._make(self.client_file(site), partial(self._site_settings, site, own))
+        for site in sorted({*all_sites.values()} - {""}) or [""]:
+            own = {n: p for n, p in redis_ports.items() if all_sites.get(n, "") == site}
+            if site:
+                settings = partial(self._site_settings, site, own)
+                self._make(self.client_file(site), settings)
+            # With groups, Redis clients find the primaries themselves.
+            if plan.groups == 1 and (served := {n: p for n, p in own.items() if p}):
+                name = f"haproxy-{site}.cfg" if site else "haproxy.cfg"
+                self._generate(top / name, haproxy_config(served))
+
+    def _generate(self, path: Path, content: bytes) -> None:
+        """Write a file, unless it is current or the operator has taken it over."""
+        old = path.read_bytes() if path.exists() else GENERATED
+        if old != content and old.startswith(GENERATED):
+            self._new[path] = content
+            self._replaced.add(path)
 
     def start_over(self, plan: ClusterPlan) -> ClusterPlan:
         """

@@ -126,8 +126,9 @@ def init(
     SITE=NODE,NODE for each, as in: berlin=db1,db2 paris=db3,db4
 
     The nodes of the first call found the cluster.  A node of a later call joins it when
-    it starts.  No file is overwritten: to renew one, delete it and name its node again.
-    After you have changed auth, secret or ca.crt, use --update-copies.
+    it starts.  Only haproxy.cfg is overwritten: to renew another file, delete it and
+    name its node again.  After you have changed auth, secret or ca.crt, use
+    --update-copies.
     """
     if not (nodes or update_copies or start_over):
         raise click.UsageError("Missing argument 'NODE...'.")
