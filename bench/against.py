@@ -14,7 +14,8 @@ from .load import KEY, REDIS_GET, REDIS_SET, Order, fill, get, put
 from .merging import HGET, HSET, KEYS, fill_hashes
 from .observing import cpu_s, median
 from .pairs import side_by_side, spread
-from .processes import PROJECT, Node, NotInstalled, Sandbox, start_node
+from .processes import PROJECT, Node, NotInstalled, Sandbox, start_node, start_replicas
+from .redis import primary_first
 from .report import Row, row, shown
 
 ADD_S = 60.0
@@ -29,6 +30,8 @@ REQUESTS: dict[str, Callable[[str, str], bytes] | str] = {
     "Redis HSET": HSET,
 }
 """Reads come first: the work that writes leave behind would count for them."""
+HOPS = {"GET": REDIS_GET, "EXISTS": f"EXISTS {KEY}", "SET": REDIS_SET}
+HOP_KEYS = 500
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,6 +68,7 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         yield side_by_side(order, reference, plan.checkout.name, plan.turns).cpu(
             f"against.{what.lower().replace(' ', '_')}", f"{what}, 32 connections"
         )
+    yield from _hop(sandbox, plan)
     if find_spec("bullmq") is None:
         raise NotInstalled("bullmq")
     pairs = [(_add_s(ours, plan), _add_s(theirs, plan)) for _ in range(plan.turns)]
@@ -76,6 +80,24 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         unit=f" x {plan.checkout.name}",
         besides=f"{spread(ratios)}; {shown(median([one for one, _ in pairs]))} s",
     )
+
+
+def _hop(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
+    """Let one waiting client use a replica that is not the primary of three."""
+    ours, theirs = (
+        primary_first(start_replicas(sandbox, redis=True, settings=settings))[::-1]
+        for settings in ({}, {"PYTHONPATH": str(plan.checkout)})
+    )
+    for nodes in ours, theirs:
+        fill(nodes[-1], HOP_KEYS)
+    for name, request in HOPS.items():
+        order = Order(ours, request, plan.seconds, keys=HOP_KEYS, connections=1)
+        reference = replace(order, servers=theirs)
+        yield side_by_side(order, reference, plan.checkout.name, plan.turns).cpu(
+            f"against.hop_{name.lower()}", f"a forwarded {name}, one connection"
+        )
+    for node in *ours, *theirs:
+        node.stop()
 
 
 def _add_s(node: Node, plan: Plan) -> float:

@@ -30,6 +30,7 @@ from tests.simulation.broken_evictions import ABSENCES, EVICTIONS
 from tests.simulation.broken_groups import GROUPS
 from tests.simulation.broken_hiding import HIDING
 from tests.simulation.broken_long_steps import LONG_STEPS
+from tests.simulation.broken_direct_reads import DIRECT_READS
 from tests.simulation.broken_majority import MAJORITY
 from tests.simulation.broken_pages import PAGES
 from tests.simulation.broken_preloads import PRELOADS
@@ -55,6 +56,7 @@ MUTATIONS = (
     *STEPS,
     *LONG_STEPS,
     *MAJORITY,
+    *DIRECT_READS,
     *TRACKING,
     *MERGES,
     *PAGES,

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
+from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
@@ -38,7 +39,7 @@ from twisted_kvs.core.messages.peer import (
 )
 from twisted_kvs.core.messages.retired_markers import grow, shrink
 from twisted_kvs.core.release import RELEASE
-from twisted_kvs.peers.api import PeerTransport
+from twisted_kvs.peers.api import PeerTransport, Reply
 
 from .primary import PrimaryOrder
 from .replica_set import ReplicaSet
@@ -112,6 +113,19 @@ class Messenger:
         if header is not None:
             self.learn_header(peer, reply.boot_id, header)
         return self.read(reply.answer)
+
+    def try_once(self, peer: Name, ask: PeerRequest, limit_s: float) -> Deferred[Reply]:
+        """
+        Send a request without learning from the outcome: the limit is so short that a
+        busy peer may miss it.  The vectors of the answer may have markers.
+        """
+        return self._transport.ask(
+            peer,
+            self.written_for(peer, ask),
+            connect_s=limit_s,
+            total_s=limit_s,
+            version=self._protocol.version,
+        )
 
     def read(self, message: _Message) -> _Message:
         """

@@ -40,6 +40,7 @@ class PrimaryOrder:
         self._place = 0
         self._resigned = self._may_return = False
         self._has_taken_over = self._is_primary = False
+        self._first: Name | None = None
         self._was_first = True
         """The last result of ``is_first``.  If False, this node is not the primary: no
         takeover begins without that call."""
@@ -176,16 +177,23 @@ class PrimaryOrder:
         return self._is_primary
 
     @property
+    def first(self) -> Name | None:
+        """The first replica in the failover order; cached until ``reconsider``."""
+        if self._first is None:
+            self._first = next(iter(self.queue()), None)
+        return self._first
+
+    @property
     def answers(self) -> bool:
         """Whether this node knows a primary, and has not marked it as silent."""
         return any(not self._members.peer(name).silent for name in self.queue()[:1])
 
     def reconsider(self) -> None:
         """
-        Drop the cached ``is_primary``: the failover order may have changed, because a
-        peer was heard or time has passed.
+        Drop what is cached: the failover order may have changed, because a peer was
+        heard or time has passed.
         """
-        self._is_primary = False
+        self._is_primary, self._first = False, None
         for order in self._of_sites.values():
             order.reconsider()
 

@@ -35,6 +35,7 @@ from .pubsub import PubSub
 from .queues.blocked import BlockedClients
 from .reads import ReadRequests
 from .reports import Reports
+from .routing.direct_reads import DirectReads
 from .steps import StepRequests
 from .tokens import ClientTokens
 from .view import ViewResult
@@ -110,6 +111,7 @@ class NodeApi(Protocol):
     payloads: PayloadCodec
     tokens: ClientTokens
     reads: ReadRequests
+    direct: DirectReads
     writes: WriteRequests
     steps: StepRequests
     long_steps: LongSteps

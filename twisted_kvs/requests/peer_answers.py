@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from msgspec.structs import replace
-from twisted.internet.defer import ensureDeferred
+from twisted.internet.defer import Deferred, ensureDeferred, succeed
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -14,7 +14,7 @@ from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import KVSError
-from twisted_kvs.core.messages.forwards import Forward, ForwardGets
+from twisted_kvs.core.messages.forwards import DirectRead, Forward, ForwardGets
 from twisted_kvs.core.messages.peer import (
     NOT_SERVING,
     AskEvicted,
@@ -53,9 +53,12 @@ from .in_flight import InFlight
 from .majority.voter import Voter
 from .pubsub import PubSub
 from .queues.blocked import BlockedClients
+from .routing.direct_reads import DirectReads
 from .routing.keepalive import KeepAlive
 from .steps import StepRequests
 from .view import ViewRequests
+
+_STOPPING = Refused(NOT_SERVING, "this node is stopping")
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
@@ -77,13 +80,37 @@ class PeerAnswers:
     takeover: Takeover
     keepalive: KeepAlive
     forwarded: ForwardedRequests
+    direct: DirectReads
     pubsub: PubSub
     blocked: BlockedClients
     steps: StepRequests
     view_requests: ViewRequests
     voter: Voter
 
-    async def answer(
+    def answer(
+        self,
+        sender: Name,
+        boot_id: int,
+        request: PeerRequest,
+        version: int,
+        asker_left: Callable[[], bool],
+    ) -> Deferred[PeerAnswer]:
+        """Answer a verified message of a peer; never fails: errors become refusals."""
+        if isinstance(request, DirectRead):
+            return succeed(self._answer_direct(sender, request))
+        answering = self._answer(sender, boot_id, request, version, asker_left)
+        return ensureDeferred(answering)
+
+    def _answer_direct(self, sender: Name, read: DirectRead) -> PeerAnswer:
+        # To learn from the message would cost as much as the read.
+        if self.in_flight.stopping:
+            return _STOPPING
+        try:
+            return self.messenger.written_for(sender, self.direct.answer(read))
+        except Exception:
+            return self._refuse(Failure(), sender)
+
+    async def _answer(
         self,
         sender: Name,
         boot_id: int,
@@ -91,7 +118,6 @@ class PeerAnswers:
         version: int,
         asker_left: Callable[[], bool],
     ) -> PeerAnswer:
-        """Answer a verified message of a peer; never fails: errors become refusals."""
         messenger = self.messenger
         try:
             request = messenger.read(request)
@@ -100,7 +126,7 @@ class PeerAnswers:
             elif self.in_flight.stopping and not isinstance(request, Pull):
                 # The next primary may still pull what this node has granted.
                 await self.committer.durable(self.replica.last_commit)
-                answer = Refused(NOT_SERVING, "this node is stopping")
+                answer = _STOPPING
             else:
                 header = getattr(request, "header", None)
                 self.protocol.check(sender, boot_id, version, header)
@@ -129,6 +155,7 @@ class PeerAnswers:
         request: PeerRequest,
         asker_left: Callable[[], bool],
     ) -> PeerAnswer:
+        assert not isinstance(request, DirectRead)
         match request:
             case Hello():
                 return await self._answer_hello(sender, request)

@@ -221,7 +221,11 @@ def find(show: Show, key: str, wall_us: int, unusual: Unusual) -> bytes | None:
     version = show(key, wall_us=wall_us)
     if version is None:
         return None if key in unusual.absent else b""
-    value = version.value
+    return reply_to_get(version.value)
+
+
+def reply_to_get(value: bytes | None) -> bytes | None:
+    """Return the encoded reply that shows a stored value; None if it is unusual."""
     if value is not None and value[:1] == CRDT:
         value = plain_of(value)
     if value is None or value == DAMAGED:

@@ -17,7 +17,8 @@ from twisted.internet.defer import Deferred, ensureDeferred, fail
 
 from twisted_kvs.commands.replies import OK, Reply, unpack_reply
 from twisted_kvs.commands.steps import StepPlan
-from twisted_kvs.core.causality import EMPTY, VersionVector, including, join, leq
+from twisted_kvs.core.causality import EMPTY, Name, VersionVector, including, join, leq
+from twisted_kvs.core.messages.forwards import GETS_MAX, DirectAnswer
 from twisted_kvs.core.messages.requests import (
     Needs,
     Operation,
@@ -28,9 +29,11 @@ from twisted_kvs.core.messages.requests import (
 from twisted_kvs.core.messages.results import Changed, Listed, Rejected, Replied, Result
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.replica.outcomes import Frontier
+from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Version, visible
 from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.requests.request import ClientLeft, KeyRequest
+from twisted_kvs.requests.routing.direct_reads import DECLINED
 from twisted_kvs.requests.steps import Routing, StepBatch
 
 from .shared_requests import Done, HasLeft, Part, SharedRequests
@@ -56,6 +59,10 @@ class RedisSession:
         self._covering: Frontier | None = None
         """A durable state that covers ``past``; while it is current, reads compare no
         version vectors."""
+        self._gets: list[tuple[str, Callable[[bytes], None]]] = []
+        """The GETs for the primary: those under way, then those of the next message."""
+        self._direct = Routing(_READS, True, site=node.settings.site)
+        """The routing of the steps that may be a direct read."""
         self._steps: SharedRequests[Routing, StepPlan] = SharedRequests(
             node.runtime.now, postpone=self._postpone, send=self._send
         )
@@ -136,6 +143,35 @@ class RedisSession:
         self._steps.add(routing, Part(batch.plans, batch.keys, batch.size, left, done))
         return outcomes
 
+    def get(self, primary: Name, key: str, done: Callable[[bytes], None]) -> None:
+        """Ask the primary for a key's value, as in ``DirectAnswer.replies`` (R54)."""
+        self._gets.append((key, done))
+        if len(self._gets) == 1:
+            self._send_gets(primary)
+
+    def _send_gets(self, primary: Name | None) -> None:
+        gets = self._gets[: GETS_MAX if primary else None]
+
+        def answered(answer: DirectAnswer) -> None:
+            values = self._replies(answer)
+            if len(values) != len(gets):
+                values = [DAMAGED] * len(gets)
+            del self._gets[: len(gets)]
+            if self._gets:
+                self._send_gets(self._node.direct.primary())
+            for (_, done), value in zip(gets, values, strict=True):
+                done(value)
+
+        if primary is None:
+            answered(DECLINED)
+        else:
+            keys = [key for key, _ in gets]
+            self._node.direct.ask(primary, self.past, keys, (), answered)
+
+    def _replies(self, answer: DirectAnswer) -> list[bytes]:
+        self.learn(self._replica.durable.expand(Payload(answer.vector, answer.lamport)))
+        return answer.replies
+
     def _postpone(self, call: Callable[[], None]) -> bool:
         # Steps may go to another node, which is worth sharing even if this one is idle.
         if not self._node.writes.coalescer.call_before_flush(call):
@@ -152,7 +188,21 @@ class RedisSession:
             sending = self._node.steps.request(plans, routing, self.past, client_left)
             return await self.outcomes(await sending)
 
-        return ensureDeferred(request())
+        def answered(answer: DirectAnswer) -> None:
+            if not (replies := self._replies(answer)):
+                ensureDeferred(request()).chainDeferred(outcomes)
+            elif sum(map(len, replies)) > LONG_REPLY_BYTES:
+                ensureDeferred(self._unpack_long(replies)).chainDeferred(outcomes)
+            else:
+                outcomes.callback(list(map(unpack_reply, replies)))
+
+        primary = self._node.direct.primary() if routing == self._direct else None
+        if primary is None or not all(map(_is_simple, plans)):
+            return ensureDeferred(request())
+        outcomes: Deferred[list[Reply]] = Deferred()
+        keys, steps = [one.keys[0] for one in plans], [one.step for one in plans]
+        self._node.direct.ask(primary, self.past, keys, tuple(steps), answered)
+        return outcomes
 
     async def outcomes(self, result: Replied | Changed) -> list[Reply]:
         """Add the result of a request to the session, and return its outcomes."""
@@ -160,8 +210,12 @@ class RedisSession:
         if isinstance(result, Changed) and result.executed:
             self.written = including(self.written, result.executed.last)
         if sum(map(len, result.replies)) > LONG_REPLY_BYTES:
-            await self._node.runtime.turn.keep()
+            return await self._unpack_long(result.replies)
         return list(map(unpack_reply, result.replies))
+
+    async def _unpack_long(self, replies: list[bytes]) -> list[Reply]:
+        await self._node.runtime.turn.keep()
+        return list(map(unpack_reply, replies))
 
     def _write(
         self, _: None, writes: list[Write], client_left: HasLeft
@@ -223,3 +277,11 @@ class RedisSession:
         self.learn(result.payload)
         if isinstance(result, Rejected):
             raise result.error
+
+
+def _is_simple(plan: StepPlan) -> bool:
+    """Whether a step reads one key, and leaves no record of that (R49)."""
+    if len(plan.keys) != 1 or plan.uses_indexes():
+        return False
+    # A GET is here because its direct read was declined, or shares the cost of routing.
+    return all(name != b"get" for name, _, _ in plan.step.commands)

@@ -8,7 +8,7 @@ from hypothesis.strategies import SearchStrategy
 from tests import strategies as kvs
 from twisted_kvs.core.causality import COUNTER_MAX
 from twisted_kvs.core.cluster.gossip import DIGEST_BYTES
-from twisted_kvs.core.messages.forwards import Forward, Forwarded, ForwardGets, Get
+from twisted_kvs.core.messages.forwards import DirectAnswer, DirectRead, Forward, Forwarded, ForwardGets, Get
 from twisted_kvs.core.messages.peer import (
     AskReceipts,
     CountSubscribers,
@@ -192,6 +192,9 @@ def requests() -> SearchStrategy[PeerRequest]:
             vector=VECTORS,
             lamport=NATURALS,
         ),
+        st.builds(
+            DirectRead, st.just("a"), VECTORS, NATURALS, st.lists(KEYS), st.just(())
+        ),
         st.builds(CountSubscribers, names=st.lists(st.binary(), max_size=3)),
         st.builds(
             Served,
@@ -248,6 +251,7 @@ def answers() -> SearchStrategy[PeerAnswer]:
         st.builds(PullAnswer, headers(), _deltas()),
         st.builds(PartAnswer, versions=VERSIONS, more=st.booleans(), live=LIVE),
         st.builds(PushAnswer, VECTORS),
+        st.builds(DirectAnswer, VECTORS, NATURALS, st.lists(st.binary())),
         st.builds(Forwarded, NATURALS, st.lists(st.none() | _results(), max_size=3)),
         st.builds(TellAnswer, headers()),
         st.builds(JoinAnswer, headers()),

@@ -47,16 +47,16 @@ class TagTests(SynchronousTestCase):
         """Requests keep their tags."""
         self.assert_tags(
             PeerRequest,
-            "AskEvicted AskReceipts AskVote CountSubscribers Exchange Forward "
-            "ForwardGets Hello Join NextPart Preload PreloadedPush Publish Pull Push "
-            "Served Tell",
+            "AskEvicted AskReceipts AskVote CountSubscribers DirectRead Exchange "
+            "Forward ForwardGets Hello Join NextPart Preload PreloadedPush Publish "
+            "Pull Push Served Tell",
         )
 
     def test_answers(self) -> None:
         """Answers keep their tags."""
         self.assert_tags(
             PeerAnswer,
-            "Evicted "
+            "DirectAnswer Evicted "
             "ExchangeAnswer Forwarded HeldReceipts HelloAnswer JoinAnswer PartAnswer "
             "PreloadAnswer PublishAnswer PullAnswer PushAnswer Refused ServedAnswer "
             "SubscriberCounts TellAnswer Vote",

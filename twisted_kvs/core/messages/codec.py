@@ -19,7 +19,7 @@ from twisted_kvs.core.names import is_actor
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.versions import Version
 
-from .forwards import Forward, Forwarded, ForwardGets
+from .forwards import DirectAnswer, DirectRead, Forward, Forwarded, ForwardGets
 from .peer import (
     MESSAGE_BYTES_MAX,
     Delta,
@@ -39,7 +39,7 @@ SAMPLE_SHARE_MAX = 2 / 3
 the message is sent uncompressed; so is one shorter than a sample.  Clients wait
 meanwhile, and on a fast link compression costs more time than it saves: 70 ms to save a
 quarter of 16 MiB of base64."""
-_FORWARDED = Forward, Forwarded, ForwardGets, Preload
+_FORWARDED = Forward, Forwarded, ForwardGets, DirectRead, DirectAnswer, Preload
 _PLAIN, _ZSTD = b"\0", b"\1"
 # ValueError: a text is not valid UTF-8.
 _NOT_UNDERSTOOD = (msgspec.DecodeError, ValueError, OverflowError, RecursionError)
@@ -141,6 +141,8 @@ def _versions(message: object) -> list[Version]:
 
 
 def _actors(message: object) -> set[str]:
+    if isinstance(message, (DirectRead, DirectAnswer)):
+        return set(message.vector)
     found: set[str] = set()
     for field in ("vv", "base", "vector", "upto", "live"):
         found.update(getattr(message, field, ()))

@@ -7,17 +7,18 @@ from typing import Annotated
 import msgspec
 
 from twisted_kvs.core.databases import STORED_KEY_MAX
-from twisted_kvs.core.wire import Natural, PeerMessage, WireVector
+from twisted_kvs.core.wire import Natural, PeerMessage, SiteName, WireVector
 
-from .requests import NO_OPTIONS, Operation, RequestOptions, Write
+from .requests import NO_OPTIONS, WRITES_MAX, Operation, RequestOptions, Step, Write
 from .results import Result
 
 GETS_MAX = 100
-"""Limit for the GETs that one ``ForwardGets`` message carries."""
+"""Limit for the GETs that one message carries."""
 GETS_BYTES_MAX = 256 * 1024
-"""Limit for all values in one answer to ``ForwardGets``; a larger one is sent alone."""
+"""Limit for all values in one answer to these GETs; a larger one is sent alone."""
 GET_ACTORS_MAX = 64
 """A GET is batched only if its causal payload has at most this many actors."""
+_Key = Annotated[str, msgspec.Meta(min_length=1, max_length=STORED_KEY_MAX)]
 _WITHOUT_KEY = frozenset(
     {Operation.KEYS, Operation.WATCH, Operation.QUERY, Operation.STEPS}
 )
@@ -49,7 +50,7 @@ class Forward(PeerMessage, frozen=True, kw_only=True, tag="Forward"):
 class Get(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One client's GET in ``ForwardGets``."""
 
-    key: Annotated[str, msgspec.Meta(min_length=1, max_length=STORED_KEY_MAX)]
+    key: _Key
     vector: WireVector
     """That of the client's causal payload, which the sender has verified."""
     lamport: Natural
@@ -72,3 +73,24 @@ class Forwarded(PeerMessage, frozen=True, tag="Forwarded"):
     lamport: Natural
     results: list[Result | None]
     """None: the replica could not answer that GET at once, so forward it alone."""
+
+
+class DirectRead(PeerMessage, frozen=True, tag="DirectRead"):
+    """Reads of Redis clients, which the primary runs at once, or declines (R54)."""
+
+    site: SiteName
+    vector: WireVector
+    lamport: Natural
+    keys: Annotated[list[_Key], msgspec.Meta(max_length=WRITES_MAX)]
+    steps: tuple[Step, ...]
+    """Empty: a GET of each key."""
+
+
+class DirectAnswer(PeerMessage, frozen=True, tag="DirectAnswer"):
+    """Answers DirectRead, with the new causal payload."""
+
+    vector: WireVector
+    lamport: Natural
+    replies: list[bytes]
+    """The packed outcomes of steps; none if the read is declined.  For GETs, the stored
+    values: empty if there is none, and ``DAMAGED`` if the GET must be routed."""

@@ -18,7 +18,7 @@ Requests and their answers; any request can also be answered by ``Refused``::
     NextPart  -> PartAnswer        ForwardGets -> Forwarded
     Publish   -> PublishAnswer     CountSubscribers -> SubscriberCounts
     Join      -> JoinAnswer        AskEvicted -> Evicted
-    AskVote   -> Vote
+    AskVote   -> Vote              DirectRead -> DirectAnswer
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from twisted_kvs.core.values import STORED_BYTES_MAX, VALUE_BYTES_MAX, Value
 from twisted_kvs.core.versions import Version
 from twisted_kvs.core.wire import Cuts, Natural, PeerMessage, SiteName, WireVector
 
-from .forwards import Forward, Forwarded, ForwardGets
+from .forwards import DirectAnswer, DirectRead, Forward, Forwarded, ForwardGets
 from .requests import Executed, Ticket
 
 REPLY_BYTES_MAX = 8 * VALUE_BYTES_MAX
@@ -545,6 +545,7 @@ PeerRequest: TypeAlias = (
     | Preload
     | Forward
     | ForwardGets
+    | DirectRead
     | Tell
     | Join
     | Publish
@@ -562,6 +563,7 @@ PeerAnswer: TypeAlias = (
     | PushAnswer
     | PreloadAnswer
     | Forwarded
+    | DirectAnswer
     | TellAnswer
     | JoinAnswer
     | PublishAnswer

@@ -26,7 +26,7 @@ from twisted_kvs.core.errors import (
     PeerUnreachable,
 )
 from twisted_kvs.core.messages.codec import Codec
-from twisted_kvs.core.messages.forwards import Forward, ForwardGets
+from twisted_kvs.core.messages.forwards import DirectRead, Forward, ForwardGets
 from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest, Refused
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
@@ -41,7 +41,7 @@ REORDER_S = 0.1
 LATE_S = 0.015
 """A message that takes this long counts as delayed; a healthy network is faster."""
 
-_FORWARDING = frozenset({Forward.__name__, ForwardGets.__name__})
+_FORWARDING = frozenset({Forward.__name__, ForwardGets.__name__, DirectRead.__name__})
 
 Answerer = Callable[..., Deferred[PeerAnswer]]
 """``Node.answer_peer``."""

@@ -1,0 +1,38 @@
+"""Ways to break the rule for direct reads (R54)."""
+
+from __future__ import annotations
+
+from tests.simulation.mutation import Mutation
+
+
+def _broken(says: str, old: str, new: str, test: str) -> Mutation:
+    named = f"tests.resp.test_direct_reads.{test}"
+    return Mutation("R54", says, ((old, new),), test=named)
+
+
+DIRECT_READS = (
+    _broken(
+        "a former primary answers a direct read",
+        "self.primary_order.of(read.site).is_primary",
+        "True",
+        "DeclineTests.test_no_longer_the_primary",
+    ),
+    _broken(
+        "a direct read does not name the writes that its node has",
+        "dict(join(past.vector, self._replica.durable.closed))",
+        "dict(past.vector)",
+        "DeclineTests.test_primary_lacks_a_write",
+    ),
+    _broken(
+        "the session forgets a direct read",
+        "self.learn(self._replica.durable.expand(Payload(answer.vector, ",
+        "bool(self._replica.durable.expand(Payload(answer.vector, ",
+        "AnswerTests.test_session",
+    ),
+    _broken(
+        "a GET of a majority key is a direct read",
+        " and not self._shared.unusual.has(key):\n                return primary",
+        ":\n                return primary",
+        "DeclineTests.test_majority_keys",
+    ),
+)

@@ -1,0 +1,147 @@
+"""
+The first try of a Redis read at a healthy primary: one message, and no routing (R54).
+
+The primary answers in the turn in which the message arrives, or declines.  After
+anything unusual the read is routed as usual, which is safe since it changes nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from twisted.python.failure import Failure
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.protocol import CommonProtocol
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.meter import RunLater, RunLong
+from twisted_kvs.core.causality import Name, join, leq
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.messages.forwards import GETS_BYTES_MAX, DirectAnswer, DirectRead
+from twisted_kvs.core.messages.requests import Operation, RequestOptions, Step, Write
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.settings import LARGE_BYTES
+from twisted_kvs.core.values import DAMAGED
+from twisted_kvs.core.versions import visible
+from twisted_kvs.peers.api import Reply
+from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.replication.standing import OwnStanding
+from twisted_kvs.requests.lookups import Lookups
+from twisted_kvs.requests.request import KeyRequest
+
+LIMIT_S, PAUSE_S = 0.1, 1.0
+"""The time limit of a direct read, and for how long none follows a failed one."""
+DECLINED = DirectAnswer({}, 0, [])
+
+
+@dataclass(eq=False, repr=False)
+class DirectReads:
+    """Both ends of a direct read: the client's node, and the primary of its site."""
+
+    runtime: Runtime
+    members: Members
+    replica_set: ReplicaSet
+    primary_order: PrimaryOrder
+    standing: OwnStanding
+    protocol: CommonProtocol
+    messenger: Messenger
+    lookups: Lookups
+
+    def __post_init__(self) -> None:
+        self._replica = self.replica_set.replica
+        self._order = self.primary_order.of(self.members.sites.own)
+        self._patterns_mark = self.runtime.settings.patterns_mark
+        self._paused_until = 0.0
+
+    def primary(self) -> Name | None:
+        """Return the primary if it is another node, near and healthy."""
+        members = self.members
+        if (
+            self._order.is_primary
+            or self.runtime.now() < self._paused_until
+            or self.protocol.is_mixed
+            or self.standing.searches
+            or members.sites.is_solitary
+            or members.removed
+        ):
+            return None
+        name = self._order.first
+        if name is None or name == members.me or members.sites.is_far(name):
+            return None
+        peer = members.peer(name)
+        is_well = peer.failed_since is None and not peer.silent
+        agrees = self.replica_set.of(name).patterns_mark == self._patterns_mark
+        return name if is_well and agrees else None
+
+    def ask(
+        self,
+        primary: Name,
+        past: Payload,
+        keys: list[str],
+        steps: tuple[Step, ...],
+        done: Callable[[DirectAnswer], object],
+    ) -> None:
+        """Send a read; if ``done`` gets no replies, the read must be routed."""
+
+        def answered(reply: Reply | Failure) -> None:
+            answer = None if isinstance(reply, Failure) else reply.answer
+            if isinstance(answer, DirectAnswer):
+                self._replica.hear_lamport(answer.lamport)
+                done(answer)
+            else:
+                self._paused_until = self.runtime.now() + PAUSE_S
+                done(DECLINED)
+
+        vector = dict(join(past.vector, self._replica.durable.closed))
+        read = DirectRead(self._order.site, vector, past.lamport, keys, steps)
+        self.messenger.try_once(primary, read, LIMIT_S).addBoth(answered)
+
+    def answer(self, read: DirectRead) -> DirectAnswer:
+        """Answer at once as the primary, or decline."""
+        durable = self._replica.durable
+        past = durable.expand(Payload(read.vector, read.lamport))
+        if not (
+            self.primary_order.of(read.site).is_primary
+            and self.members.view.entries  # Else it believes itself alone.
+            and leq(past.vector, durable.vv)
+            and self.runtime.turn.has_time()
+        ):
+            return DECLINED
+        try:
+            return self._run(read, past) if read.steps else self._get(read.keys, past)
+        except (RunLater, RunLong, KVSError):
+            return DECLINED
+
+    def _run(self, read: DirectRead, past: Payload) -> DirectAnswer:
+        request = KeyRequest(
+            operation=Operation.QUERY,
+            writes=tuple(map(Write, read.keys)),
+            options=RequestOptions(steps=read.steps),
+            payload=past,
+            deadline=self.runtime.now() + LIMIT_S,
+            asker_left=lambda: False,
+        )
+        found = self.lookups.query(request)
+        if not found.fresh:
+            return DECLINED
+        vector, lamport = found.payload
+        return DirectAnswer(dict(vector), lamport, found.replies)
+
+    def _get(self, keys: list[str], past: Payload) -> DirectAnswer:
+        replica, wall_us = self._replica, self.runtime.wall_us()
+        values, room = [], GETS_BYTES_MAX if len(keys) > 1 else LARGE_BYTES
+        for key in keys:
+            value = DAMAGED
+            if room > 0:
+                version = visible(replica.antichains.durable(key), wall_us=wall_us)
+                value = b"" if version is None else version.value or DAMAGED
+                if version and replica.recent_reads:
+                    replica.recent_reads.note(key, wall_us)
+            room -= len(value)
+            values.append(value if room >= 0 else DAMAGED)
+        read = [key for key, one in zip(keys, values, strict=True) if one != DAMAGED]
+        vector, lamport = replica.seen(read, past)
+        return DirectAnswer(dict(vector), lamport, values)
