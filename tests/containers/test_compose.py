@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import random
 import secrets
 import subprocess
-import contextlib
 from pathlib import Path
 
 from tests.process.asking import ask, get, is_replica, put

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import shutil
 import signal
 import subprocess
 import sys
-import contextlib
 from pathlib import Path
 
 from twisted_kvs.service.env_file import read_env_file

@@ -26,11 +26,11 @@ from pathlib import Path
 from tests.simulation.broken_collection import COLLECTION
 from tests.simulation.broken_consumer_groups import CONSUMER_GROUPS
 from tests.simulation.broken_crdts import MERGES
+from tests.simulation.broken_direct_reads import DIRECT_READS
 from tests.simulation.broken_evictions import ABSENCES, EVICTIONS
 from tests.simulation.broken_groups import GROUPS
 from tests.simulation.broken_hiding import HIDING
 from tests.simulation.broken_long_steps import LONG_STEPS
-from tests.simulation.broken_direct_reads import DIRECT_READS
 from tests.simulation.broken_majority import MAJORITY
 from tests.simulation.broken_pages import PAGES
 from tests.simulation.broken_preloads import PRELOADS

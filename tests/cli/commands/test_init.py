@@ -144,7 +144,9 @@ class InitTests(SynchronousTestCase):
         self.assertIn("e:8080  replica  paris", self.init("--start-over"))
         after, founders = self.files(), ("a:8080", "c:8080", "a:9000", "e:8080")
         changed = {Path(name).name for name in after if after[name] != before[name]}
-        self.assertEqual(changed, {"cluster.json", "haproxy-paris.cfg", "node.env", "secret"})
+        self.assertEqual(
+            changed, {"cluster.json", "haproxy-paris.cfg", "node.env", "secret"}
+        )
         for name in founders:
             directory = name.replace(":", "_")
             node = self.node(directory)

@@ -8,7 +8,14 @@ from hypothesis.strategies import SearchStrategy
 from tests import strategies as kvs
 from twisted_kvs.core.causality import COUNTER_MAX
 from twisted_kvs.core.cluster.gossip import DIGEST_BYTES
-from twisted_kvs.core.messages.forwards import DirectAnswer, DirectRead, Forward, Forwarded, ForwardGets, Get
+from twisted_kvs.core.messages.forwards import (
+    DirectAnswer,
+    DirectRead,
+    Forward,
+    Forwarded,
+    ForwardGets,
+    Get,
+)
 from twisted_kvs.core.messages.peer import (
     AskReceipts,
     CountSubscribers,
