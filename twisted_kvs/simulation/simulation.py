@@ -371,6 +371,8 @@ class Simulation:
             and node.members.k == nodes[0].members.k
             and is_idle(node)
             and node.protocol.agreed == PROTOCOL_VERSION
+            # While a node misses a replica, its reads cause writes (R45).
+            and not (node.replica.recent_reads and node.replica.recent_reads.collects)
             and (node.me not in replicas or self._is_settled(node))
             for node in nodes
         )

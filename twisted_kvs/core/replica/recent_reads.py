@@ -48,6 +48,10 @@ class RecentReads:
         self.keys: dict[str, None] | None = None
         """While set, it collects the keys that are read here."""
 
+    @property
+    def collects(self) -> bool:
+        return self.keys is not None
+
     def note(self, key: str, wall_us: int) -> None:
         """Record that a client of this node has read a key."""
         self._own[crc32(key.encode())] = wall_us
