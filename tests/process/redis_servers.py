@@ -53,10 +53,10 @@ class RedisServersCase(ProcessCase):
         return at
 
     def start_nodes(
-        self, names: list[str], command: Sequence[str] = TWISTD
+        self, names: list[str], command: Sequence[str] = TWISTD, **settings: Any
     ) -> list[Address]:
         """Start a cluster, and return its ports for Redis clients."""
-        ports = self.prepare_nodes(names, command=command)
+        ports = self.prepare_nodes(names, command=command, **settings)
         start_all(self.nodes)
         for name in names[:3]:
             wait_serving(name)

@@ -88,7 +88,7 @@ class HeavyScriptCase(RedisServersCase):
 
     def setUp(self) -> None:
         super().setUp()
-        [at] = self.start_nodes(free_names(1))
+        [at] = self.start_nodes(free_names(1), KVS_SCRIPT_CPU_S="0.25")
         self.line, self.other = [socket.create_connection(at, REPLY_S) for _ in "ab"]
         self.addCleanup(self.line.close)
         self.addCleanup(self.other.close)

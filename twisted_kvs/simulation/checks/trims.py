@@ -120,7 +120,7 @@ class TrimChecks:
         # Compaction drops the versions of an empty list.
         if had != one.writes.keys() or (one.model and built_on != had):
             one.model = None
-        [dot] = {new.dot for new in made.left(key)} - {old.dot for old in before}
+        dot = _new_dot(made, key)
         one.writes[dot] = built_on | had | {dot}
         for words in run:
             jobs = jobs_in(" ".join(words).encode())
@@ -140,8 +140,7 @@ class TrimChecks:
                 one.excused.append((now, Event.PARTITION))
             read = one.covered(had)
             one.in_order |= {job for job, known in one.insertions if read <= known}
-        [version] = made.left(key)
-        one.trims.append(version.dot)
+        one.trims.append(_new_dot(made, key))
 
     def check(self, calls: list[QueueCall]) -> None:
         """:param calls: all; the last ones read what is left of each list."""
@@ -166,6 +165,12 @@ class TrimChecks:
             if self._verdicts.judges("queues: as in Redis") and left[key] != one.model:
                 what = f"as in Redis: the list has {left[key]}, not {one.model}"
                 raise _violation(what, key, calls)
+
+
+def _new_dot(made: Made, key: str) -> Dot:
+    """Return the dot that a batch has written; older siblings may stay beside it."""
+    [dot] = {new.dot for new in made.left(key)} - {old.dot for old in made.before[key]}
+    return dot
 
 
 def _violation(what: str, key: str, calls: list[QueueCall]) -> Violation:
