@@ -59,6 +59,9 @@ class Rests:
                 steps=tuple(steps[at : at + 1 if why == ALONE else None]),
                 patient=why == ALONE,
             )
+            if why == ALONE:
+                # The replica has just pulled from the members, if it had to.
+                rest = rest.with_options(max_staleness_s=None)
             last = await (self._leave_site if leaving == at else self._send)(rest)
             if last is not None:
                 result = _joined(result, last)
