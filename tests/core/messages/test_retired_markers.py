@@ -10,13 +10,23 @@ from tests import strategies as kvs
 from tests.core.messages.peer_messages import answers, requests
 from twisted_kvs.core.errors import BadPeerMessage
 from twisted_kvs.core.gc.retired_actors import NOBODY, NOTHING
-from twisted_kvs.core.messages.forwards import Forward, Forwarded, ForwardGets
-from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest
+from twisted_kvs.core.messages.forwards import (
+    DirectAnswer,
+    DirectRead,
+    Forward,
+    Forwarded,
+    ForwardGets,
+)
+from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest, Publish, Served
 from twisted_kvs.core.messages.requests import Operation, Write
 from twisted_kvs.core.messages.retired_markers import grow, shrink
 
 A, B, C = kvs.ACTORS[:3]
 RETIRED = NOBODY.retire({A: 1, B: 1})
+WITH_PAYLOADS = (
+    Forward | ForwardGets | Forwarded | DirectRead | DirectAnswer | Publish | Served
+)
+"""A causal payload may keep a marker that its receiver does not know."""
 
 
 def _encode(message: object) -> object:
@@ -45,7 +55,7 @@ class ShrinkTests(SynchronousTestCase):
         shrunk = shrink(message, RETIRED, RETIRED.head)
         if shrunk is message:
             self.assertIs(grow(shrunk, NOBODY), message)
-        elif not isinstance(message, Forward | ForwardGets | Forwarded):
+        elif not isinstance(message, WITH_PAYLOADS):
             self.assertRaises(BadPeerMessage, grow, shrunk, NOBODY)
 
     def test_a_payload_keeps_an_unknown_marker(self) -> None:
