@@ -122,7 +122,7 @@ class CrdtEditor:
     def for_long_step(self, actor: Actor) -> CrdtEditor:
         """Return an editor with another writer, which learns nothing more (R52)."""
         editor = copy(self)
-        editor._actor = lambda: actor  # noqa: SLF001 - of the same class
+        editor._actor = lambda: actor  # noqa: SLF001 - a copy of this object
         return editor
 
     def learn(self, known: Forgettable) -> None:
