@@ -133,6 +133,19 @@ class Traffic:
         self.sent = 0
 
 
+class Fallback(StrEnum):
+    """Why a Redis write has waited in spite of ``KVS_REDIS_COMMIT_MS`` (R55)."""
+
+    SLOW_COMMIT = "slow_commit"
+    """An earlier write is not durable at the end of its window."""
+    SIZE = "size"
+    DISK_SPACE = "disk_space"
+    REPLICATION = "replication"
+    """This node is not the primary, lacks writes, or is storing more than versions."""
+    COMMAND = "command"
+    """It has made an id, or has served a blocked client of another site."""
+
+
 class CommitMetrics:
     """
     Sizes and durations of the commits to disk, and the conflicts that they stored.
@@ -143,6 +156,8 @@ class CommitMetrics:
         self.seconds = Histogram(SECONDS)
         self.conflicts = 0
         """How often a commit added a version to a key and left it with siblings."""
+        self.early_answers = self.early_losses = 0
+        self.fallbacks = dict.fromkeys(Fallback, 0)
 
 
 class Outcome(StrEnum):

@@ -27,6 +27,7 @@ from tests.simulation.broken_collection import COLLECTION
 from tests.simulation.broken_consumer_groups import CONSUMER_GROUPS
 from tests.simulation.broken_crdts import MERGES
 from tests.simulation.broken_direct_reads import DIRECT_READS
+from tests.simulation.broken_early_answers import EARLY_ANSWERS
 from tests.simulation.broken_evictions import ABSENCES, EVICTIONS
 from tests.simulation.broken_groups import GROUPS
 from tests.simulation.broken_hiding import HIDING
@@ -57,6 +58,7 @@ MUTATIONS = (
     *LONG_STEPS,
     *MAJORITY,
     *DIRECT_READS,
+    *EARLY_ANSWERS,
     *TRACKING,
     *MERGES,
     *PAGES,

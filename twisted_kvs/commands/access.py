@@ -104,6 +104,7 @@ class Access(Struct, gc=False):
         view = self._store_view
         if view.node.id_keys is None or key not in view.node.id_keys:
             return None
+        view.makes_ids = True
         if (offset := view.node.id_offset()) is None:
             raise NotServing(
                 "this node reaches no replica that serves, so it might return an id "

@@ -149,6 +149,12 @@ class Overloaded(KVSError):
     status = 503
 
 
+class KeyLocked(Overloaded):
+    """A long step has a key of forwarded SETs, so they must be sent as steps (R52)."""
+
+    code = "key_locked"
+
+
 class Unanswered(KVSError):
     """
     The write may or may not have been made: a replica that got it did not answer.
@@ -165,6 +171,15 @@ class SlowDisk(Unanswered):
 
     code = "slow_disk"
     status = 504
+
+
+class WritesLost(Unanswered):
+    """
+    A replica lacks writes that Redis clients have seen before their commit.  No client
+    gets this error: its connection is closed (R55).
+    """
+
+    code = "writes_lost"
 
 
 class NotServing(KVSError):

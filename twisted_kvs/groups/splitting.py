@@ -35,7 +35,9 @@ from twisted_kvs.core.settings import MIB
 from twisted_kvs.service.open_cluster import FORMAT_WITHOUT_TOKENS, OPEN_FILE, remember
 from twisted_kvs.service.variables import GROUPS
 from twisted_kvs.slots import COUNTS, WHOLE, SlotRange, slot_of_key
+from twisted_kvs.storage.early_writes import commit_journal
 from twisted_kvs.storage.faults import database_files
+from twisted_kvs.storage.journal import JOURNAL_FILE
 from twisted_kvs.storage.sqlite.directory import (
     DATABASE_FILE,
     IDENTITY_FILE,
@@ -47,6 +49,8 @@ from twisted_kvs.storage.sqlite.directory import (
 from twisted_kvs.storage.sqlite.heap import trim_heap
 from twisted_kvs.storage.sqlite.narrowing import narrow_database
 from twisted_kvs.storage.sqlite.schema import FORMAT_MIN, look_over
+from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.storage.sqlite.thread import CallersThread
 
 GROWTH = 1.25
 """Free space that a split needs, as a multiple of a store's size.  Copies take about
@@ -190,6 +194,7 @@ class _Machine:
 
     def prepare(self, held: ExitStack) -> None:
         """:param held: gets the lock of the directory."""
+        self._commit_journals()
         identity = self._own.acquire()
         held.callback(self._own.release)
         self._check_count(identity)
@@ -201,6 +206,23 @@ class _Machine:
                 self._own.adopt(identity)
                 return
             self._split(identity, [_Original.checked(*store) for store in stores])
+
+    def _commit_journals(self) -> None:
+        """Before a split, which copies only databases, store the last writes (R55)."""
+        identity = self._own.inspect()
+        if identity is None or identity.parts == self._groups:
+            return
+        for slot_range in SlotRange.all_of(identity.parts):
+            place = directory_of(self._root, slot_range)
+            if (place / JOURNAL_FILE).exists():
+                store = SqliteStorage(
+                    place,
+                    name=self._name,
+                    fingerprints=self._secrets.labelled(slot_range.label).fingerprints,
+                    thread=CallersThread(),
+                    site=identity.site,
+                )
+                commit_journal(store, self._name)
 
     def _check_count(self, identity: Identity | None) -> None:
         found = 1 if identity is None else identity.parts

@@ -589,7 +589,7 @@ class Pulls:
                 messenger.learn_vv(peer, join(known, answer.delta.claim))
                 whole = None
                 if answer.header.whole or answer.dropped:
-                    whole = join(answer.delta.claim, answer.dropped)
+                    whole = join(answer.delta.claim, answer.dropped, answer.early or {})
                 self.replica_set.told(peer, asked_at, answer.delta.claim, whole)
                 return await self.receiver.take(peer, answer.delta, asked_at.steady_s)
         except PeerError as error:

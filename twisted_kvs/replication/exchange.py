@@ -207,7 +207,7 @@ class Exchanges:
             return Outcome.REFUSED
         if hello.vectors is None:
             self._equal(peer, mine, hello.header, vv, view, asked_s=asked_at.steady_s)
-            whole = vv if hello.header.whole else None
+            whole = join(vv, hello.early or EMPTY) if hello.header.whole else None
             self.replica_set.told(peer, asked_at, vv, whole)
             self._idle.exchanged(peer, self._dialled[peer], hello.header.digest)
             return Outcome.EQUAL
@@ -215,7 +215,7 @@ class Exchanges:
             return Outcome.REFUSED
         if self._learn(peer, hello.vectors):
             had = hello.vectors.vv
-            whole = join(had, hello.vectors.dropped)
+            whole = join(had, hello.vectors.dropped, hello.early or EMPTY)
             self.replica_set.told(peer, asked_at, had, whole)
         # The digests of a proxy and a replica differ even if both are idle.
         if self._idle.has_no_news(peer, hello.header.digest):

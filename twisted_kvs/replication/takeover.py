@@ -216,7 +216,11 @@ class Takeover:
             return True
         if primary_order.has_unconfirmed():
             return True
-        replica = self.replica_set.replica
+        replica, committer = self.replica_set.replica, self.replica_set.committer
+        if committer.early.owed and not committer.full:
+            committer.kick()
+            if replica.is_replaying:
+                return True
         return replica.durable_commit < min(
             primary_order.last_decision, replica.last_commit
         )

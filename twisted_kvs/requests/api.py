@@ -26,6 +26,7 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.lua.process import LuaProcess
 
 from .backlogs import Backlogs
+from .early_answers import EarlyAnswers
 from .feed.watching import Watch
 from .in_flight import InFlight
 from .key_counts import KeyCounter
@@ -38,6 +39,7 @@ from .reports import Reports
 from .routing.direct_reads import DirectReads
 from .steps import StepRequests
 from .tokens import ClientTokens
+from .unsettled import Unsettled
 from .view import ViewResult
 from .write.writes import WriteRequests
 
@@ -112,6 +114,8 @@ class NodeApi(Protocol):
     tokens: ClientTokens
     reads: ReadRequests
     direct: DirectReads
+    early: EarlyAnswers
+    unsettled: Unsettled
     writes: WriteRequests
     steps: StepRequests
     long_steps: LongSteps

@@ -65,13 +65,14 @@ from twisted_kvs.core.versions import (
     visible,
     winner,
 )
+from twisted_kvs.core.wire import WireVector
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import END, is_full
 
 from .long_steps import LongStep, LongSteps
 from .request import TOO_BUSY, KeyRequest
 from .site_rules import SiteRules
-from .store_views import durable_state, node_parts
+from .store_views import applied_state, durable_state, node_parts
 
 _Found = tuple[str, Antichain]
 _KEPT_BYTES_MAX = 16 * 1024
@@ -100,7 +101,7 @@ class Lookups:
         self._runtime, self._wall_us = runtime, runtime.wall_us
         replica = replica_set.replica
         self._node = node_parts(runtime, replica, lua=lua, site_rules=site_rules)
-        self._durable = durable_state(replica)
+        self._durable, self._applied = durable_state(replica), applied_state(replica)
         self._members = members
         self._replica_set = replica_set
 
@@ -120,19 +121,21 @@ class Lookups:
         except DeferredTimeoutError:
             raise Overloaded(TOO_BUSY) from None
 
-    def query(self, request: KeyRequest) -> Replied:
+    def query(self, request: KeyRequest, early: WireVector | None = None) -> Replied:
         """
         Run read-only Redis commands on the durable state, and return their replies.
 
         There are no replies if the request was forwarded with a short time limit and
         reads too much for it.
 
+        :param early: the applied VV, to run them on that state instead (R55).
         :raises ValueDamaged: if a value is damaged here; another replica should be
             asked.
         :raises RunLater: if the commands must run again in a later turn.
         :raises RunLong: if ``query_long`` must run them.
         """
         replica, (vector, lamport) = self._replica_set.replica, request.payload
+        source = self._applied if early else self._durable
         looked: dict[str, Antichain] = {}
         examined: list[Antichain] = []
         named = request.keys
@@ -144,7 +147,7 @@ class Lookups:
             if (found := looked.get(key)) is None:
                 if len(looked) % _KEYS_AHEAD == 1:
                     replica.antichains.prepare(named[len(looked) :][:_KEYS_AHEAD])
-                found = replica.antichains.durable(key)
+                found = source.siblings(key)
                 size = sum([len(one.value or b"") for one in found])
                 left_us -= BYTE_US * size
                 if size > _KEPT_BYTES_MAX and is_internal(key):
@@ -160,18 +163,18 @@ class Lookups:
                 examined.append(found[1])
                 yield found
 
-        def search(prefix: str, choose: KeyFilter, wall_us: int) -> Iterator[_Found]:
+        def search(prefix: str, choose: KeyFilter, wall_us: int) -> Iterable[_Found]:
             nonlocal vector
             # A search jumps over deleted keys (R24).
             vector = join(vector, replica.durable.clock)
-            return replica.antichains.search(prefix, choose, wall_us)
+            return source.search(prefix, choose, wall_us)
 
         state = StateReader(
             siblings=siblings,
-            listed=lambda first: noted(self._durable.listed(first)),
+            listed=lambda first: noted(source.listed(first)),
             search=search,
-            prepare=self._durable.prepare,
-            rows=self._durable.rows,
+            prepare=source.prepare,
+            rows=source.rows,
             has_all=self._durable.has_all,
         )
         store_view = self._store_view(state, request)
@@ -182,11 +185,19 @@ class Lookups:
                 self._runtime.turn.piece(),
                 is_alone=self._long_steps.takes(request),
             )
+            if early:
+                return Replied(
+                    replies=replies,
+                    payload=request.payload,
+                    fresh=leq(vector, early) and not store_view.lacks_rows,
+                    list_reads=made_by(store_view.list_reads),
+                    early=early,
+                )
             upto = join_upto([*looked.values(), *examined])
             if not request.options.steps:
                 upto = replica.durable.closed  # A barrier asks what this node has.
         except RunLater:
-            if left_us >= 0:
+            if early or left_us >= 0:
                 raise
             # The replica that then runs the commands shows at least this node's state.
             replies, upto = [], replica.durable.closed

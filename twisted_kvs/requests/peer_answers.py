@@ -33,6 +33,7 @@ from twisted_kvs.core.messages.peer import (
     PreloadedPush,
     Publish,
     Pull,
+    PullAnswer,
     Push,
     Refused,
     Served,
@@ -48,6 +49,7 @@ from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.takeover import Takeover
 from twisted_kvs.storage.committer import Committer
 
+from .early_answers import EarlyAnswers
 from .from_peers import ForwardedRequests
 from .in_flight import InFlight
 from .majority.voter import Voter
@@ -70,6 +72,7 @@ class PeerAnswers:
     runtime: Runtime
     replica: Replica
     committer: Committer
+    early: EarlyAnswers
     in_flight: InFlight
     protocol: CommonProtocol
     messenger: Messenger
@@ -162,7 +165,7 @@ class PeerAnswers:
             case Exchange():
                 return await self.exchanges.answer_exchange(sender, request)
             case Pull():
-                return self.exchanges.answer_pull(sender, request)
+                return await self._answer_pull(sender, request)
             case NextPart():
                 return self.sender.next_part(sender, request)
             case PreloadedPush():
@@ -199,11 +202,19 @@ class PeerAnswers:
                 await self.in_flight.run(self.view_requests.admit(sender))
                 return JoinAnswer(self.messenger.header())
 
+    async def _answer_pull(self, sender: Name, pull: Pull) -> PullAnswer:
+        # The asker may want all that this node has acknowledged (R25).
+        if promised := self.early.promised:
+            await self.early.commit(self.runtime.settings.push_ack_s)
+        return replace(self.exchanges.answer_pull(sender, pull), early=promised)
+
     async def _answer_hello(self, sender: Name, hello: Hello) -> HelloAnswer:
         # First, so that the answer names all that this node wrote as the primary.
         takeover = self.takeover.of(hello.site)
         objects = hello.takes_over and await takeover.objects(sender)
         answer = self.exchanges.answer_hello(sender, hello)
+        if promised := self.early.promised:
+            answer = replace(answer, early=promised)
         self.exchanges.heard_hello(sender, hello)
         if self.replica.recent_reads:
             self.replica.recent_reads.known.add(hello.reads)

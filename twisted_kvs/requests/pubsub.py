@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Awaitable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count, zip_longest
 from typing import Protocol
@@ -23,6 +24,7 @@ from twisted_kvs.cluster.sites import ANSWER_TRIPS
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import (
     BadPeerMessage,
+    KVSError,
     Overloaded,
     PeerError,
     TooLarge,
@@ -35,6 +37,7 @@ from twisted_kvs.core.messages.peer import (
     SubscriberCounts,
 )
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.wire import WireVector
 from twisted_kvs.replication.messenger import Messenger
 
 from .steps import StepRequests
@@ -70,6 +73,7 @@ class _Message:
     channel: bytes
     text: bytes
     past: Payload
+    early: WireVector | None
     awaited: set[Name]
     heard: int = 0
     done: Deferred[None] = field(default_factory=Deferred)
@@ -159,7 +163,8 @@ class PubSub:
         """
         self.check()
         queues = self._live_queues()
-        message = _Message(channel, text, past, self._punctual(queues))
+        early = self._steps.unsettled.option() or None
+        message = _Message(channel, text, past, early, self._punctual(queues))
         if not all(queues[member].has_room(message) for member in message.awaited):
             raise Overloaded(
                 f"overloaded: the limit of {QUEUE_BYTES_MAX} bytes for messages that "
@@ -234,12 +239,19 @@ class PubSub:
         Send a batch of pub/sub messages to a member; return how many subscriptions got
         each, or nothing if the member refuses the batch.
         """
+        # The payloads of one node's messages only grow, so the last covers all.
+        past, early, sites = batch[-1].past, batch[-1].early, self._members.sites
+        if early and sites.of(member) != sites.own:
+            # The primary of that site will have these writes only after their commit.
+            with suppress(KVSError):
+                past = await self._steps.unsettled.into(past, early)
+            early = None
         publish = Publish(
             number=next(self._numbers),
             messages=[(message.channel, message.text) for message in batch],
-            # The payloads of one node's messages only grow, so the last covers all.
-            vector=dict(batch[-1].past.vector),
-            lamport=batch[-1].past.lamport,
+            vector=dict(past.vector),
+            lamport=past.lamport,
+            early=early,
         )
         if member == self._members.me:
             return await self._deliver(publish)
@@ -280,6 +292,8 @@ class PubSub:
                 # After the delivery, all Redis clients of this node would wait for the
                 # writes that precede the messages (R39).
                 await self._steps.barrier(Payload(publish.vector, publish.lamport))
+            if self._local_subscribers:
+                self._steps.unsettled.add(publish.early)
             return PublishAnswer(await self._deliver(publish))
         finally:
             self._hearing.discard(boot_id)

@@ -3,7 +3,7 @@ The read path: reads keys for clients, and for nodes that have forwarded a read 
 R24).
 
 If this node serves, it answers a client's request itself, else it forwards the request
-to a replica that serves.  Nothing is shown before it is durable.
+to a replica that serves.  Only early answers show what is not durable (R55).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from twisted.internet.defer import Deferred, succeed
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.meter import RunLater, RunLong
-from twisted_kvs.core.causality import Name, VersionVector, leq
+from twisted_kvs.core.causality import Name, VersionVector, join, leq
 from twisted_kvs.core.crdt.contents import has_rows
 from twisted_kvs.core.errors import (
     Overloaded,
@@ -48,11 +48,12 @@ from twisted_kvs.replication.standing import OwnStanding
 
 from .catching_up import check_caught_up
 from .causal_fetch import CausalFetch
+from .early_answers import EarlyAnswers
 from .feed.watching import Watches
 from .in_flight import InFlight
 from .lookups import Lookups
 from .page_throttle import PageThrottle
-from .request import KeyRequest
+from .request import TOO_BUSY, KeyRequest
 from .routing.batched_gets import BatchedGets
 from .routing.forwarding import Forwarder
 from .routing.router import Router
@@ -82,7 +83,9 @@ class ReadRequests:
         throttle: PageThrottle,
         lost_writes: LostWrites,
         in_flight: InFlight,
+        early: EarlyAnswers,
     ) -> None:
+        self._early = early
         self._runtime = runtime
         self._replica_set = replica_set
         self._standing = standing
@@ -134,6 +137,8 @@ class ReadRequests:
         payload are missing, or the value is damaged or may have rows.
         """
         replica = self._replica_set.replica
+        if self._early.owed and replica.antichains.is_pending(key):
+            return None
         if payload.vector:
             payload = replica.durable.expand(payload)
         read = replica.read(key, payload, wall_us=self._runtime.wall_us())
@@ -177,7 +182,9 @@ class ReadRequests:
         if self._needs_no_wait(request):
             # Routing would choose this node, too, and add a fifth to the cost.
             with suppress(RunLater, RunLong, ValueDamaged):
-                return succeed(self._flagged(self._lookups.query(request)))
+                early = self._early.applied_for(options)
+                if early or self._early.is_durable(options.early):
+                    return succeed(self._flagged(self._lookups.query(request, early)))
         return self._in_flight.run(self._query(self._waiting(request, waits)))
 
     def _needs_no_wait(self, request: KeyRequest) -> bool:
@@ -205,7 +212,9 @@ class ReadRequests:
         # The commands read too much for the usual time limit.  The replica would look
         # dead, and a proxy would answer that the keys have no values.
         request = msgspec.structs.replace(
-            request.with_options(patient=True, ordered=False, max_staleness_s=None),
+            request.with_options(
+                patient=True, ordered=False, max_staleness_s=None, early=None
+            ),
             payload=result.payload,
             deadline=self._runtime.now() + self._runtime.settings.request_s,
         )
@@ -301,8 +310,48 @@ class ReadRequests:
                 self._lost_writes.wanted(payload.vector)
         if request.operation is Operation.WATCH:
             return await self._watches.page(request)
+        if request.options.early is None and not self._early.owed:
+            return await self._read_durable(request)
+        return await self._query_early(request) or await self._read_committed(request)
+
+    async def _query_early(self, request: KeyRequest) -> Result | None:
+        """Run steps on the applied state; None if they need the durable one (R55)."""
+        if request.options.early is None:
+            return None
+        await self._lookups.wait_for_turn(request)
+        check_caught_up(self._runtime, self._standing, request)
+        if loss := self._early.loss(request.options.early):
+            return Rejected.of(loss)
+        if early := self._early.applied_for(request.options):
+            with suppress(RunLater, RunLong):
+                return self._flagged(self._lookups.query(request, early))
+        return None
+
+    async def _read_committed(self, request: KeyRequest) -> Result:
+        """Read the durable state when it has the writes that were answered early."""
+        early, seen = self._early, request.options.early
+        is_needless = early.is_durable(seen) or (
+            request.operation is Operation.GET
+            and not self._replica_set.replica.antichains.is_pending(request.key)
+        )
+        if is_needless or await early.commit(request.starts_by - self._runtime.now()):
+            if seen:
+                if not request.options.steps:
+                    await early.copy(seen)
+                vector, lamport = request.payload
+                payload = Payload(join(vector, seen), lamport)
+                request = msgspec.structs.replace(request, payload=payload)
+            return await self._read_durable(request)
+        if request.waits and not self._replica_set.committer.full:
+            raise Overloaded(TOO_BUSY)
+        return await self._query_early(request) or msgspec.structs.replace(
+            await self._read_durable(request), fresh=False
+        )
+
+    async def _read_durable(self, request: KeyRequest) -> Result:
+        replica = self._replica_set.replica
         if request.operation is Operation.GET:
-            return self.show(key, payload, request.options)
+            return self.show(request.key, request.payload, request.options)
         await self._lookups.wait_for_turn(request)
         # Again: during the waits, this node may have reached a replica with the data.
         check_caught_up(self._runtime, self._standing, request)

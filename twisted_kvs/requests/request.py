@@ -158,6 +158,12 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
         return self.asker_left is not None and not self.waits
 
     @property
+    def is_forwarded_set(self) -> bool:
+        """Whether another node has sent plain SETs of its Redis clients as writes."""
+        is_plain = self.options.ordered and not (self.options.steps or self.once)
+        return is_plain and self.asker_left is not None
+
+    @property
     def limit(self) -> float:
         """When the client gets an error at the latest."""
         return max(self.deadline, self.waits_until)

@@ -58,6 +58,7 @@ class Rests:
                 id=rest_id(request.options.id, at, next(numbers)),
                 steps=tuple(steps[at : at + 1 if why == ALONE else None]),
                 patient=why == ALONE,
+                early=result.early or request.options.early,
             )
             if why == ALONE:
                 # The replica has just pulled from the members, if it had to.
@@ -71,8 +72,9 @@ class Rests:
     async def _leave_site(self, rest: KeyRequest) -> Changed | None:
         """Send only the first step of a rest, to the cluster's primary (R43, R48)."""
         first, me = rest.options.steps[:1], self.runtime.me
+        seen = None if rest.options.site else rest.options.early
         decided = await self._send(
-            rest.with_options(steps=first, site="", decided=True, origin=me)
+            rest.with_options(steps=first, site="", decided=True, origin=me, early=seen)
         )
         if decided is not None and rest.options.site:
             await self.bring_to_site(decided.payload)
@@ -121,4 +123,5 @@ def _joined(before: Changed, last: Changed) -> Changed:
         repeated=last.repeated,
         replies=before.replies + replies,
         list_reads=(before.list_reads or {}) | (last.list_reads or {}) or None,
+        early=last.early or before.early,
     )

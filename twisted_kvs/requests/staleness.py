@@ -82,7 +82,7 @@ class StalenessBound:
         # Replicas tried before may have executed the request, or granted a write that
         # its condition excludes.
         names, skipped = request.options.tried, request.options.skipped
-        if request.options.steps and (names or skipped):
+        if skipped or (names and request.options.steps):
             # The last write of a replica that fails may be at any other one (R30).
             failed = {*names, *skipped, *self._left_out(request)}
             names = (

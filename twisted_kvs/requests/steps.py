@@ -32,6 +32,7 @@ from twisted_kvs.core.errors import (
     Overloaded,
     Removed,
     Unanswered,
+    WritesLost,
 )
 from twisted_kvs.core.messages.requests import (
     WRITES_MAX,
@@ -54,6 +55,7 @@ from .routing.policy import RETRY_S
 from .routing.repeats import SENT_BACK, Repeated
 from .site_advice import SiteAdvice
 from .site_rules import SiteRules
+from .unsettled import Unsettled
 from .write.writes import WriteRequests
 
 SHARED_BYTES_MAX = 256 * 1024
@@ -179,7 +181,9 @@ class StepRequests:
         forwarder: Forwarder,
         reads: ReadRequests,
         writes: WriteRequests,
+        unsettled: Unsettled,
     ) -> None:
+        self.unsettled = unsettled
         self._runtime = runtime
         self._forwarder = forwarder
         self._primary_order = primary_order
@@ -188,6 +192,7 @@ class StepRequests:
         self._writes = writes
         self._rests = Rests(runtime, writes.route, self.bring_to_site)
         self.confirmations = Confirmations(runtime, self._confirm)
+        unsettled.on_settled.append(self.confirmations.follow)
 
     def travel(self, routing: Routing) -> bool:
         """Return whether steps with this routing will probably go to another node."""
@@ -283,7 +288,7 @@ class StepRequests:
             try:
                 outcomes = await client.send(batch, routing)
             except Unanswered as error:
-                if not repeats:
+                if not repeats or isinstance(error, WritesLost):
                     raise
                 outcomes = [error]
             finally:
@@ -310,15 +315,23 @@ class StepRequests:
         routing: Routing,
         payload: Payload,
         client_left: Callable[[], bool] | None = None,
+        *,
+        early: bool = False,
     ) -> Replied | Changed:
         """
         Make one request of steps, for Redis clients or for this node itself.
 
         :param plans: unless there is only one, they write at most ``WRITES_MAX`` keys.
         :param client_left: returns whether one of their clients may have given up.
+        :param early: whether the clients take an answer before the commit (R55).
         :raises KVSError: if nothing was written, or with ``Unanswered`` maybe nothing.
         """
-        leaves_site = routing.site != self._sites.own
+        leaves_site, unsettled = routing.site != self._sites.own, self.unsettled
+        seen, losses = None, unsettled.losses
+        if early and routing.ordered and not (leaves_site or routing.majority):
+            seen = unsettled.option()
+        elif unsettled.vector:
+            payload = await unsettled.into(payload, unsettled.vector)
         if leaves_site:
             # The cluster's primary must not undo a write that this site has finished.
             payload = await self.barrier(payload) or payload
@@ -327,7 +340,9 @@ class StepRequests:
         await self._forwarder.ready()
         staleness_s = 0.0 if routing.recent else None
         options = RequestOptions(
-            steps=self._steps_of(plans, routing), max_staleness_s=staleness_s
+            steps=self._steps_of(plans, routing),
+            max_staleness_s=staleness_s,
+            early=seen,
         )
         named = [key for one in plans if one.names_keys() for key in one.keys]
         keys = tuple(map(Write, dict.fromkeys(named)))
@@ -342,6 +357,8 @@ class StepRequests:
             waits=True,
             client_left=client_left,
         )
+        if seen is not None:
+            unsettled.learn(result, losses)
         if isinstance(result, Rejected):
             raise result.error
         assert isinstance(result, Replied | Changed), result
@@ -413,6 +430,9 @@ class StepRequests:
         options = RequestOptions(steps=(self._plan_own(CONFIRM, receipts).step,))
         with suppress(Removed):
             await self._forwarder.ready()
+            if not self._primary_order.is_primary:
+                # A replica that lacks the receipts must replace them all the same.
+                past = await self.unsettled.into(past, self.unsettled.vector)
             # Without the barriers of ``request``: a stopping node has no time for them.
             routing, until = Routing(Needs.WRITES, True), self._runtime.now() + limit_s
             await self._send((), routing, past, options, until=until, waits=True)
@@ -424,7 +444,9 @@ class StepRequests:
             payload=past,
             deadline=self._runtime.now() + limit_s,
         )
-        for name in self._forwarder.targets():
+        # Only the primary has the receipts of early answers.
+        primary = self._primary_order.first
+        for name in sorted(self._forwarder.targets(), key=lambda one: one != primary):
             with suppress(KVSError):
                 with_id = self._forwarder.with_id(request)
                 if (await self._forwarder.ask(name, with_id, limit_s)).fresh:

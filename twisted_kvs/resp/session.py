@@ -56,6 +56,10 @@ class RedisSession:
         """Covers every write that any of the clients has seen or made."""
         self.written: VersionVector = EMPTY
         """Covers the writes of the clients' commands, at whichever node; for WAIT."""
+        self._owed, self._unsettled = node.early.owed, node.unsettled
+        self._unsettled.on_settled.append(self._settled)
+        self._unsettled.on_lost.append(self._lost)
+        self._is_early = bool(node.settings.redis_commit_ms)
         self._covering: Frontier | None = None
         """A durable state that covers ``past``; while it is current, reads compare no
         version vectors."""
@@ -64,14 +68,24 @@ class RedisSession:
         self._direct = Routing(_READS, True, site=node.settings.site)
         """The routing of the steps that may be a direct read."""
         self._steps: SharedRequests[Routing, StepPlan] = SharedRequests(
-            node.runtime.now, postpone=self._postpone, send=self._send
+            node.runtime.now,
+            postpone=self._postpone,
+            send=self._send,
+            is_eager=self._is_early,
         )
         self.sets: SharedRequests[None, Write] = SharedRequests(
             node.runtime.now,
-            postpone=node.writes.coalescer.call_before_flush,
+            postpone=self._postpone
+            if self._is_early
+            else node.writes.coalescer.call_before_flush,
             send=self._write,
+            is_eager=self._is_early,
         )
         """Takes the unconditional SETs of the fast path, if ``answers_alone``."""
+        self.forwarded_sets: SharedRequests[None, Write] = SharedRequests(
+            node.runtime.now, postpone=self._postpone, send=self._write, is_eager=True
+        )
+        """Takes the lone SETs for a healthy primary."""
 
     def answers_alone(self) -> bool:
         """
@@ -90,10 +104,25 @@ class RedisSession:
                 return False
             self.past = Payload(durable.vv, durable.lamport)
             self._covering = durable
-        return True
+        if self._owed:
+            early = self._node.early.for_read(self._direct.site)
+            if early is None or not leq(self._unsettled.vector, early):
+                return False
+            self._unsettled.add(early)
+            return True
+        return not (seen := self._unsettled.vector) or leq(seen, durable.vv)
+
+    def _settled(self, vector: VersionVector) -> None:
+        self.learn(Payload(vector, 0))
+        self.written = join(self.written, vector)
+
+    def _lost(self) -> None:
+        self.written = EMPTY  # Its clients are gone.
 
     def show(self, key: str, *, wall_us: int) -> Version | None:
-        """Return a key's visible durable version; call only if ``answers_alone``."""
+        """Return a key's visible version; call only if ``answers_alone``."""
+        if self._owed:
+            return self.show_applied(key, wall_us=wall_us)
         version = visible(self._replica.antichains.durable(key), wall_us=wall_us)
         if self._reads and version:
             self._reads.note(key, wall_us)
@@ -185,7 +214,9 @@ class RedisSession:
         client_left: HasLeft | None = None,
     ) -> Deferred[list[Reply]]:
         async def request() -> list[Reply]:
-            sending = self._node.steps.request(plans, routing, self.past, client_left)
+            sending = self._node.steps.request(
+                plans, routing, self.past, client_left, early=True
+            )
             return await self.outcomes(await sending)
 
         def answered(answer: DirectAnswer) -> None:
@@ -206,9 +237,7 @@ class RedisSession:
 
     async def outcomes(self, result: Replied | Changed) -> list[Reply]:
         """Add the result of a request to the session, and return its outcomes."""
-        self.learn(result.payload)
-        if isinstance(result, Changed) and result.executed:
-            self.written = including(self.written, result.executed.last)
+        self._take(result)
         if sum(map(len, result.replies)) > LONG_REPLY_BYTES:
             return await self._unpack_long(result.replies)
         return list(map(unpack_reply, result.replies))
@@ -223,12 +252,16 @@ class RedisSession:
         """Make one request of SETs, all or none; the last one of each key counts."""
         last = tuple({write.key: write for write in writes}.values())
         operation = _BATCH if len(last) > 1 else _PUT
-        sites = self._node.members.sites
-        options = RequestOptions(ordered=not sites.is_solitary, site=sites.own)
+        sites, losses = self._node.members.sites, self._unsettled.losses
+        options = RequestOptions(
+            ordered=not sites.is_solitary,
+            site=sites.own,
+            early=self._unsettled.option(),
+        )
         writing = self._node.writes.change(
             operation, last, self.past, options, waits=True, client_left=client_left
         )
-        return writing.addCallback(self._written, len(writes))
+        return writing.addCallback(self._written, losses, len(writes))
 
     def write_and_read(
         self,
@@ -246,16 +279,22 @@ class RedisSession:
         request = KeyRequest(
             operation=_BATCH,
             writes=writes,
+            options=RequestOptions(
+                site=self._direct.site, early=self._unsettled.option()
+            ),
             payload=self.past,
             deadline=now + node.settings.request_s,
             waits_until=now + node.settings.redis_wait_s,
             client_left=client_left,
             read_first=read,
         )
-        return node.writes.coalescer.execute(request).addCallback(self._written)
+        losses = self._unsettled.losses
+        return node.writes.coalescer.execute(request).addCallback(self._written, losses)
 
-    def _written(self, result: Result, count: int = 0) -> list[Reply]:
-        self.answers_alone()
+    def _written(self, result: Result, losses: int, count: int = 0) -> list[Reply]:
+        self._unsettled.learn(result, losses)
+        if not self._owed:
+            self.answers_alone()
         self._take(result)
         return [OK] * count
 
@@ -268,6 +307,7 @@ class RedisSession:
             site=routing.site,
         )
         reads = self._node.reads
+        await self._unsettled.settle(self._unsettled.vector)
         page = await reads.look(Operation.KEYS, "", self.past, options, waits=True)
         self._take(page)
         assert isinstance(page, Listed), page
@@ -277,6 +317,8 @@ class RedisSession:
         self.learn(result.payload)
         if isinstance(result, Rejected):
             raise result.error
+        if isinstance(result, Changed) and result.executed and not result.early:
+            self.written = including(self.written, result.executed.last)
 
 
 def _is_simple(plan: StepPlan) -> bool:

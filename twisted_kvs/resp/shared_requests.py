@@ -25,6 +25,9 @@ from twisted_kvs.requests.request import ClientLeft
 from twisted_kvs.requests.steps import SHARED_BYTES_MAX
 from twisted_kvs.requests.write.coalescer import LONG_WAIT_S
 
+FEW_PARTS, UNSHARED_MAX = 2, 16
+"""After a request with at most so few parts, so many parts may leave at once.  Then one
+waits for the end of its turn again, to find out whether more clients have come."""
 _Route = TypeVar("_Route", bound=Hashable)
 _Item = TypeVar("_Item")
 HasLeft: TypeAlias = Callable[[], bool]
@@ -63,13 +66,16 @@ class SharedRequests(Generic[_Route, _Item]):
         *,
         postpone: Callable[[Callable[[], None]], bool],
         send: Callable[[_Route, list[_Item], HasLeft], Deferred[list[Reply]]],
+        is_eager: bool = False,
     ) -> None:
         """
         :param postpone: arranges a call at the end of the turn; False if no other
             clients are worth waiting for.
         :param send: makes a request, and returns an outcome for each item that has run.
             They run in their order, at least the first.
+        :param is_eager: whether to skip ``postpone`` while few clients are active.
         """
+        self._is_eager, self._unshared = is_eager, 0
         self._now, self._postpone, self._send = now, postpone, send
         self.open: dict[_Route, _Request[_Item]] = {}
 
@@ -82,7 +88,8 @@ class SharedRequests(Generic[_Route, _Item]):
                 request.parts.append(part)
                 request.keys, request.size = keys, size
                 return
-        elif not self._postpone(lambda: self._end_turn(route)):
+        elif self._unshared > 0 or not self._postpone(lambda: self._end_turn(route)):
+            self._unshared -= 1
             self._leave(route, [part])
             return
         self.open[route] = _Request(self._now(), [part], part.keys, part.size)
@@ -92,6 +99,8 @@ class SharedRequests(Generic[_Route, _Item]):
 
     def _end_turn(self, route: _Route) -> None:
         request = self.open.pop(route)
+        if self._is_eager:
+            self._unshared = UNSHARED_MAX if len(request.parts) <= FEW_PARTS else 0
         if self._now() - request.since > LONG_WAIT_S:
             self._regroup(route, request.parts, len(request.parts))
         else:

@@ -266,6 +266,13 @@ LIMITS = (
     ),
     _limit("write_copies", "disks that the answer to a write waits for", 1, 2),
     _limit(
+        "redis_commit_ms",
+        "if above 0, answer Redis writes from a journal, and commit them within so "
+        "many milliseconds; the same on all nodes",
+        0,
+        500,
+    ),
+    _limit(
         "script_cpu_s", "seconds of CPU time that a Lua script may take", 0.01, 600.0
     ),
     _limit("gossip_interval_s", "seconds between gossip rounds", 0.05, 5.0),

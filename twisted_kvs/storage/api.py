@@ -42,6 +42,8 @@ from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaS
 from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import Version
 
+from .journal import Journal
+
 Cursor = NewType("Cursor", int)
 """An opaque position in a scan of stored versions, after which the next part starts."""
 START, END = Cursor(-1), Cursor(2**63 - 1)
@@ -238,6 +240,11 @@ class Storage(VersionReader, Protocol):
     @property
     def count_fault(self) -> str:
         """The bug that makes ``readable`` invalid until the next start; or empty."""
+
+    @property
+    def journal(self) -> Journal | None:
+        """Takes the writes that are answered early; None if there is no disk (R55)."""
+        return None
 
     def disk_space(self) -> tuple[int, int] | None:
         """Return the free and the total bytes of the disk; None if there is none."""

@@ -25,6 +25,7 @@ from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import CommitMetrics
 
 from .api import Storage
+from .early_writes import EarlyWrites
 
 CROWD = 4
 """A commit with at least this many writes shows that clients write concurrently, so the
@@ -96,6 +97,17 @@ class Committer:
         self.waiting = self.waiting_bytes = 0
         """The number of this node's own writes that are not durable yet, and the bytes
         of their values."""
+        self.was_promised = False
+        """Whether the last durable commit had writes that were answered early."""
+        self._is_wanted = False
+        """Whether ``kick`` was called during the commit in progress."""
+        self.early = EarlyWrites(
+            self.replica,
+            self.storage,
+            window_ms=self.settings.redis_commit_ms,
+            clock=self.clock,
+            commit=self.kick,
+        )
 
     def durable(self, number: int, *, with_others: bool = False) -> Deferred[None]:
         """
@@ -217,6 +229,7 @@ class Committer:
 
     def kick(self) -> None:
         """Start a commit if there are changes to store and none is in progress."""
+        self._is_wanted = self._flying
         if self._flying or self._dead:
             return
         commit = self.replica.take_commit()
@@ -226,6 +239,7 @@ class Committer:
             self._starting.cancel()
             self._starting = None
         self._flying, self._urgent = True, False
+        self.early.commit_begins(commit.number)
         self._began = self.clock.seconds()
         self.storage.commit(commit).addCallbacks(
             self._done, self._failed, callbackArgs=(commit,)
@@ -254,6 +268,7 @@ class Committer:
     def stop(self) -> None:
         """Cancel the timers, and start no more commits; call it after ``drained``."""
         self._dead = True
+        self.early.stop()
         for timer in (self._retry, self._folding, self._starting, self._gathering):
             if timer is not None and timer.active():
                 timer.cancel()
@@ -268,6 +283,7 @@ class Committer:
         took_s = self.clock.seconds() - self._began
         self._count(commit, took_s)
         self.replica.committed(commit)
+        self.was_promised = self.early.committed(took_s)
         sizes = _counted(commit.minted)
         crowd, written = self.waiting, len(sizes)
         self.waiting -= written
@@ -276,7 +292,10 @@ class Committer:
         self.fold_soon()
         for waiter in self._waiters.pop(commit.number, ()):
             waiter.callback(None)
-        self._crowd = crowd if written >= CROWD else 0
+        # Clients that were answered early have not waited together.
+        self._crowd = crowd if written >= CROWD and not self.was_promised else 0
+        if self.early.timer and not (self._waiters or self._is_wanted):
+            return
         if self._crowd > self.waiting and not (self._flying or self._urgent):
             self._kick_after(min(took_s / 2 + self._answered_after_s, LINGER_S))
         else:
@@ -313,7 +332,7 @@ class Committer:
         self._waiters.clear()
         self.waiting = self.waiting_bytes = 0
         durable = self.replica.durable_commit
-        self.replica.reload(self.stored, self.rng)
+        self.replica.reload(self.stored, self.rng, self.early.rolled_back)
         self.on_rollback(durable)
         for waiter in waiters:
             waiter.errback(type(error)(error.means))
@@ -324,6 +343,7 @@ class Committer:
 
     def _broken(self, failure: Failure) -> None:
         self._dead = True
+        self.early.stop()
         self.fatal(failure)
 
     def _try_space(self) -> None:

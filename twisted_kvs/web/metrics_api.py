@@ -26,7 +26,7 @@ from prometheus_client.utils import floatToGoString
 
 from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.limits.admission import PortState
-from twisted_kvs.metrics import Histogram, Traffic
+from twisted_kvs.metrics import CommitMetrics, Histogram, Traffic
 from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.requests.reports import Figures
@@ -240,6 +240,7 @@ class NodeCollector(Collector):
             "timestamp decides which is shown; without those in large deltas.",
             figures.store.commits.conflicts,
         )
+        yield from _early_answers(figures.store.commits)
         yield CounterMetricFamily(
             "kvs_hash_mismatches",
             "Times that a peer had received the same writes but had different data: a "
@@ -561,3 +562,25 @@ def _add(
         (floatToGoString(bound), count) for bound, count in histogram.cumulative()
     ]
     family.add_metric(labels, buckets=buckets, sum_value=histogram.total)
+
+
+def _early_answers(commits: CommitMetrics) -> Iterator[Metric]:
+    yield CounterMetricFamily(
+        "kvs_early_answers",
+        "Batches of Redis writes that were answered before their commit.",
+        commits.early_answers,
+    )
+    fallbacks = CounterMetricFamily(
+        "kvs_early_fallbacks",
+        "Those that have waited for their commit in spite of KVS_REDIS_COMMIT_MS.",
+        labels=["reason"],
+    )
+    for reason, count in commits.fallbacks.items():
+        fallbacks.add_metric([reason], count)
+    yield fallbacks
+    yield CounterMetricFamily(
+        "kvs_early_losses",
+        "Times that this node has closed its Redis connections, because a failover has "
+        "left out writes that were answered before their commit.",
+        commits.early_losses,
+    )

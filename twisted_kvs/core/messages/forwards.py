@@ -84,6 +84,8 @@ class DirectRead(PeerMessage, frozen=True, tag="DirectRead"):
     keys: Annotated[list[_Key], msgspec.Meta(max_length=WRITES_MAX)]
     steps: tuple[Step, ...]
     """Empty: a GET of each key."""
+    early: WireVector | None = None
+    """See ``RequestOptions.early``."""
 
 
 class DirectAnswer(PeerMessage, frozen=True, tag="DirectAnswer"):
@@ -94,3 +96,5 @@ class DirectAnswer(PeerMessage, frozen=True, tag="DirectAnswer"):
     replies: list[bytes]
     """The packed outcomes of steps; none if the read is declined.  For GETs, the stored
     values: empty if there is none, and ``DAMAGED`` if the GET must be routed."""
+    early: WireVector | None = None
+    """See ``Changed.early``."""

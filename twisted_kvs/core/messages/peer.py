@@ -255,6 +255,8 @@ class HelloAnswer(PeerMessage, frozen=True, tag="HelloAnswer"):
     """Whether the sender objects to ``takes_over`` (R38) or ``fetches`` (R41)."""
     works_on: RequestIds = []
     """The requests in ``Hello.awaits`` that the sender is still working on."""
+    early: WireVector | None = None
+    """Covers the writes that the sender has acknowledged before their commit (R55)."""
 
 
 class Exchange(PeerMessage, frozen=True, kw_only=True, tag="Exchange"):
@@ -310,6 +312,8 @@ class PullAnswer(PeerMessage, frozen=True, tag="PullAnswer"):
     dropped: WireVector = {}
     """The own writes that the sender dropped on becoming a proxy, if it still lacks
     them (R15)."""
+    early: WireVector | None = None
+    """See ``HelloAnswer.early``."""
 
 
 class NextPart(PeerMessage, frozen=True, kw_only=True, tag="NextPart"):
@@ -417,6 +421,8 @@ class Publish(PeerMessage, frozen=True, kw_only=True, tag="Publish"):
     """What the sender's Redis clients have read or written, so that subscribers can
     read these writes."""
     lamport: Natural
+    early: WireVector | None = None
+    """The same for writes that they have seen before their commit (R55)."""
 
 
 class PublishAnswer(PeerMessage, frozen=True, tag="PublishAnswer"):
@@ -453,6 +459,8 @@ class Served(PeerMessage, frozen=True, tag="Served"):
     vector: WireVector
     """The version vector of what these commands have read and written."""
     lamport: Natural
+    early: WireVector | None = None
+    """See ``Changed.early``."""
 
 
 class ServedAnswer(PeerMessage, frozen=True, tag="ServedAnswer"):

@@ -14,7 +14,7 @@ from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.causality import COUNTER_MAX, Dot, Name
 from twisted_kvs.core.databases import BEFORE_MARKED, STORED_KEY_MAX
 from twisted_kvs.core.values import Value
-from twisted_kvs.core.wire import Natural, SiteName
+from twisted_kvs.core.wire import Natural, SiteName, WireVector
 
 REQUEST_ID_MAX = 100
 """Limit for the characters of a request's idempotency id."""
@@ -374,6 +374,9 @@ class RequestOptions(
     """For steps that may pop: the client's node, which confirms the pops (R43)."""
     majority: bool = False
     """Whether the request uses majority keys, so that most members confirm it (R53)."""
+    early: WireVector | None = None
+    """If set, the primary may answer before its commit.  Covers what the clients have
+    seen in such answers; a replica that lacks it rejects the request (R55)."""
 
 
 NO_OPTIONS = RequestOptions()
@@ -401,5 +404,5 @@ class Executed(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def last(self) -> Dot:
-        """The last version's dot.  Only for STEPS, which has a status per version."""
+        """The last version's dot.  Only if each status has a version, as for STEPS."""
         return self.first[0], self.first[1] + len(self.statuses) - 1

@@ -17,7 +17,7 @@ from twisted_kvs.core.errors import KVSError, error_of
 from twisted_kvs.core.gc.key_counts import KeyCounts
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.versions import Version
-from twisted_kvs.core.wire import Natural
+from twisted_kvs.core.wire import Natural, WireVector
 
 from .requests import Executed, ExpiryPlace, Hidden, ListRead
 
@@ -151,6 +151,8 @@ class Replied(_Result, frozen=True, kw_only=True, tag="Replied"):
     again with ``RequestOptions.patient``."""
     list_reads: dict[str, ListRead] | None = None
     """The records that the steps have made (R49)."""
+    early: WireVector | None = None
+    """See ``Changed.early``."""
 
 
 class Changed(_Result, frozen=True, kw_only=True, tag="Changed"):
@@ -166,6 +168,9 @@ class Changed(_Result, frozen=True, kw_only=True, tag="Changed"):
     """The packed outcome of each step that has run."""
     list_reads: dict[str, ListRead] | None = None
     """The records that the steps have made (R49)."""
+    early: WireVector | None = None
+    """For an answer before the commit: covers what was read or written, in place of
+    ``payload``.  These writes may yet be lost (R55)."""
 
 
 class Rejected(_Result, frozen=True, kw_only=True, tag="Rejected"):

@@ -19,7 +19,7 @@ from twisted_kvs.core.causality import VersionVector
 from twisted_kvs.core.errors import BadPeerMessage
 from twisted_kvs.core.gc.retired_actors import Retired, has_marker
 
-from .forwards import Forwarded, ForwardGets
+from .forwards import Forward, Forwarded, ForwardGets
 from .peer import Delta, PeerAnswer, PeerRequest, Vectors
 from .results import Result
 
@@ -61,7 +61,10 @@ def _converted(
     message: _Message, convert: _Conversion, convert_payload: _Conversion
 ) -> _Message:
     changed = _changes(message, _OF_MESSAGE, convert)
-    changed |= _changes(message, ("vector",), convert_payload)
+    changed |= _changes(message, ("vector", "early"), convert_payload)
+    if isinstance(message, Forward) and (options := message.options).early:
+        early = _changes(options, ("early",), convert_payload)
+        _replace_part(changed, "options", options, early)
     if isinstance(message, ForwardGets):
         changes = [_changes(get, ("vector",), convert_payload) for get in message.gets]
         if any(changes):
@@ -88,11 +91,11 @@ def _converted(
 
 
 def _result(result: Result, convert: _Conversion) -> Result:
-    payload = result.payload
+    payload, changed = result.payload, _changes(result, ("early",), convert)
     vector = convert(payload.vector)
-    if vector is payload.vector:
-        return result
-    return msgspec.structs.replace(result, payload=payload._replace(vector=vector))
+    if vector is not payload.vector:
+        changed["payload"] = payload._replace(vector=vector)
+    return msgspec.structs.replace(result, **changed) if changed else result
 
 
 def _changes(

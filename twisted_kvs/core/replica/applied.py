@@ -13,6 +13,7 @@ peers see the *durable* one, which lacks the commits under way.  The vectors of 
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 
 import msgspec
 
@@ -21,13 +22,14 @@ from twisted_kvs.core.causality import (
     Actor,
     Name,
     VersionVector,
+    covers,
     join,
     own_writes,
 )
 from twisted_kvs.core.gc.retired_actors import NOTHING, Retired
 from twisted_kvs.core.messages.peer import Bypass
 from twisted_kvs.core.versions import Version
-from twisted_kvs.core.wire import WireVector
+from twisted_kvs.core.wire import WireVector, on_wire
 
 from .commits import CommitCollector
 from .crdt_editor import CrdtEditor
@@ -84,7 +86,7 @@ class AppliedState:
             protocol=lambda: self.membership.durable.protocol,
         )
         self._load(stored)
-        self.durable_commit = 0
+        self.durable_commit = self._replayed_in = 0
 
     @property
     def actor(self) -> Actor:
@@ -129,6 +131,22 @@ class AppliedState:
             self._graveyard.horizon,
             self.cuts.known,
         )
+
+    @property
+    def applied_vv(self) -> WireVector:
+        return on_wire(self._vv)
+
+    @property
+    def lamport(self) -> int:
+        return self._lamport
+
+    def log_versions(self) -> list[Version]:
+        """
+        Return a list that gets each minted or pushed version from now on, and keeps it
+        until it is durable or the caller removes it (R55).
+        """
+        self._commits.log = []
+        return self._commits.log
 
     def frontier_of(self, state: ReplicaState) -> Frontier:
         """
@@ -239,6 +257,8 @@ class AppliedState:
         self.staging.committed(commit)
         self.durable = self._frontiers.pop(commit.number)
         self.membership.durable = commit.state.membership
+        if log := self._commits.log:
+            log[:] = [one for one in log if not covers(self.durable.vv, one.dot)]
         self.antichains.published(commit.number)
         summaries = self.antichains.summaries
         if part := commit.stage:
@@ -249,16 +269,24 @@ class AppliedState:
         if commit.drop_stage is not None:
             summaries.end_stage(commit.drop_stage, is_valid=False)
 
-    def reload(self, stored: ReplicaState, rng: random.Random) -> None:
+    def reload(
+        self,
+        stored: ReplicaState,
+        rng: random.Random,
+        replay: Callable[[], None] = lambda: None,
+    ) -> None:
         """
         Roll back to the durable state after a failed commit (R6).
 
         Takes a new incarnation if the present one has written anything.  Commits that
         were not handed to the storage yet are dropped; their numbers are not reused.
+
+        :param replay: applies the writes again that must stay (R55).
         """
         self.antichains.clear()
         self.durable_commit = self._commits.drop_all()
         self._load(stored)
+        replay()
         self.executed.keep(self._vv)
         if self.writers.used:
             self.take_incarnation(rng)
@@ -270,17 +298,17 @@ class AppliedState:
         frontier = msgspec.structs.replace(self.applied, clock=clock)
         self._frontiers[self._commits.number] = frontier
         state = ReplicaState(
-            vv=_as_dict(self._vv),
-            clock=_as_dict(retired.pack(frontier.clock, retired.head)),
+            vv=on_wire(self._vv),
+            clock=on_wire(retired.pack(frontier.clock, retired.head)),
             lamport=self._lamport,
             holds_all=self._holds_all,
             membership=self.membership.record,
-            floor=_as_dict(retired.pack(self._floor, retired.head)),
+            floor=on_wire(retired.pack(self._floor, retired.head)),
             retired=retired.encode(),
             shared=self.shared_generation,
-            dropped=_as_dict(self._dropped),
-            horizon=_as_dict(self._graveyard.packed_horizon),
-            cuts=_as_dict(self.cuts.known),
+            dropped=on_wire(self._dropped),
+            horizon=on_wire(self._graveyard.packed_horizon),
+            cuts=on_wire(self.cuts.known),
             bypass=self.bypass,
             blocked_since_us=self.blocked_since_us,
             forgotten=self.forgotten,
@@ -294,7 +322,3 @@ class AppliedState:
         if vv is not self._vv or floor is not self._floor:
             self._vv, self._floor = vv, floor
             self._commits.state_changed()
-
-
-def _as_dict(vector: VersionVector) -> WireVector:
-    return vector if isinstance(vector, dict) else dict(vector)

@@ -35,6 +35,11 @@ class CommitCollector:
         self._pending = pending
         self._close = close
         self.number = 1
+        self.log: list[Version] | None = None
+        """See ``AppliedState.log_versions``."""
+        self.last_unlogged = 1
+        """The last commit with a change that ``log`` could not repeat.  The first
+        one counts, since the store may have no state yet."""
         self._ready: list[Commit] = []
         self._clear()
 
@@ -66,7 +71,13 @@ class CommitCollector:
         return self._stage_part is not None
 
     def state_changed(self) -> None:
+        self._changed, self.last_unlogged = True, self.number
+
+    def pushed(self, version: Version) -> None:
+        """Note that VV has grown by the write of a peer."""
         self._changed = True
+        if self.log is not None:
+            self.log.append(version)
 
     def touch(self, key: str) -> None:
         self._touched[key] = None
@@ -75,6 +86,8 @@ class CommitCollector:
         """Add a new write of this node, to be pushed when the commit is durable."""
         self._touched[version.key] = None
         self._minted.append(version)
+        if self.log is not None:
+            self.log.append(version)
 
     def forget(self, pasts: Pasts) -> None:
         self._pasts.append(pasts)
@@ -104,6 +117,8 @@ class CommitCollector:
     ) -> int:
         """Close the open commit and return its number; open the next one."""
         number = self.number
+        if validate or forget_all:
+            self.last_unlogged = number
         changes = self._pending.difference(self._touched, number)
         state, burials = self._close()
         self._ready.append(
@@ -151,6 +166,8 @@ class CommitCollector:
         :returns: the last number that was in use; numbers are not reused.
         """
         self._ready.clear()
+        if self.log:
+            self.log.clear()
         self._clear()
         self.number += 1
         return self.number - 1

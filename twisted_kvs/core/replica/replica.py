@@ -325,6 +325,8 @@ class Replica(AppliedState):
         What this node reports while long steps may write: their writes do not come
         after more (R12, R52).  None if no such step runs.
         """
+        if self.is_replaying:
+            return EMPTY  # Else peers would retire the actors of these writes (R20).
         views = [view.frontier.vv for view in self.antichains.views if view.locks]
         return reduce(meet, views, self.durable.vv) if views else None
 
@@ -346,6 +348,7 @@ class Replica(AppliedState):
             actor, counter = dot = version.dot
             if vv.get(actor, 0) == counter - 1 and not self.cuts.above(dot):
                 self._merge(version, self.antichains.applied(version.key))
+                self._commits.pushed(version)
                 vv[actor], last[actor] = counter, version
                 taken += 1
             elif vv.get(actor, 0) < counter:
@@ -357,6 +360,24 @@ class Replica(AppliedState):
             self.hear_lamport(lamport)
             self.executed.add_known(executed, vv)
         return Taken(commit=self.last_commit, gap=gap, taken=taken)
+
+    @property
+    def is_replayable(self) -> bool:
+        """Whether ``replay`` could make the applied state from the durable one."""
+        return self._commits.last_unlogged <= self.durable_commit and self.has_all()
+
+    def replay(self, versions: list[Version]) -> list[Version]:
+        """Apply the versions of a journal like a push; return the new ones (R55)."""
+        versions = [one for one in versions if not covers(self._vv, one.dot)]
+        if self.apply_push(versions, 0).taken:
+            self._commits.state_changed()
+            self._replayed_in = self.last_commit
+        return [one for one in versions if covers(self._vv, one.dot)]
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether writes of an earlier incarnation wait for their commit."""
+        return self._replayed_in > self.durable_commit
 
     def apply_delta(self, delta: Delta) -> int | None:
         """
@@ -548,6 +569,7 @@ class Replica(AppliedState):
 
     def add_batch(self, versions: Sequence[Version]) -> None:
         """Call ``add_concurrent`` for all versions of one batch (R21)."""
+        self._commits.state_changed()
         for version in versions:
             self._merge(version, self.antichains.applied(version.key))
             self._commits.minted(version)
@@ -562,11 +584,11 @@ class Replica(AppliedState):
         self._know(self._vv, upto)
 
     def _accept(self, version: Version) -> None:
+        self._commits.state_changed()
         self._merge(version, self.antichains.applied(version.key))
         self._clock = join(self._clock, version.upto)
 
     def _merge(self, version: Version, siblings: Antichain) -> None:
-        self._commits.state_changed()
         joined = insert(siblings, version)
         if joined is not siblings:
             self._change(version.key, joined, siblings)

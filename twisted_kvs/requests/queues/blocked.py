@@ -14,6 +14,7 @@ from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.messages.peer import Served, ServedAnswer
 from twisted_kvs.core.messages.requests import Ticket
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.requests.unsettled import Unsettled
 
 BLOCKED_MAX = 5000
 """Limit for the blocked clients of one node."""
@@ -37,8 +38,8 @@ class Blocked(Protocol):
 class BlockedClients:
     """Finds the waiting commands of this node's clients by their tickets."""
 
-    def __init__(self, runtime: Runtime) -> None:
-        self._runtime = runtime
+    def __init__(self, runtime: Runtime, unsettled: Unsettled) -> None:
+        self._runtime, self._unsettled = runtime, unsettled
         self._numbers = count(1)
         self._blocked: dict[Ticket, Blocked] = {}
 
@@ -82,5 +83,6 @@ class BlockedClients:
         """Pass outcomes to their clients; pops for those that left stay unconfirmed."""
         for ticket, outcome in served.outcomes:
             if blocked := self._blocked.get(ticket):
+                self._unsettled.add(served.early)
                 blocked.serve(outcome, Payload(served.vector, served.lamport))
         return ServedAnswer(self._runtime.boot_id)

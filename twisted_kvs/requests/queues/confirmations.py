@@ -16,7 +16,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import join
+from twisted_kvs.core.causality import VersionVector, join
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.peer import AskReceipts, HeldReceipts
 from twisted_kvs.core.messages.requests import WRITES_MAX
@@ -84,6 +84,11 @@ class Confirmations:
         self._past = Payload(join(self._past.vector, past.vector), past.lamport)
         self._flush_soon()
 
+    def follow(self, settled: VersionVector) -> None:
+        """Let the next confirmations come after pops that were answered early (R55)."""
+        if self._answered or self._sending:
+            self._past = Payload(join(self._past.vector, settled), self._past.lamport)
+
     def _flush_soon(self) -> None:
         if (
             self._answered
@@ -103,7 +108,7 @@ class Confirmations:
                     await self._remove(keys, self._past)
                 for key in keys:
                     self._answered.pop(key, None)
-        if not self._answered:
+        if not (self._answered or self._sending):
             self._past = EMPTY_PAYLOAD
         self._flush_soon()
 

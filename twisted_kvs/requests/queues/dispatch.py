@@ -16,12 +16,13 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.peer import Served, ServedAnswer
 from twisted_kvs.core.messages.requests import Ticket
-from twisted_kvs.core.messages.results import Result
+from twisted_kvs.core.messages.results import Changed, Result
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.requests.majority.keys import MajorityKeys
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.requests.unsettled import Unsettled
 
 from .blocked import BlockedClients
 
@@ -40,6 +41,7 @@ class Dispatcher:
         primary_order: PrimaryOrder,
         messenger: Messenger,
         majority: MajorityKeys,
+        unsettled: Unsettled,
         serve: Callable[[str], Awaitable[object]],
     ) -> None:
         """
@@ -50,11 +52,16 @@ class Dispatcher:
         self._primary_order, self._messenger = primary_order, messenger
         self._majority = majority
         self.room = WaitingRoom(runtime.now)
-        self.clients = BlockedClients(runtime)
+        self.clients = BlockedClients(runtime, unsettled)
         self._sending: dict[Ticket, float] = {}
         """Since when each outcome waits for the disk or is on its way."""
         self._serves = False
         self._first: list[Name] = []
+
+    def serves_beyond(self, site: str) -> bool:
+        """Return whether a request has just unblocked a client outside of a site."""
+        site_of = self._members.sites.of
+        return any(site_of(ticket.node) != site for ticket, _ in self.room.served)
 
     def take_served(
         self, request: KeyRequest
@@ -95,9 +102,10 @@ class Dispatcher:
                 self._sending.pop(ticket, None)
             return
         vector, lamport = result.payload
+        early = result.early if isinstance(result, Changed) else None
         for node in dict.fromkeys([ticket.node for ticket in served]):
             own = [one for one in served.items() if one[0].node == node]
-            ensureDeferred(self._send(node, Served(own, dict(vector), lamport)))
+            ensureDeferred(self._send(node, Served(own, dict(vector), lamport, early)))
 
     async def _send(self, node: Name, served: Served) -> None:
         answer: object = None

@@ -24,13 +24,16 @@ from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import visible
+from twisted_kvs.core.wire import WireVector
 from twisted_kvs.peers.api import Reply
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
+from twisted_kvs.requests.early_answers import EarlyAnswers
 from twisted_kvs.requests.lookups import Lookups
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.requests.unsettled import Unsettled
 
 LIMIT_S, PAUSE_S = 0.1, 1.0
 """The time limit of a direct read, and for how long none follows a failed one."""
@@ -49,6 +52,8 @@ class DirectReads:
     protocol: CommonProtocol
     messenger: Messenger
     lookups: Lookups
+    early: EarlyAnswers
+    unsettled: Unsettled
 
     def __post_init__(self) -> None:
         self._replica = self.replica_set.replica
@@ -90,13 +95,15 @@ class DirectReads:
             answer = None if isinstance(reply, Failure) else reply.answer
             if isinstance(answer, DirectAnswer):
                 self._replica.hear_lamport(answer.lamport)
+                self.unsettled.add(answer.early)
                 done(answer)
             else:
                 self._paused_until = self.runtime.now() + PAUSE_S
                 done(DECLINED)
 
         vector = dict(join(past.vector, self._replica.durable.closed))
-        read = DirectRead(self._order.site, vector, past.lamport, keys, steps)
+        seen = self.unsettled.option()
+        read = DirectRead(self._order.site, vector, past.lamport, keys, steps, seen)
         self.messenger.try_once(primary, read, LIMIT_S).addBoth(answered)
 
     def answer(self, read: DirectRead) -> DirectAnswer:
@@ -110,12 +117,20 @@ class DirectReads:
             and self.runtime.turn.has_time()
         ):
             return DECLINED
+        early = None
+        if not self.early.is_durable(read.early):
+            if read.early is not None and not self.early.loss(read.early):
+                early = self.early.for_read(read.site)
+            if early is None:
+                return DECLINED
         try:
-            return self._run(read, past) if read.steps else self._get(read.keys, past)
+            return (self._run if read.steps else self._get)(read, past, early)
         except (RunLater, RunLong, KVSError):
             return DECLINED
 
-    def _run(self, read: DirectRead, past: Payload) -> DirectAnswer:
+    def _run(
+        self, read: DirectRead, past: Payload, early: WireVector | None
+    ) -> DirectAnswer:
         request = KeyRequest(
             operation=Operation.QUERY,
             writes=tuple(map(Write, read.keys)),
@@ -124,24 +139,29 @@ class DirectReads:
             deadline=self.runtime.now() + LIMIT_S,
             asker_left=lambda: False,
         )
-        found = self.lookups.query(request)
+        found = self.lookups.query(request, early)
         if not found.fresh:
             return DECLINED
         vector, lamport = found.payload
-        return DirectAnswer(dict(vector), lamport, found.replies)
+        return DirectAnswer(dict(vector), lamport, found.replies, early)
 
-    def _get(self, keys: list[str], past: Payload) -> DirectAnswer:
-        replica, wall_us = self._replica, self.runtime.wall_us()
+    def _get(
+        self, read: DirectRead, past: Payload, early: WireVector | None
+    ) -> DirectAnswer:
+        replica, keys, wall_us = self._replica, read.keys, self.runtime.wall_us()
+        siblings = replica.antichains.applied if early else replica.antichains.durable
         values, room = [], GETS_BYTES_MAX if len(keys) > 1 else LARGE_BYTES
         for key in keys:
             value = DAMAGED
             if room > 0:
-                version = visible(replica.antichains.durable(key), wall_us=wall_us)
+                version = visible(siblings(key), wall_us=wall_us)
                 value = b"" if version is None else version.value or DAMAGED
                 if version and replica.recent_reads:
                     replica.recent_reads.note(key, wall_us)
             room -= len(value)
             values.append(value if room >= 0 else DAMAGED)
-        read = [key for key, one in zip(keys, values, strict=True) if one != DAMAGED]
-        vector, lamport = replica.seen(read, past)
+        if early:
+            return DirectAnswer({}, replica.lamport, values, early)
+        shown = [key for key, one in zip(keys, values, strict=True) if one != DAMAGED]
+        vector, lamport = replica.seen(shown, past)
         return DirectAnswer(dict(vector), lamport, values)

@@ -245,7 +245,8 @@ class RoutingPolicy:
         """
         replica = self.replica_set.replica
         here = replica.durable.closed
-        if not request.operation.reads and not (here and request.options.steps):
+        is_redis = request.options.steps or (request.waits and not request.once)
+        if not request.operation.reads and not (here and is_redis):
             # This loads the values, so Redis commands do without it if they can.
             here = replica.has(request.keys)
         vector, lamport = request.payload

@@ -17,7 +17,7 @@ from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import Dot
+from twisted_kvs.core.causality import Dot, covers
 from twisted_kvs.core.errors import DiskFull, KVSError, SlowDisk, StorageFull
 from twisted_kvs.core.replica.outcomes import Minted
 from twisted_kvs.replication.pushes import Pushes
@@ -121,7 +121,8 @@ class PendingAcks:
         try:
             await self.replica_set.committer.durable(commit, with_others=True)
         except DiskFull as full:
-            _fail(self._waiting.pop(commit), StorageFull(str(full)))
+            for write in self._waiting.pop(commit):
+                write.copies.errback(self.after_rollback(write.last.version.dot, full))
             return
         clock, writes = self.runtime.clock, self._waiting.pop(commit)
         if not writes:
@@ -136,6 +137,14 @@ class PendingAcks:
         copies = {actor: self.replica_set.copies(dot) for actor, dot in last.items()}
         for write in writes:
             write.copies.callback(copies[write.last.version.actor])
+
+    def after_rollback(self, dot: Dot | None, full: BaseException | None) -> KVSError:
+        """
+        Return the error for a write whose commit has failed.  One in the journal stays
+        (R55), so it must not be sent to another node as if nothing were written.
+        """
+        stays = dot and covers(self.replica_set.replica.applied_vv, dot)
+        return SlowDisk(SLOW_DISK) if stays else StorageFull(str(full))
 
     async def copies(self, request: KeyRequest, dot: Dot) -> int:
         """

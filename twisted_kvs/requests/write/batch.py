@@ -36,8 +36,10 @@ from twisted_kvs.core.replica.long_batch import LongBatch
 from twisted_kvs.core.replica.outcomes import Minted
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.versions import Antichain
+from twisted_kvs.core.wire import WireVector
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
+from twisted_kvs.requests.early_answers import EarlyAnswers
 from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.request import KeyRequest
 
@@ -62,6 +64,8 @@ class Accepted(Struct):
     replies: list[bytes] | None = None
     """The replies of the request's Redis commands; None if it has no commands."""
     list_reads: dict[str, ListRead] | None = None
+    needs_commit: bool = False
+    """Whether its commands rule out an early answer (R55)."""
 
 
 class OpenBatch:
@@ -97,14 +101,19 @@ class OpenBatch:
         Return whether a request may join: it shares no key or id with the batch, waits
         equally long for the disk, and fits.
         """
-        keys = self._keys
+        keys, first = self._keys, self.accepted[0].request
         for write in request.writes:
             if write.key in keys:
                 return False
         return (
             request.options.id not in self._ids
             # A batch waits for the disk as a whole, so with one time limit.
-            and request.waits == self.accepted[0].request.waits
+            and request.waits == first.waits
+            and (request.options.early is None) == (first.options.early is None)
+            and (
+                request.options.early is None
+                or request.options.site == first.options.site
+            )
             and len(self.values) + len(request.writes) <= WRITES_MAX
             and self.size < SHARED_BYTES_MAX
         )
@@ -137,17 +146,19 @@ class BatchWriter:
     standing: OwnStanding
     pending_acks: PendingAcks
     in_flight: InFlight
+    early: EarlyAnswers
     on_minted: OnMinted | None = None
 
     def mint(self, batch: OpenBatch) -> None:
         """Mint the versions of a non-empty batch; answer after the commit."""
         replica, committer = self.replica_set.replica, self.replica_set.committer
         first = batch.accepted[0].request
+        seen, site = first.options.early, first.options.site
         watched = batch.values if self.on_minted else ()
         before = {key: replica.antichains.applied(key) for key, _, _ in watched}
         written = replica.put_together(
             batch.values,
-            Payload(join(batch.vector, first.upto), batch.lamport),
+            Payload(join(batch.vector, first.upto, seen or EMPTY), batch.lamport),
             wall_us=batch.wall_us,
             renewed=batch.renewed,
             edited=batch.edited,
@@ -166,7 +177,26 @@ class BatchWriter:
             written += more
         if self.on_minted:
             self.on_minted(batch, before)
-        self._confirm(batch, done, written[-1])
+        may = not batch.accepted[0].needs_commit  # Commands share no batch.
+        if seen is None or not (early := self.early.for_write(site, may=may)):
+            self._confirm(batch, done, written[-1])
+            return
+        for accepted, executed in zip(batch.accepted, done, strict=True):
+            self.answer_early(accepted, executed, early)
+
+    def answer_early(
+        self, accepted: Accepted, executed: Executed | None, early: WireVector
+    ) -> None:
+        """Answer a request before the commit of the state that it has used (R55)."""
+        changed = Changed(
+            executed=executed,
+            payload=accepted.request.payload,
+            fresh=self.standing.is_fresh,
+            replies=accepted.replies or [],
+            list_reads=accepted.list_reads,
+            early=early,
+        )
+        accepted.result.callback(changed)
 
     def apply_long(self, batch: OpenBatch, long: LongBatch) -> None:
         """Apply the versions of a long step, and answer after the commit (R52)."""

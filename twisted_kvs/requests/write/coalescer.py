@@ -70,7 +70,11 @@ class WriteCoalescer:
         self._writes += len(request.writes)
         if len(self._arrived) == 1:
             self._since = self._now()
-            if not (self._is_ending or self._committer.gather(self._end_turn)):
+            # An early answer waits for no commit, so it gains nothing from others.
+            is_early = request.options.early is not None
+            if is_early or not (
+                self._is_ending or self._committer.gather(self._end_turn)
+            ):
                 self.flush()
         # Flush a full batch now, so that the turn budget sees how long it takes.  Redis
         # commands were already batched by their session.

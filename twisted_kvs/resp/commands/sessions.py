@@ -8,6 +8,7 @@ from twisted_kvs.commands.replies import (
     RedisError,
     Reply,
 )
+from twisted_kvs.core.errors import StorageFull
 from twisted_kvs.resp.client import RedisClient
 
 WAIT_MAX_S = 30.0
@@ -20,22 +21,31 @@ async def wait(client: RedisClient, args: Args) -> Reply:
 
     As in Redis, the replica that has taken the writes is not counted.
     """
+    return (await _wait(client, args))[1]
+
+
+async def _wait(client: RedisClient, args: Args) -> list[Reply]:
+    """Return whether the writes are on the primary's disk, and on how many others."""
     node, wanted, limit_s = client.shared.node, args.integer(), args.integer() / 1000
     if limit_s < 0:
         raise RedisError("ERR timeout is negative")
-    return await node.peers.wait_for_copies(
+    limit_s, began = min(limit_s or WAIT_MAX_S, WAIT_MAX_S), node.runtime.now()
+    if not await node.unsettled.settle_within(limit_s):
+        return [0, 0]
+    copies = await node.peers.wait_for_copies(
         client.shared.session.written,
         wanted,
-        limit_s=min(limit_s or WAIT_MAX_S, WAIT_MAX_S),
+        limit_s=limit_s - (node.runtime.now() - began),
         client_left=lambda: client.number not in client.shared.clients,
     )
+    return [1, copies]
 
 
 async def wait_aof(client: RedisClient, args: Args) -> Reply:
     """WAITAOF: as WAIT, since a replica has a write only when it is on its disk."""
     if args.integer() not in {0, 1}:
         raise RedisError("ERR value is out of range, value must between 0 and 1")
-    return [1, await wait(client, args)]
+    return await _wait(client, args)
 
 
 async def move_session(client: RedisClient, args: Args) -> Reply:
@@ -50,6 +60,8 @@ async def move_session(client: RedisClient, args: Args) -> Reply:
     client.token()
     session, node = shared.session, shared.node
     if not args:
+        if not await node.unsettled.settle(node.unsettled.vector):
+            raise StorageFull("the last writes of the session cannot be committed")
         session.answers_alone()
         _, complete = shared.open_tokens([])
         return complete(node.tokens.encode(session.past)).encode()

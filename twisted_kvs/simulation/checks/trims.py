@@ -15,6 +15,7 @@ from typing import Any
 from twisted_kvs.core.causality import Dot, VersionVector, covers
 from twisted_kvs.core.messages.results import Replied
 from twisted_kvs.core.versions import Antichain
+from twisted_kvs.core.wire import WireVector
 from twisted_kvs.requests.long_steps import LongStep
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.simulation.excuses.events import Event
@@ -80,9 +81,9 @@ class TrimChecks:
         lookups = process.node.reads._lookups
         query, run = lookups.query, lookups._long_steps.run
 
-        def short(request: KeyRequest) -> Replied:
-            replied = query(request)
-            self._read(process, request)
+        def short(request: KeyRequest, early: WireVector | None = None) -> Replied:
+            replied = query(request, early)
+            self._read(process, request, early)
             return replied
 
         def long(request: KeyRequest, attempt: Callable[[object], object]) -> object:
@@ -94,14 +95,18 @@ class TrimChecks:
 
         vars(lookups)["query"], vars(lookups._long_steps)["run"] = short, long
 
-    def _read(self, process: Process, request: KeyRequest) -> None:
+    def _read(
+        self, process: Process, request: KeyRequest, early: WireVector | None = None
+    ) -> None:
         replica = process.node.replica
+        vv = early or replica.durable.vv
+        read = replica.antichains.applied if early else replica.antichains.durable
         # The reads of several clients may share a request.
         for key in sorted(self.lists.keys() & {request.key, *request.keys}):
             one = self.lists[key]
-            one.reads.append((process, dict(replica.durable.vv)))
-            one.shown = one.within(replica.antichains.durable(key))
-            if not one.shown <= one.covered(replica.durable.vv):
+            one.reads.append((process, dict(vv)))
+            one.shown = one.within(read(key))
+            if not one.shown <= one.covered(vv):
                 one.model = None  # A trim spares the elements of missing rows.
 
     def minted(self, made: Made) -> None:

@@ -3,21 +3,26 @@ Detect a damaged database while the node runs.
 
 The start checks the whole database only if it is small.  Damage that this misses, or
 that happens later, shows when a damaged page is read.  The request fails then, and the
-node must stop.
+node must stop.  A damaged value concerns only its key.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import update_wrapper
+from pathlib import Path
 from typing import Concatenate, ParamSpec, Protocol, TypeVar
 
 import apsw
+from twisted.logger import Logger
 
+from twisted_kvs.core.causality import Dot
 from twisted_kvs.storage.faults import is_damage
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+DAMAGED_MAX = 1000
 
 
 class DatabaseReader(Protocol):
@@ -45,3 +50,28 @@ def reads(method: Callable[Concatenate[R, P], T]) -> Callable[Concatenate[R, P],
 
     update_wrapper(read, method)
     return read
+
+
+class DamagedValues:
+    """Logs each damaged value once, when it is first read."""
+
+    _log = Logger()
+
+    def __init__(self, database: Path) -> None:
+        self._database = database
+        self._dots: set[Dot] = set()
+
+    def __len__(self) -> int:
+        """Return how many damaged values were found, at most ``DAMAGED_MAX``."""
+        return len(self._dots)
+
+    def note(self, dot: Dot) -> None:
+        if dot not in self._dots and len(self._dots) < DAMAGED_MAX:
+            self._dots.add(dot)
+            self._log.error(
+                "{database}: the value of write {actor}:{counter} is damaged; this "
+                "node asks other replicas for it. Check the disk, and replace the data",
+                database=self._database,
+                actor=dot[0],
+                counter=dot[1],
+            )

@@ -41,10 +41,11 @@ from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import Antichain, Version, maximal
 from twisted_kvs.storage.api import END, Cursor, Expiry, Outline, Readable, Storage
 from twisted_kvs.storage.faults import explain, is_damage
+from twisted_kvs.storage.journal import Journal
 from twisted_kvs.storage.tally import Tally
 
 from .columns import ActorNumbers, Columns
-from .damage import reads
+from .damage import DamagedValues, reads
 from .directory import StoreDirectory
 from .file_space import WAL_BYTES_MAX, Due, checkpoint_log
 from .hiding import has_unhidden
@@ -84,37 +85,11 @@ CUT_TRIES = 4
 LOG_SHARE_MAX = 1.5
 """If the log of a store with a cap has grown to this many times its limit, commits wait
 for the checkpoint.  On a busy machine they could else outrun it."""
-DAMAGED_MAX = 1000
 IDLE_SNAPSHOTS_MAX = 4
 """How many connections of closed snapshots are kept for reuse."""
 REST_S = 5.0
 """After this long without a commit the store is idle, and returns all free disk space
 to the file system."""
-
-
-class DamagedValues:
-    """Logs each damaged value once, when it is first read."""
-
-    _log = Logger()
-
-    def __init__(self, database: Path) -> None:
-        self._database = database
-        self._dots: set[Dot] = set()
-
-    def __len__(self) -> int:
-        """Return how many damaged values were found, at most ``DAMAGED_MAX``."""
-        return len(self._dots)
-
-    def note(self, dot: Dot) -> None:
-        if dot not in self._dots and len(self._dots) < DAMAGED_MAX:
-            self._dots.add(dot)
-            self._log.error(
-                "{database}: the value of write {actor}:{counter} is damaged; this "
-                "node asks other replicas for it. Check the disk, and replace the data",
-                database=self._database,
-                actor=dot[0],
-                counter=dot[1],
-            )
 
 
 class SqliteStorage(Storage):
@@ -176,6 +151,7 @@ class SqliteStorage(Storage):
         opened: list[apsw.Connection] = []
         try:
             _, record = look_over(path, identity.store)
+            self._journal = Journal(self._directory.path, identity.store)
             opened.append(connect(path, busy_ms=START_BUSY_MS))
             bring_up_to_date(opened[0])
             opened.append(connect(path))
@@ -221,6 +197,7 @@ class SqliteStorage(Storage):
         for connection in (*self._idle, self._reader):
             connection.close()
         self._idle.clear()
+        self._journal.close()
         return ensureDeferred(self._close(writer))
 
     async def _close(self, writer: CommitWriter) -> None:
@@ -265,6 +242,10 @@ class SqliteStorage(Storage):
     @property
     def count_fault(self) -> str:
         return "" if self._writer is None else self._writer.count_fault
+
+    @property
+    def journal(self) -> Journal:
+        return self._journal
 
     def disk_space(self) -> tuple[int, int] | None:
         try:

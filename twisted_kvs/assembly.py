@@ -1,0 +1,523 @@
+"""Creates the parts of a node around an open store, and connects them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from .cluster.members import NO_SEEDS, Members, Seeds
+from .cluster.protocol import CommonProtocol
+from .cluster.runtime import Runtime
+from .cluster.view_changes import ViewChanges
+from .commands.table import RESTORE, SERVE
+from .core.cluster.view import ReplicaCount, View
+from .core.payload import PayloadCodec
+from .core.replica.membership import fresh_state
+from .core.replica.replica import Replica
+from .core.replica.state import Commit, ReplicaState
+from .eviction.evictor import Evictor
+from .eviction.renewals import Renewals
+from .lua.process import LuaProcess
+from .peers.api import PeerTransport
+from .replication.compactor import Compactor
+from .replication.deltas import DeltaReceiver, DeltaSender, Pulls
+from .replication.exchange import Exchanges
+from .replication.large_values import LargeValues
+from .replication.lost_writes import LostWrites
+from .replication.messenger import Messenger
+from .replication.primary import PrimaryOrder
+from .replication.probes import Probes
+from .replication.pushes import Pushes
+from .replication.replica_set import ReplicaSet
+from .replication.seed_join import SeedJoin
+from .replication.standing import OwnStanding
+from .replication.takeover import Takeover
+from .requests.backlogs import Backlogs
+from .requests.causal_fetch import CausalFetch
+from .requests.early_answers import EarlyAnswers
+from .requests.feed.watching import Watches
+from .requests.from_peers import ForwardedRequests
+from .requests.in_flight import InFlight
+from .requests.key_counts import KeyCounter
+from .requests.long_steps import LongSteps
+from .requests.lookups import Lookups
+from .requests.majority.keys import MajorityKeys
+from .requests.outlook import Outlook
+from .requests.page_throttle import PageThrottle
+from .requests.peer_answers import PeerAnswers
+from .requests.peers import Peers
+from .requests.pubsub import PubSub
+from .requests.queues.dispatch import Dispatcher
+from .requests.queues.redelivery import Redelivery
+from .requests.reads import ReadRequests
+from .requests.reports import Reports
+from .requests.routing.direct_reads import DirectReads
+from .requests.routing.forwarding import Forwarder
+from .requests.routing.keepalive import KeepAlive
+from .requests.routing.policy import RoutingPolicy
+from .requests.routing.router import Router
+from .requests.site_advice import SiteAdvice
+from .requests.site_rules import SiteRules
+from .requests.staleness import StalenessBound
+from .requests.steps import StepRequests
+from .requests.summarizer import Summarizer
+from .requests.tokens import ClientTokens
+from .requests.unsettled import Unsettled
+from .requests.view import ViewRequests
+from .requests.write.acks import PendingAcks
+from .requests.write.batch import BatchWriter, OnMinted
+from .requests.write.executor import WriteExecutor
+from .requests.write.long_writes import LongWrites
+from .requests.write.writes import WriteRequests
+from .storage.api import Storage
+from .storage.committer import Committer
+
+
+class Assembly:
+    """The parts of a node; ``Node`` starts and stops them."""
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        *,
+        storage: Storage,
+        stored: ReplicaState | None,
+        transport: PeerTransport,
+        payloads: PayloadCodec,
+        first_view: View,
+        replica_count: int | None,
+        fatal: Callable[[Failure], None],
+        seeds: Seeds = NO_SEEDS,
+        on_minted: OnMinted | None = None,
+        lua: LuaProcess | None = None,
+    ) -> None:
+        """
+        Create the parts; they do nothing before ``start``.
+
+        :param stored: what ``storage.open`` returned.
+        :param first_view: the option VIEW; a stored view takes precedence over it.
+        :param replica_count: the option K; None if it is not given.
+        :param fatal: called with the cause when the process must exit.
+        :param seeds: the option KVS_JOIN; a view takes precedence over it.
+        :param on_minted: tells the simulator which commands made which versions.
+        :param lua: runs scripts; None: a process of this node does.
+        """
+        self.runtime, self.me, self.payloads = runtime, runtime.me, payloads
+        self.stalls = runtime.stalls
+        self.in_flight = InFlight(runtime)
+        self.lua = lua or LuaProcess(runtime.settings)
+        fresh = fresh_state(
+            first_view, ReplicaCount.given(replica_count), assumed=runtime.speaks
+        )
+        self.replica = replica = Replica(
+            name=self.me,
+            reader=storage,
+            stored=stored or fresh,
+            rng=runtime.rng,
+            graves_min=runtime.settings.graves_min,
+            tracks_reads=runtime.settings.tracks_reads,
+            evicts=runtime.settings.evicts,
+        )
+        self.committer = Committer(
+            replica,
+            storage,
+            stored=stored or fresh,
+            settings=runtime.settings,
+            clock=runtime.clock,
+            rng=runtime.rng,
+            on_commit=self._committed,
+            on_rollback=self._rolled_back,
+            fatal=fatal,
+        )
+        self.members = members = Members(runtime, replica, seeds)
+        views = ViewChanges(members, replica)
+        views.configure(stored, first_view=first_view, k_given=replica_count)
+        self.replica_set = ReplicaSet(
+            runtime, members, replica=replica, storage=storage, committer=self.committer
+        )
+        self._make_replication(views, transport)
+        self._make_requests(views, on_minted)
+        self._make_peer_answers()
+        self._make_reports()
+
+    def _make_replication(self, views: ViewChanges, transport: PeerTransport) -> None:
+        """Create the parts that talk to peers."""
+        runtime, members, replica_set = self.runtime, self.members, self.replica_set
+        self.standing = standing = OwnStanding(runtime, members, replica_set)
+        self.protocol = CommonProtocol(runtime, members, self.replica)
+        self.primary_order = primary_order = PrimaryOrder(
+            members, replica_set, standing=standing
+        )
+        self.messenger = messenger = Messenger(
+            runtime,
+            members,
+            replica_set,
+            standing=standing,
+            primary_order=primary_order,
+            protocol=self.protocol,
+            transport=transport,
+        )
+
+        # Nearly every part needs these three.
+        base = runtime, members, replica_set
+        self._large_values = large = LargeValues(*base, messenger=messenger)
+        self.pushes = Pushes(*base, messenger=messenger, large_values=large)
+        self.sender = DeltaSender(runtime, replica_set, standing)
+        self.lost_writes = LostWrites(*base, standing=standing)
+        self.receiver = DeltaReceiver(
+            runtime,
+            replica_set,
+            standing,
+            messenger=messenger,
+            lost_writes=self.lost_writes,
+        )
+        self.pulls = Pulls(*base, messenger=messenger, receiver=self.receiver)
+        self.exchanges = Exchanges(
+            *base,
+            large_values=large,
+            standing=standing,
+            views=views,
+            messenger=messenger,
+            sender=self.sender,
+            receiver=self.receiver,
+            pulls=self.pulls,
+            lost_writes=self.lost_writes,
+        )
+        self.probes = probes = Probes(runtime, messenger)
+        self.takeover = Takeover(
+            *base,
+            primary_order=primary_order,
+            messenger=messenger,
+            probes=probes,
+            pulls=self.pulls,
+            exchanges=self.exchanges,
+        )
+        self.compactor = Compactor(*base, standing=standing)
+        self.evictor = Evictor(
+            *base, standing=standing, compactor=self.compactor, messenger=messenger
+        )
+        self.seed_join = SeedJoin(
+            runtime,
+            members,
+            messenger=messenger,
+            is_stopping=lambda: self.in_flight.stopping,
+        )
+
+    def _make_requests(self, views: ViewChanges, on_minted: OnMinted | None) -> None:
+        """Create the parts that answer clients."""
+        base = runtime, members, _ = self.runtime, self.members, self.replica_set
+        standing, messenger, probes = self.standing, self.messenger, self.probes
+        self._site_rules = SiteRules(
+            runtime.settings, members, self.replica, standing=standing
+        )
+        self._advice = SiteAdvice(runtime.settings, members, self.replica_set)
+        self.tokens = ClientTokens(self.replica, self.payloads)
+        self.fetch = CausalFetch(*base, pulls=self.pulls, exchanges=self.exchanges)
+        self._keepalive = KeepAlive(
+            runtime, members, messenger=messenger, probes=probes
+        )
+        self.forwarder = forwarder = Forwarder(
+            *base, standing=standing, messenger=messenger, keepalive=self._keepalive
+        )
+        staleness_bound = StalenessBound(*base, pulls=self.pulls)
+        policy = RoutingPolicy(
+            *base,
+            primary_order=self.primary_order,
+            takeover=self.takeover,
+            probes=probes,
+            forwarder=forwarder,
+            in_flight=self.in_flight,
+        )
+        self.majority = MajorityKeys(
+            *base,
+            primary_order=self.primary_order,
+            protocol=self.protocol,
+            messenger=messenger,
+            lost_writes=self.lost_writes,
+            fetch=self.fetch,
+            in_flight=self.in_flight,
+        )
+        router = Router(runtime, policy, forwarder, self.majority)
+        self._make_reads(router, staleness_bound)
+        self._make_writes(router, staleness_bound, on_minted)
+        self.steps = StepRequests(
+            runtime,
+            self.primary_order,
+            sites=members.sites,
+            site_rules=self._site_rules,
+            advice=self._advice,
+            forwarder=forwarder,
+            reads=self.reads,
+            writes=self.writes,
+            unsettled=self.unsettled,
+        )
+        self._renewals = Renewals(*base, protocol=self.protocol, renew=self.steps.keep)
+        self.redelivery = Redelivery(
+            runtime,
+            members,
+            self.replica,
+            primary_order=self.primary_order,
+            messenger=messenger,
+            confirmations=self.steps.confirmations,
+            undo=partial(self.steps.run_own, RESTORE, recent=True),
+            dispatcher=self.dispatcher,
+        )
+        self._forwarded = ForwardedRequests(
+            runtime,
+            members,
+            self.replica,
+            standing=standing,
+            primary_order=self.primary_order,
+            pushes=self.pushes,
+            router=router,
+            reads=self.reads,
+            writes=self.writes,
+        )
+        self.pubsub = PubSub(runtime, members, messenger=messenger, steps=self.steps)
+        self.view_requests = ViewRequests(
+            *base, standing=standing, views=views, messenger=messenger
+        )
+
+    def _make_long_steps(self, *, writes: bool) -> LongSteps:
+        return LongSteps(
+            self.runtime,
+            self.replica,
+            writes=writes,
+            lua=self.lua,
+            protocol=self.protocol,
+            standing=self.standing,
+            in_flight=self.in_flight,
+            may_block=self._keepalive.may_block,
+        )
+
+    def _make_reads(self, router: Router, staleness_bound: StalenessBound) -> None:
+        base = runtime, _, replica_set = self.runtime, self.members, self.replica_set
+        standing, forwarder = self.standing, self.forwarder
+        self.early = EarlyAnswers(
+            runtime,
+            replica_set,
+            primary_order=self.primary_order,
+            protocol=self.protocol,
+            pushes=self.pushes,
+        )
+        lookups = Lookups(
+            *base,
+            self.lua,
+            may_block=self._keepalive.may_block,
+            site_rules=self._site_rules,
+            long_steps=self._make_long_steps(writes=False),
+        )
+        throttle = PageThrottle(runtime, self.in_flight)
+        self.watches = Watches(
+            runtime,
+            replica_set,
+            standing=standing,
+            forwarder=forwarder,
+            fetch=self.fetch,
+            tokens=self.tokens,
+            lookups=lookups,
+            throttle=throttle,
+        )
+        self.reads = ReadRequests(
+            runtime,
+            replica_set,
+            standing=standing,
+            forwarder=forwarder,
+            fetch=self.fetch,
+            router=router,
+            lookups=lookups,
+            watches=self.watches,
+            throttle=throttle,
+            lost_writes=self.lost_writes,
+            staleness_bound=staleness_bound,
+            in_flight=self.in_flight,
+            early=self.early,
+        )
+        self.unsettled = Unsettled(
+            runtime,
+            protocol=self.protocol,
+            reads=self.reads,
+            metrics=self.committer.metrics,
+        )
+        self.direct = DirectReads(
+            *base,
+            self.primary_order,
+            standing,
+            self.protocol,
+            self.messenger,
+            lookups,
+            self.early,
+            self.unsettled,
+        )
+        self.backlogs = Backlogs(lookups.keyspace, self.primary_order)
+        self.key_counter = KeyCounter(runtime, self.reads)
+
+    def _make_writes(
+        self,
+        router: Router,
+        staleness_bound: StalenessBound,
+        on_minted: OnMinted | None,
+    ) -> None:
+        base = runtime, _, replica_set = self.runtime, self.members, self.replica_set
+        standing, primary_order = self.standing, self.primary_order
+        self._pending_acks = PendingAcks(
+            *base, pushes=self.pushes, in_flight=self.in_flight
+        )
+        self.dispatcher = Dispatcher(
+            runtime,
+            self.members,
+            primary_order=primary_order,
+            messenger=self.messenger,
+            majority=self.majority,
+            unsettled=self.unsettled,
+            serve=lambda site: self.steps.run_own(SERVE, [[]], site=site),
+        )
+        self._summarizer = Summarizer(
+            runtime,
+            self.members,
+            self.replica,
+            self.primary_order,
+            self.backlogs,
+            on_ready=self.dispatcher.wake,
+        )
+        self.blocked = self.dispatcher.clients
+        self.long_steps = self._make_long_steps(writes=True)
+        batch_writer = BatchWriter(
+            replica_set,
+            standing=standing,
+            pending_acks=self._pending_acks,
+            in_flight=self.in_flight,
+            early=self.early,
+            on_minted=on_minted,
+        )
+        executor = WriteExecutor(
+            *base,
+            standing=standing,
+            primary_order=primary_order,
+            reads=self.reads,
+            pending_acks=self._pending_acks,
+            batch_writer=batch_writer,
+            lua=self.lua,
+            dispatcher=self.dispatcher,
+            may_block=self._keepalive.may_block,
+            evictor=self.evictor,
+            site_rules=self._site_rules,
+            long_steps=self.long_steps,
+            majority=self.majority,
+        )
+        long_writes = LongWrites(
+            *base,
+            steps=self.long_steps,
+            executor=executor,
+            batch_writer=batch_writer,
+            primary_order=primary_order,
+            dispatcher=self.dispatcher,
+            evictor=self.evictor,
+            exchanges=self.exchanges,
+            majority=self.majority,
+        )
+        self.writes = WriteRequests(
+            runtime,
+            replica_set,
+            forwarder=self.forwarder,
+            primary_order=primary_order,
+            router=router,
+            fetch=self.fetch,
+            staleness_bound=staleness_bound,
+            executor=executor,
+            long_writes=long_writes,
+            large_values=self._large_values,
+            on_executed=self.evictor.keep_pace,
+            in_flight=self.in_flight,
+            standing=standing,
+        )
+
+    def _make_peer_answers(self) -> None:
+        self._answers = PeerAnswers(
+            runtime=self.runtime,
+            replica=self.replica,
+            committer=self.committer,
+            early=self.early,
+            in_flight=self.in_flight,
+            protocol=self.protocol,
+            messenger=self.messenger,
+            exchanges=self.exchanges,
+            sender=self.sender,
+            compactor=self.compactor,
+            outdated=self.evictor.outdated,
+            takeover=self.takeover,
+            keepalive=self._keepalive,
+            forwarded=self._forwarded,
+            direct=self.direct,
+            pubsub=self.pubsub,
+            blocked=self.blocked,
+            steps=self.steps,
+            view_requests=self.view_requests,
+            voter=self.majority.voter,
+        )
+
+    def _make_reports(self) -> None:
+        base = self.runtime, self.members, self.replica_set
+        self.peers = Peers(
+            *base,
+            messenger=self.messenger,
+            probes=self.probes,
+            pushes=self.pushes,
+            exchanges=self.exchanges,
+        )
+        self._outlook = Outlook(
+            *base,
+            compactor=self.compactor,
+            evictor=self.evictor,
+            primary_order=self.primary_order,
+        )
+        self.reports = Reports(
+            *base,
+            standing=self.standing,
+            protocol=self.protocol,
+            primary_order=self.primary_order,
+            seed_join=self.seed_join,
+            exchanges=self.exchanges,
+            receiver=self.receiver,
+            pulls=self.pulls,
+            compactor=self.compactor,
+            evictor=self.evictor,
+            lost_writes=self.lost_writes,
+            fetch=self.fetch,
+            watches=self.watches,
+            redelivery=self.redelivery,
+            outlook=self._outlook,
+            advice=self._advice,
+            majority=self.majority,
+        )
+
+    def _committed(self, commit: Commit) -> None:
+        if commit.minted:
+            self.replica_set.write_ages.durable(commit.minted, self.runtime.now())
+            self.pushes.push(commit.minted)
+            if self.committer.was_promised:
+                self.pushes.flush()
+        self._large_values.committed(commit)
+        self.compactor.committed(commit)
+        try:
+            self._summarizer.committed(commit)
+        except Exception:
+            # It only works ahead, and each replica would meet the same value.
+            self._log.failure("internal error while deriving the sizes of values")
+        self.dispatcher.committed(commit)
+        self.redelivery.committed(commit)
+        self.watches.events.committed(commit)
+        any_key = commit.validate is not None or commit.forget_all
+        keys = None if any_key else [version.key for version in commit.insert]
+        self.watches.waiters.changed(keys)
+
+    def _rolled_back(self, durable: int) -> None:
+        self.members.follow_view()
+        self.members.forget_views()
+        self.standing.rolled_back(durable)
+        self.compactor.rows.rolled_back()

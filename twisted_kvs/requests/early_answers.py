@@ -1,0 +1,107 @@
+"""
+The replica's side of early answers: which request gets one, and which has to wait for
+the commit of those that others have got (R55).
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
+
+from twisted.internet.defer import TimeoutError as DeferredTimeoutError
+
+from twisted_kvs.cluster.protocol import CommonProtocol
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import VersionVector, leq, own_writes
+from twisted_kvs.core.errors import DiskFull, WritesLost
+from twisted_kvs.core.messages.requests import RequestOptions
+from twisted_kvs.core.wire import WireVector
+from twisted_kvs.metrics import Fallback
+from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.replication.pushes import Pushes
+from twisted_kvs.replication.replica_set import ReplicaSet
+
+
+@dataclass(eq=False, repr=False)
+class EarlyAnswers:
+    """Lets a primary show its applied state to Redis clients."""
+
+    runtime: Runtime
+    replica_set: ReplicaSet
+    _: KW_ONLY
+    primary_order: PrimaryOrder
+    protocol: CommonProtocol
+    pushes: Pushes
+
+    def __post_init__(self) -> None:
+        self._replica = self.replica_set.replica
+        self._committer = committer = self.replica_set.committer
+        self._writes, self._metrics = committer.early, committer.metrics
+        self.owed = self._writes.owed
+        """Not empty while clients know of writes that are not durable."""
+
+    def _promise(self, site: str) -> Fallback | None:
+        # The last release would open the store without its journal.
+        if self.protocol.is_mixed or not self.primary_order.of(site).is_primary:
+            return Fallback.REPLICATION
+        return self._writes.promise()
+
+    def for_write(self, site: str, *, may: bool = True) -> WireVector | None:
+        """
+        Return the applied VV if a write may be answered now, and count the outcome.
+
+        :param may: False if its commands need the commit.
+        """
+        if not self._writes.window_s:
+            return None
+        if fallback := self._promise(site) if may else Fallback.COMMAND:
+            self._metrics.fallbacks[fallback] += 1
+            return None
+        self._metrics.early_answers += 1
+        return self._writes.promised
+
+    def for_read(self, site: str) -> WireVector | None:
+        """Return the applied VV if writes are owed, and a read may show that state."""
+        # With a full disk no commit would come, and no own write is beyond the journal.
+        if self.owed and (self._committer.full or not self._promise(site)):
+            return self._replica.applied_vv
+        return None
+
+    def applied_for(self, options: RequestOptions) -> WireVector | None:
+        """``for_read``, if a request has steps that take an early answer from here."""
+        if options.early is None or not options.steps or self.loss(options.early):
+            return None
+        return self.for_read(options.site)
+
+    @property
+    def promised(self) -> WireVector | None:
+        """Covers the writes that were answered early; None if all are durable."""
+        return self._writes.promised if self.owed else None
+
+    def loss(self, seen: VersionVector | None) -> WritesLost | None:
+        """Return the error for clients that have seen writes which this node lacks."""
+        if not seen or leq(seen, self._replica.applied_vv):
+            return None
+        return WritesLost(
+            "a failover has left out the last writes of the old primary; connect again"
+        )
+
+    def is_durable(self, seen: VersionVector | None) -> bool:
+        """Whether the durable state has all promises, and what clients have seen."""
+        return not self.owed and (not seen or leq(seen, self._replica.durable.vv))
+
+    async def commit(self, limit_s: float) -> bool:
+        """Commit the applied state now; return whether that has succeeded in time."""
+        if not self._committer.full:
+            with suppress(DiskFull, DeferredTimeoutError):
+                durable = self._committer.durable(self._replica.last_commit)
+                await durable.addTimeout(max(limit_s, 0), self.runtime.clock)
+                return True
+        return False
+
+    async def copy(self, seen: VersionVector) -> None:
+        """Wait for a second copy of own durable writes, as their answers would (R3)."""
+        if self.runtime.settings.write_copies > 1:
+            for dot in own_writes(seen, self.runtime.me).items():
+                if self.replica_set.copies(dot) < 2:
+                    await self.pushes.acknowledged(dot)

@@ -1,0 +1,129 @@
+"""
+The clients' side of early answers (R55).
+
+The writes that an early answer shows may be lost, so they enter no causal payload.  The
+clients' node keeps them as *unsettled*, and names them in each request.  A replica that
+lacks them refuses it, and the node closes its Redis connections.  To *settle* them is
+to wait until they are as safe as any acknowledged write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
+
+from twisted.internet.defer import Deferred, ensureDeferred, succeed
+from twisted.logger import Logger
+
+from twisted_kvs.cluster.protocol import CommonProtocol
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import EMPTY, VersionVector, join, leq
+from twisted_kvs.core.errors import KVSError, WritesLost
+from twisted_kvs.core.messages.requests import Operation, RequestOptions
+from twisted_kvs.core.messages.results import Changed, Rejected, Replied, Result
+from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
+from twisted_kvs.core.wire import WireVector, on_wire
+from twisted_kvs.metrics import CommitMetrics
+
+from .reads import ReadRequests
+
+
+@dataclass(eq=False, repr=False)
+class Unsettled:
+    """What this node's Redis clients have seen in early answers."""
+
+    _log = Logger()
+
+    runtime: Runtime
+    _: KW_ONLY
+    protocol: CommonProtocol
+    reads: ReadRequests
+    metrics: CommitMetrics
+
+    def __post_init__(self) -> None:
+        self.vector: VersionVector = EMPTY
+        self.losses = 0
+        self.on_settled: list[Callable[[VersionVector], None]] = []
+        self.on_lost: list[Callable[[], None]] = []
+        self._is_wanted = bool(self.runtime.settings.redis_commit_ms)
+        self._at_last_beat, self._checking = self.vector, succeed(True)
+
+    def option(self) -> WireVector | None:
+        """Return ``RequestOptions.early`` for a request to the primary of this site."""
+        if self.vector or (self._is_wanted and not self.protocol.is_mixed):
+            return on_wire(self.vector)
+        return None
+
+    def add(self, vector: VersionVector | None) -> None:
+        if vector and vector is not self.vector:
+            self.vector = join(vector, self.vector)
+
+    def learn(self, result: Result, losses: int) -> None:
+        """
+        Note an early answer, or close the connections if writes are lost.
+
+        :param losses: ``losses`` when the request was made.  If it has grown, the
+            clients of the request are gone.
+        """
+        if losses != self.losses:
+            return
+        if isinstance(result, (Changed, Replied)):
+            self.add(result.early)
+        elif isinstance(result, Rejected) and result.code == WritesLost.code:
+            self.vector, self.losses = EMPTY, losses + 1
+            self.metrics.early_losses += 1
+            self._log.warn(
+                "closing all Redis connections: after a failover, writes that were "
+                "answered before their commit are missing; they return with the old "
+                "primary, unless it has lost power"
+            )
+            for close in self.on_lost:
+                close()
+
+    async def settle(self, seen: VersionVector) -> bool:
+        """
+        Settle a present or earlier ``vector``; return False if the disk is full.
+
+        :raises KVSError: ``WritesLost``, or why no replica has answered.
+        """
+        if not seen:
+            return True
+        losses, site = self.losses, self.runtime.settings.site
+        options = RequestOptions(ordered=True, site=site, early=on_wire(seen))
+        result = await self.reads.look(
+            Operation.QUERY, "", EMPTY_PAYLOAD, options, waits=True
+        )
+        self.learn(result, losses)
+        if isinstance(result, Rejected):
+            raise result.error
+        if not leq(seen, result.payload.vector):
+            return False
+        if leq(self.vector, seen):
+            self.vector = EMPTY
+        for learn in self.on_settled:
+            learn(seen)
+        return True
+
+    async def into(self, payload: Payload, seen: VersionVector) -> Payload:
+        """Settle writes, and return a payload that covers them if that has worked."""
+        settled = seen if await self.settle(seen) else EMPTY
+        return Payload(join(payload.vector, settled), payload.lamport)
+
+    def beat(self) -> None:
+        """Settle while the clients are idle, so that they learn of a loss, too."""
+        before, self._at_last_beat = self._at_last_beat, self.vector
+        if self.vector and self.vector == before and self._checking.called:
+            self._checking = ensureDeferred(self._try_settle())
+
+    async def _try_settle(self) -> bool:
+        with suppress(KVSError):
+            return await self.settle(self.vector)
+        return False
+
+    def settle_within(self, limit_s: float) -> Deferred[bool]:
+        """Settle the writes seen so far; return whether that has worked in time."""
+        # A Deferred of its own: a cancelled request would count against the primary.
+        settled: Deferred[bool] = Deferred()
+        ensureDeferred(self._try_settle()).chainDeferred(settled)
+        return settled.addTimeout(limit_s, self.runtime.clock, lambda *_: False)

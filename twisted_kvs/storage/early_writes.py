@@ -1,0 +1,212 @@
+"""
+The writes that Redis clients may see before their commit (R55).
+
+To *promise* the applied state is to put all that it adds to the durable one into the
+journal, and to commit it within the *window*, ``KVS_REDIS_COMMIT_MS``.
+
+Invariants: the promises that are not durable were all made within one window.  No
+commit succeeds without the writes that were promised before it began, also after a
+rollback or ``kill -9``; so they are in time for compaction (R12).
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections import deque
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import dataclass
+
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.settings import LARGE_BYTES, MIB, Settings
+from twisted_kvs.core.versions import Version
+from twisted_kvs.core.wire import WireVector
+from twisted_kvs.metrics import Fallback
+
+from .api import Storage
+from .journal import JournalRecord
+
+VERSIONS_MAX = 2000
+"""Limit for the promised versions of one commit; the queue of pushes holds two such."""
+FREE_BYTES_MIN = 64 * MIB
+"""With less room on the disk nothing is promised, since its commit might fail."""
+
+
+@dataclass(slots=True)
+class _Owed:
+    """The promises that one commit keeps."""
+
+    commit: int
+    since: float
+    versions: list[Version]
+
+
+class EarlyWrites:
+    """Makes promises, and keeps them."""
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        replica: Replica,
+        storage: Storage,
+        *,
+        window_ms: int,
+        clock: IReactorTime,
+        commit: Callable[[], None],
+    ) -> None:
+        """
+        Apply the journal of the last process, also if the window is 0.
+
+        :param commit: starts a commit as soon as possible.
+        """
+        self._replica, self._storage, self._journal = replica, storage, storage.journal
+        self._clock, self._commit = clock, commit
+        self.window_s = window_ms / 1000
+        self._delay_s = self.window_s / 2
+        self._has_room, self._has_failed = True, False
+        self.timer: IDelayedCall | None = None
+        """Starts the commit of the latest promises."""
+        self.owed: deque[_Owed] = deque()
+        """Empty if all promises are durable."""
+        self.promised: WireVector = {}
+        """The applied VV at the last promise."""
+        self._unjournaled = replica.log_versions() if window_ms else []
+        if self._journal is not None:
+            replica.hear_lamport(self._journal.left.lamport)
+            self._replay(self._journal.left.versions)
+        self.check_room()
+
+    def promise(self) -> Fallback | None:
+        """Promise the applied state, or return why a client must wait for it."""
+        replica, owed, versions = self._replica, self.owed, self._unjournaled
+        if not (self.window_s and replica.is_replayable):
+            return Fallback.REPLICATION
+        if versions:
+            commit, now = replica.last_commit, self._clock.seconds()
+            if fallback := self._obstacle(now) or self._record():
+                return fallback
+            if not owed or owed[-1].commit < commit:
+                owed.append(_Owed(commit, now, []))
+                if self.timer is None:
+                    self.timer = self._clock.callLater(self._delay_s, self._commit_now)
+            owed[-1].versions += versions
+            versions.clear()
+        self.promised = replica.applied_vv
+        return None
+
+    def _obstacle(self, now: float) -> Fallback | None:
+        owed, count, size = self.owed, len(self._unjournaled), 0
+        if not self._has_room:
+            return Fallback.DISK_SPACE
+        if owed:
+            if now - owed[0].since > self.window_s:
+                return Fallback.SLOW_COMMIT
+            count += len(owed[-1].versions)
+        for version in self._unjournaled:
+            size += len(version.value or b"")
+        return Fallback.SIZE if count > VERSIONS_MAX or size > LARGE_BYTES else None
+
+    def _record(self) -> Fallback | None:
+        if (journal := self._journal) is None:
+            return None
+        if journal.is_full:
+            return Fallback.SIZE
+        try:
+            journal.append(JournalRecord(self._replica.lamport, self._unjournaled))
+        except OSError as error:
+            if not self._has_failed:
+                self._log.warn(
+                    "{path} cannot be written ({error}): Redis writes wait for their "
+                    "commit until it can; check the disk",
+                    path=journal.path,
+                    error=error.strerror,
+                )
+            self._has_failed = True
+            return Fallback.DISK_SPACE
+        self._has_failed = False
+        return None
+
+    def check_room(self) -> None:
+        """Look at the free space of the disk; call it in each gossip round."""
+        if self.window_s and (space := self._storage.disk_space()):
+            self._has_room = space[0] >= FREE_BYTES_MIN
+
+    def _commit_now(self) -> None:
+        self.timer = None
+        self._commit()
+
+    def commit_begins(self, number: int) -> None:
+        if self.owed and self.owed[-1].commit <= number:
+            self._cancel()
+
+    def committed(self, took_s: float) -> bool:
+        """Forget the promises that a commit has kept; return whether it had any."""
+        if not self.owed or self.owed[0].commit > self._replica.durable_commit:
+            return False
+        self.owed.popleft()
+        # Leave the next commit twice this one's time, to end within the window.
+        share = min(max(2 * took_s, self.window_s / 4), self.window_s * 3 / 4)
+        self._delay_s = self.window_s - share
+        if not self.owed:
+            self._cancel()
+            if self._journal is not None:
+                self._journal.clear()
+        return True
+
+    def rolled_back(self) -> None:
+        """Apply the promised writes again, after a failed commit."""
+        self._cancel()
+        self._replay([version for one in self.owed for version in one.versions])
+
+    def _replay(self, versions: list[Version]) -> None:
+        self.owed.clear()
+        if versions := self._replica.replay(versions):
+            self.owed.append(_Owed(self._replica.last_commit, -math.inf, versions))
+            self.promised = self._replica.applied_vv
+        elif self._journal is not None:
+            self._journal.clear()
+
+    def _cancel(self) -> None:
+        if self.timer is not None:
+            self.timer.cancel()
+            self.timer = None
+
+    def stop(self) -> None:
+        """Promise nothing more; the store is about to be closed."""
+        self.window_s, self._journal = 0, None
+        self._cancel()
+
+
+def commit_journal(storage: Storage, name: Name) -> None:
+    """
+    Commit what the last process has left in the journal, without a node.
+
+    :param storage: a closed store, which writes on the caller's thread.
+    :raises KVSError: if it cannot be opened, or the disk is full.
+    """
+    with closing(storage):
+        stored, journal = storage.open(), storage.journal
+        if stored is None or journal is None:
+            return
+        replica = Replica(
+            name=name,
+            reader=storage,
+            stored=stored,
+            rng=random.Random(0),  # It mints nothing.
+            graves_min=Settings().graves_min,
+        )
+        replica.hear_lamport(journal.left.lamport)
+        replica.replay(journal.left.versions)
+        failures: list[Failure] = []
+        if commit := replica.take_commit():
+            storage.commit(commit).addErrback(failures.append)
+        for failure in failures:
+            failure.raiseException()
+        journal.clear()
