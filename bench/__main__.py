@@ -45,18 +45,22 @@ from . import (
     tls,
     tokens,
     visibility,
+    waiting,
     watching,
     workers,
     writes,
 )
 from .observing import machine_cpu_s, machine_line, system_line
 from .processes import PROJECT, NotInstalled, RunFailed, Sandbox
+from .publish import TEMPLATES, blocks
 from .report import Row, as_json, table, without
 from .wire import BrokenAnswer
 
 # Each module has ``measure``, a ``Plan`` whose defaults are a full run, and ``QUICK``.
+# Some also have the plans ``LARGE`` and ``PUBLISHED``.
 MEASUREMENTS = {
     "latency": latency,
+    "waiting": waiting,
     "throughput": throughput,
     "writes": writes,
     "growth": growth,
@@ -99,6 +103,11 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         "--large",
         action="store_true",
         help="a million keys where it matters: half an hour",
+    )
+    parser.add_argument(
+        "--published",
+        action="store_true",
+        help="only what the manual shows, including sites",
     )
     parser.add_argument(
         "--only",
@@ -148,12 +157,15 @@ def _chosen(options: argparse.Namespace) -> Iterator[tuple[str, ModuleType, obje
     if options.against:
         turns = against.QUICK if options.quick else against.Plan()
         yield "against", against, replace(turns, checkout=options.against)
-    names = options.only or ([] if options.against else MEASUREMENTS)
+    usual = " ".join(blocks(TEMPLATES)).split() if options.published else MEASUREMENTS
+    names = options.only or ([] if options.against else usual)
     # Only on request: it needs root, and the packages of the tests.
     extra = {"sites": import_module("bench.sites")} if "sites" in names else {}
     for name, module in (MEASUREMENTS | extra).items():
         if name in names:
             plan = module.QUICK if options.quick else module.Plan()
+            if options.published and not options.quick:
+                plan = getattr(module, "PUBLISHED", plan)
             if module is queues and options.backlog:
                 plan = replace(plan, backlog=options.backlog)
             yield (
@@ -176,7 +188,7 @@ def main() -> int:
     failed = False
     try:
         for name, module, plan in _chosen(options):
-            print(f"{name} ...", file=sys.stderr, flush=True)
+            print(f"{time.strftime('%X')} {name} ...", file=sys.stderr, flush=True)
             try:
                 with Sandbox(parent=directory) as sandbox:
                     rows += module.measure(sandbox, plan)

@@ -1,7 +1,7 @@
 """
-Starts etcd and Redis, where they are installed, to compare nodes with them.
+What nodes are compared with: etcd and Redis, if installed, and the last release.
 
-Like a node, both sync a write to disk before they answer it.
+By default both sync a write to disk before they answer it, like a node.
 """
 
 from __future__ import annotations
@@ -9,8 +9,10 @@ from __future__ import annotations
 import json
 from base64 import b64encode
 from contextlib import closing
+from pathlib import Path
+from shutil import unpack_archive
 
-from .processes import Node, Sandbox
+from .processes import PROJECT, Node, Sandbox
 from .wire import JSON, RedisLine, http_request, pipeline
 
 
@@ -52,11 +54,18 @@ def start_etcd(sandbox: Sandbox, members: int = 1) -> list[Node]:
     return sorted(nodes, key=lambda node: not leads[node.address])
 
 
-def start_redis(sandbox: Sandbox) -> Node:
-    """Start one Redis that syncs each write."""
+def unpack_release(sandbox: Sandbox) -> Path:
+    """Return a directory with the last release, for the ``PYTHONPATH`` of a node."""
+    [wheel] = PROJECT.glob("tests/releases/*/*.whl")
+    unpack_archive(wheel, release := sandbox.directory / "release", "zip")
+    return release
+
+
+def start_redis(sandbox: Sandbox, appendfsync: str = "always") -> Node:
+    """Start one Redis with an append-only file."""
     address = sandbox.address()
     node = Node(sandbox, address, None, redis=address)
-    directory = sandbox.directory / "redis"
+    directory = sandbox.directory / f"redis-{address.port}"
     directory.mkdir()
     options = {
         "bind": node.address.host,
@@ -64,7 +73,7 @@ def start_redis(sandbox: Sandbox) -> Node:
         "dir": str(directory),
         "save": "",
         "appendonly": "yes",
-        "appendfsync": "always",
+        "appendfsync": appendfsync,
     }
     arguments = [
         word for name, value in options.items() for word in (f"--{name}", value)

@@ -42,8 +42,10 @@ class Plan:
 
     turns: int = 5
     seconds: float = 2.0
+    kinds: tuple[str, ...] = tuple(LOOPS)
 
 
+PUBLISHED = Plan(kinds=(*OURS, "redis-py"))
 QUICK = Plan(turns=1, seconds=0.5)
 
 
@@ -61,12 +63,12 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         del servers["redis-py"]
     missing = [kind for kind, name in PACKAGES.items() if find_spec(name) is None]
     found: dict[str, list[dict[str, float]]] = {
-        kind: [] for kind in servers if kind not in missing
+        kind: [] for kind in plan.kinds if kind in servers and kind not in missing
     }
     for _ in range(plan.turns):
         for kind, runs in found.items():
             runs.append(_run(sandbox, kind, servers[kind], plan.seconds))
-    for kind in LOOPS:
+    for kind in plan.kinds:
         name = f"clients.{kind.lower().replace(', ', '_')}"
         if kind not in found:
             yield without(name, f"{kind}, GET", PACKAGES[kind])

@@ -1,17 +1,14 @@
 """
-Serves Django's admin site, and prints its requests per second.
-
-``python -m bench.django_site HOST:PORT SECONDS``
+Django's admin site, as a load of ``waiting_client``.
 
 One user opens the start page again and again.  Django reads and saves the session in
-the cache at that address for each request.  Its test client replaces the web server.
+the cache for each request.  Its test client replaces the web server.
 """
 
 from __future__ import annotations
 
 import secrets
-import sys
-import time
+from collections.abc import Callable
 
 import django
 from django.conf import settings
@@ -20,7 +17,6 @@ from django.core.management import call_command
 from django.test import Client
 from django.urls import path
 
-WARM_REQUESTS = 20
 urlpatterns: list[object] = []
 
 
@@ -54,19 +50,13 @@ def configure(address: str) -> None:
     urlpatterns.append(path("admin/", admin.site.urls))
 
 
-def main() -> None:
-    """Log in, and count the pages."""
-    configure(sys.argv[1])
+def log_in(address: str) -> Callable[[], None]:
+    """Return a function that opens the page, with the cache at this address."""
+    configure(address)
     client = Client()
     client.force_login(auth.get_user_model().objects.create_superuser("admin"))
-    for _ in range(WARM_REQUESTS):
-        client.get("/admin/")
-    began, pages = time.perf_counter(), 0
-    while (took_s := time.perf_counter() - began) < float(sys.argv[2]):
+
+    def open_page() -> None:
         assert client.get("/admin/").status_code == 200
-        pages += 1
-    print(pages / took_s)
 
-
-if __name__ == "__main__":
-    main()
+    return open_page

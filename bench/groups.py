@@ -42,11 +42,12 @@ class Plan:
     """Of a run over HTTP.  redis-benchmark gets twice as long: it ends late."""
     together_s: float = 5.0
     """Of a run for the CPU time.  Short ones count too little for a machine with many
-    connections: it has begun their requests before."""
+    connections: it has begun their requests before.  0: no such runs."""
     rest_s: float = 6.0
     """How long the machines settle, and how long they are then observed."""
 
 
+PUBLISHED = Plan(together_s=0)
 QUICK = Plan(groups=(2,), turns=1, seconds=0.5, together_s=0.5, rest_s=0.5)
 
 
@@ -171,7 +172,7 @@ def _compare(
         name = f"groups.{groups}.{what.lower().replace(' ', '_')}_{way}_{connections}"
         how = "directly" if way == "direct" else "at one port"
         load = f"{what}, {groups} groups, {how}, {connections} connections"
-        if connections == CONNECTIONS * groups:
+        if plan.together_s and connections == CONNECTIONS * groups:
             ours, theirs = (
                 replace(orders[key], seconds=plan.together_s)
                 for key in ((groups, way, connections), one)

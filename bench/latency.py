@@ -9,22 +9,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from importlib.util import find_spec
 
 from .alternatives import etcd_get, etcd_put, start_etcd, start_redis
 from .load import REDIS_GET, REDIS_SET, Order, fill, put
-from .observing import median
-from .pairs import Pairs, alternate, spread
+from .pairs import Pairs, alternate
 from .processes import Node, Sandbox, start_replicas
 from .redis import primary_first
-from .report import Row, row, shown, without
+from .report import Row
 
 KEYS = 500
 ONE_COPY = {"KVS_WRITE_COPIES": "1"}
 TARGETS = {"SET": 1.5, "PUT": 1.5, "SET, one copy": 0.8, "SET of Redis": None}
 """For each kind of write, the longest median time as a multiple of etcd's."""
 FORWARDED_TARGET = 7.0
-DJANGO_S = 60.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,8 +67,6 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
             )
         if count > 1:
             yield from _reads(ours, etcd, redis, plan)
-            caches = {"primary": ours[0], "replica": ours[-1], "one_copy": one_copy[0]}
-            yield from _django(caches, redis[0], plan)
         for server in (*ours, *etcd):
             server.kill()
 
@@ -100,30 +95,4 @@ def _reads(
             f"latency.get_{place.split()[-1].lower()}",
             f"a lone GET at {place}",
             at_most=FORWARDED_TARGET if place == "another replica" else None,
-        )
-
-
-def _django(caches: dict[str, Node], redis: Node, plan: Plan) -> Iterator[Row]:
-    what = "Django's admin site, one worker, nodes: 3"
-    if not (find_spec("django") and find_spec("redis")):
-        yield without("latency.django", what, "django and redis-py")
-        return
-    rates: dict[str, list[float]] = {}
-    for _ in range(plan.turns):
-        for name, server in (caches | {"redis": redis}).items():
-            assert server.redis is not None
-            program = ["-m", "bench.django_site", server.redis.name, str(plan.seconds)]
-            process = server.sandbox.spawn(program, piped=True)
-            rate = float(server.sandbox.output(process, DJANGO_S))
-            rates.setdefault(name, []).append(rate)
-    for name in caches:
-        ratios = [a / b for a, b in zip(rates[name], rates["redis"], strict=True)]
-        yield row(
-            f"latency.django_{name}",
-            f"{what}, {name.replace('_', ' ')}",
-            median(ratios),
-            unit=" x Redis",
-            besides=f"{spread(ratios)}; {shown(median(rates[name]))} requests/s "
-            f"against {shown(median(rates['redis']))}",
-            samples={"rates": rates[name], "redis": rates["redis"]},
         )

@@ -11,14 +11,15 @@ from dataclasses import dataclass, field
 from importlib.util import find_spec
 from itertools import cycle
 from pathlib import Path
-from shutil import rmtree, unpack_archive
+from shutil import rmtree
 from threading import Event
 from typing import NamedTuple
 
 from twisted_kvs.core.protocol import LAST_RELEASE
 
+from .alternatives import unpack_release
 from .observing import cpu_s, percentile, rss_bytes
-from .processes import PROJECT, Node, NotInstalled, RunFailed, Sandbox, start_replicas
+from .processes import Node, NotInstalled, RunFailed, Sandbox, start_replicas
 from .report import Row, row, shown
 from .wire import RedisLine, key_path, pipeline, put_request
 
@@ -43,8 +44,10 @@ class Plan:
             "flush": 500_000,
         }
     )
+    against_release: bool = True
 
 
+PUBLISHED = Plan(against_release=False)
 QUICK = Plan(sizes={"add": 500, "drain": 1000, "empty": 1000, "flush": 5000})
 
 
@@ -80,15 +83,13 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
             f"CPU {shown(found.cpu_s)} s, primary +{found.added_mib:.0f} MiB",
             samples=figures,
         )
-        if name == "drain":
+        if name == "drain" and plan.against_release:
             yield _compare_drain(sandbox, size)
 
 
 def _compare_drain(sandbox: Sandbox, size: int) -> Row:
-    [wheel] = PROJECT.glob("tests/releases/*/*.whl")
-    unpack_archive(wheel, release := sandbox.directory / LAST_RELEASE, "zip")
     # On a slow machine, BullMQ's jobs exceed that release's limit for a transaction.
-    settings = {"PYTHONPATH": str(release), "KVS_SCRIPT_CPU_S": "1"}
+    settings = {"PYTHONPATH": str(unpack_release(sandbox)), "KVS_SCRIPT_CPU_S": "1"}
     ours, theirs = (
         _call(sandbox, "drain", size, one, probes=False).cpu_s for one in ({}, settings)
     )

@@ -1,4 +1,4 @@
-"""Job queues: the cost of a backlog, the delay of a blocked client, Celery."""
+"""Job queues: the cost of a backlog, and the delay of a blocked client."""
 
 from __future__ import annotations
 
@@ -7,13 +7,11 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
-from importlib.util import find_spec
 
-from .alternatives import start_redis
 from .loading import load_lines
 from .observing import median
 from .pairs import spread
-from .processes import Node, NotInstalled, Sandbox, start_replicas
+from .processes import Node, Sandbox, start_replicas
 from .redis import primary_first
 from .report import Row, row, shown
 from .settling import settle
@@ -26,7 +24,6 @@ SETTLE_S = 3.0
 """Each run includes this time, in which nodes confirm its pops and compact."""
 BLOCK_S = 0.03
 """The time that a blocking pop gets to reach the primary before the push."""
-CELERY_S = 600.0
 Commands = Sequence[tuple[bytes, int]]
 """Encoded commands, each with the number of lines of its reply."""
 PUSH = pipeline([f"LPUSH jobs {JOB}"])
@@ -59,9 +56,6 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     for backlog in sorted({10, plan.backlog}):
         yield from _cost(nodes, backlog, plan)
         yield _stream_cost(nodes, backlog, plan)
-    if find_spec("celery") is None:
-        raise NotInstalled("celery")
-    yield _celery(nodes[0], start_redis(sandbox), plan)
 
 
 def _delay(role: str, producer: Node, worker: Node, plan: Plan) -> Row:
@@ -170,23 +164,3 @@ def _cpu_ms(nodes: list[Node], commands: Commands, times: int) -> float:
             line.succeed(command, lines)
     time.sleep(SETTLE_S)
     return 1000 * (sum(node.cpu_s() for node in nodes) - before) / times
-
-
-def _celery(node: Node, redis: Node, plan: Plan) -> Row:
-    def jobs_per_s(server: Node) -> float:
-        assert server.redis is not None
-        arguments = ["-m", "bench.celery_jobs", server.redis.name, str(plan.jobs)]
-        process = server.sandbox.spawn(arguments, piped=True)
-        return float(server.sandbox.output(process, CELERY_S))
-
-    rates = [(jobs_per_s(node), jobs_per_s(redis)) for _ in range(plan.turns)]
-    ratios = [ours / theirs for ours, theirs in rates]
-    return row(
-        "queues.celery",
-        "Celery, one producer and one worker at the primary",
-        median([ours for ours, _ in rates]),
-        unit=" jobs/s",
-        besides=f"one Redis {shown(median([theirs for _, theirs in rates]))} jobs/s; "
-        f"ratio {spread(ratios)}",
-        samples={"ratios": ratios, "redis": [theirs for _, theirs in rates]},
-    )

@@ -18,7 +18,6 @@ COMMANDS = {"GET": REDIS_GET, "SET": REDIS_SET}
 SHAPES = {
     "32 connections": (32, 1),
     "32 connections, pipelines of 16": (32, 16),
-    "one connection": (1, 1),
 }
 """The number of connections, and of commands that each sends together."""
 RATE_TARGETS = {"redis.set_32_1": 0.3}
@@ -31,8 +30,10 @@ class Plan:
 
     turns: int = 5
     seconds: float = 1.5
+    against_http: bool = True
 
 
+PUBLISHED = Plan(against_http=False)
 QUICK = Plan(turns=1, seconds=0.5)
 
 
@@ -40,7 +41,8 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     """Measure one durable node, then three."""
     node = start_node(sandbox)
     fill(node, KEYS)
-    yield from _against_http(node, plan)
+    if plan.against_http:
+        yield from _against_http(node, plan)
     if installed("redis-server"):
         yield from _against_redis(node, start_redis(sandbox), plan)
     else:
@@ -102,12 +104,11 @@ def _hop(nodes: list[Node], plan: Plan) -> Iterator[Row]:
     nodes = primary_first(nodes)
     fill(nodes[0], 500)
     for name, command in COMMANDS.items():
-        for connections in 32, 1:
-            hop, direct = (
-                Order(servers, command, plan.seconds, keys=500, connections=connections)
-                for servers in (nodes[::-1], nodes)
-            )
-            yield _pairs(hop, direct, "at the primary", plan).cpu(
-                f"redis.hop_{name.lower()}_{connections}",
-                f"a {name} at another replica, connections: {connections}",
-            )
+        hop, direct = (
+            Order(servers, command, plan.seconds, keys=500)
+            for servers in (nodes[::-1], nodes)
+        )
+        yield _pairs(hop, direct, "at the primary", plan).cpu(
+            f"redis.hop_{name.lower()}_32",
+            f"a {name} at another replica, 32 connections",
+        )
