@@ -39,7 +39,7 @@ class FileTests(FollowingCase):
                 lambda: base.exists() and not [*folder.glob("*.1.incr.aof")],
                 REPLY_S,
             )
-            self.kvs("import", "--check", str(base))
+            self.assertNotIn(b"COMMIT_MS", self.kvs("import", "--check", str(base)))
             self.assertEqual(self.said, "")
             theirs.mset({"balance": 2, "odd": b"\xff12345678*2\r\n$6\r\n\xff123456"})
             theirs.save()
@@ -93,3 +93,32 @@ class StatisticsTests(FollowingCase):
         address = url(redis).replace("redis", "valkey")
         found = json.loads(self.kvs("import", "--check", "--json", address, status=5))
         self.assertEqual(found["missing_commands"], {"FUNCTION LOAD": 1, "FCALL": 1})
+        self.assertEqual(found["speed_settings"], ["KVS_REDIS_COMMIT_MS=50"])
+
+    def test_early_answers(self) -> None:
+        """They are suggested only if the source tells that it does not always sync."""
+        self.environ, redis = (
+            {},
+            self.server("--appendonly", "yes", "--repl-diskless-sync", "no"),
+        )
+        with connect(*redis) as theirs:
+            for change, rights, is_suggested in (
+                ("CONFIG SET appendfsync always", "+config", False),
+                ("CONFIG SET appendfsync everysec", "+config", True),
+                ("CONFIG SET appendfsync everysec", "-config", False),
+                ("CONFIG SET appendfsync always appendonly no", "-config", True),
+            ):
+                user = "ACL SETUSER default"
+                for command in f"{user} +config", change, f"{user} {rights}":
+                    theirs.execute_command(*command.split())
+                text = self.kvs("import", "--check", url(redis)).decode()
+                for part in "KVS_REDIS_COMMIT_MS=50", "syncs":
+                    self.assertEqual(part in text, is_suggested, (change, rights))
+        replica = self.server("--replicaof", *map(str, redis))
+        with connect(*replica) as theirs:
+            wait_until(
+                "the replica has the data",
+                lambda: theirs.info()["master_link_status"] == "up",
+                REPLY_S,
+            )
+        self.assertNotIn(b"COMMIT_MS", self.kvs("import", "--check", url(replica)))

@@ -87,6 +87,8 @@ class Fit:
     """Since the start of the server."""
     has_statistics: bool = False
     """Whether the commands in use are known."""
+    syncs_each_write: set[bool | None] = field(default_factory=set)
+    """The answers of the running servers; None if one does not tell."""
     kinds: Counter[str] = field(default_factory=Counter)
     missing: Counter[str] = field(default_factory=Counter)
     """The calls of each command that this store lacks."""
@@ -122,6 +124,11 @@ class Fit:
         cap = math.ceil(max(self.maxmemory, VALUE_BYTES_MAX) / MIB)
         policy = policy if policy in EVICTION_POLICIES else NO_EVICTION
         return [f"KVS_DATA_BYTES_MAX={cap}MiB", f"KVS_EVICTION_POLICY={policy}"]
+
+    @property
+    def speed_settings(self) -> list[str]:
+        """The line for early answers, if it is known that no server waits for syncs."""
+        return ["KVS_REDIS_COMMIT_MS=50"] if self.syncs_each_write == {False} else []
 
     @property
     def site_settings(self) -> list[str]:
@@ -160,6 +167,7 @@ def _check_server(fit: Fit, redis: RedisLink, info: str, *, is_live: bool) -> No
     if is_live:
         # Before the scan, whose commands would count.
         _measure(fit, redis, fields)
+        fit.syncs_each_write.add(_syncs_each_write(redis, fields))
     found = list(databases_in(redis.url, info))
     databases = [one for one in found if isinstance(one, int)]
     for one in found:
@@ -194,6 +202,18 @@ def _measure(fit: Fit, redis: RedisLink, fields: dict[str, str]) -> None:
         # The commands of a script are counted themselves.
         elif command.writes and not first.startswith("eval"):
             fit.writes_per_s += rate
+
+
+def _syncs_each_write(redis: RedisLink, fields: dict[str, str]) -> bool | None:
+    # The settings of a replica say nothing about the server that answers the writes.
+    if fields.get("role") != "master":
+        return None
+    if fields.get("aof_enabled") == "0":
+        return False
+    match list(redis.pipeline([[b"CONFIG", b"GET", b"appendfsync"]])):
+        case [[_, b"always" | b"everysec" | b"no" as policy]]:
+            return policy == b"always"
+    return None
 
 
 def _calls(redis: RedisLink) -> dict[str, int]:

@@ -28,6 +28,7 @@ def as_fields(fit: Fit) -> dict[str, object]:
         "libraries": sorted(fit.libraries),
         "settings": fit.settings,
         "site_settings": fit.site_settings,
+        "speed_settings": fit.speed_settings,
     }
 
 
@@ -100,3 +101,6 @@ def _settings(fit: Fit) -> Iterator[str]:
     ):
         yield f"{title}:" if lines else f"{title}: no setting, since {why}."
         yield from (f"  {line}" for line in lines)
+    if fit.speed_settings:
+        yield "For faster writes, since the source also answers before it syncs:"
+        yield from (f"  {line}" for line in fit.speed_settings)
