@@ -210,8 +210,9 @@ end)
 
 -- Running scripts.
 
--- The cache of compiled scripts, by source.  Its values are weak, so it needs no limit.
-local compiled = setmetatable({}, {__mode = "v"})
+-- The compiled scripts, by source.  To compile a library's script takes longer than to
+-- run it.  They count against each script's memory, so they are dropped above 2 MiB.
+local compiled = {}
 
 local function prepare(source)
   local script, why = compiled[source]
@@ -269,7 +270,13 @@ return function(receiving, sending, seed, status)
       send(encode(answer(decode(receive()))))
       globals, views, natives = nil, nil, nil
       -- Lua 5.1 does not collect when it runs out of memory.
-      if collectgarbage("count") > KEPT_KB then collectgarbage() end
+      if collectgarbage("count") > KEPT_KB then
+        collectgarbage()
+        if collectgarbage("count") > KEPT_KB / 2 then
+          compiled = {}
+          collectgarbage()
+        end
+      end
     end
   end)
   error(select(2, coroutine.resume(main)), 0)

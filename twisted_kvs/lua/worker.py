@@ -36,13 +36,14 @@ class _Line:
 
     def __init__(self) -> None:
         self._began = 0.0
+        self._read, self._output = sys.stdin.buffer.read, sys.stdout.buffer
 
     def receive(self) -> bytes:
-        header = sys.stdin.buffer.read(HEADER.size)
+        header = self._read(HEADER.size)
         if len(header) < HEADER.size:
             os._exit(0)
         length, left_s = HEADER.unpack(header)
-        message = sys.stdin.buffer.read(length)
+        message = self._read(length)
         self._began = time.thread_time()
         signal.setitimer(signal.ITIMER_PROF, left_s)
         return message
@@ -50,8 +51,8 @@ class _Line:
     def send(self, message: bytes) -> None:
         signal.setitimer(signal.ITIMER_PROF, 0)
         took_s = time.thread_time() - self._began
-        sys.stdout.buffer.write(HEADER.pack(len(message), took_s) + message)
-        sys.stdout.buffer.flush()
+        self._output.write(HEADER.pack(len(message), took_s) + message)
+        self._output.flush()
 
 
 def _refuse(*_: object) -> str:
