@@ -23,7 +23,6 @@ from .tracing import MAX_LEN, SLOWER_THAN, configure_slowlog
 
 _EVENTS = b"notify-keyspace-events"
 _CONFIG = {
-    b"appendfsync": b"always",
     b"appendonly": b"yes",
     b"databases": b"%d" % DATABASES,
     b"latency-monitor-threshold": b"0",
@@ -76,6 +75,7 @@ def config(client: RedisClient, args: Args) -> Reply:
 def _options(client: RedisClient) -> dict[bytes, bytes]:
     settings = client.shared.node.settings
     return _CONFIG | {
+        b"appendfsync": b"everysec" if settings.redis_commit_ms else b"always",
         b"cluster-enabled": b"yes" if client.shared.mode == "cluster" else b"no",
         b"maxclients": b"%d" % settings.connections_max,
         b"maxmemory": b"%d" % (settings.data_bytes_max or 0),
