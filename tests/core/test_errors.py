@@ -35,6 +35,8 @@ STATUS = {
     errors.Overloaded: 503,
     errors.NotServing: 503,
     errors.SlowDisk: 504,
+    errors.WritesLost: 504,
+    errors.KeyLocked: 503,
     errors.Unanswered: 504,
     errors.StorageFull: 507,
     errors.CapReached: 507,

@@ -7,7 +7,6 @@ from functools import partial
 from twisted.internet.task import deferLater
 
 from tests.selection import slow
-from twisted_kvs.commands.replies import Reply
 from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, encode_token
 from twisted_kvs.core.messages.results import Changed, Replied
 from twisted_kvs.resp import tracking
@@ -258,9 +257,8 @@ class ClusterTests(TrackingCase):
         line, session = self.track(1), self.port_of(1).shared.session
         outcomes, clock = session.outcomes, self.node(1).runtime.clock
 
-        async def late(result: Replied | Changed) -> list[Reply]:
-            await deferLater(clock, 0.2)
-            return await outcomes(result)
+        def late(result: Replied | Changed) -> object:
+            return deferLater(clock, 0.2, outcomes, result)
 
         self.patch(session, "outcomes", late)
         line.send("GET", "k")

@@ -204,9 +204,8 @@ REPAIRS = (
     _undone(
         "R30",
         "the search of a starting node is no part of a command's second",
-        "staleness_s = 0.0 if routing.recent else None",
-        "staleness_s = 0.0 if routing.recent else None; "
-        "until = self._runtime.now() + self._runtime.settings.request_s",
+        "await send(payload, began)",
+        "await send(payload, self._runtime.now())",
         test="protocol.test_time_limits.ReplyTimeTests.test_command_is_forwarded_late",
     ),
     _undone(

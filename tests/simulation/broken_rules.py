@@ -31,8 +31,8 @@ RULES = (
                 "make_actor(name, INCARNATION_BITS)",
             ),
             (
-                "        self._load(stored)\n        self.durable_commit = 0\n",
-                "        self._load(stored)\n        self.durable_commit = 0\n"
+                "self.durable_commit = self._replayed_in = 0\n",
+                "self.durable_commit = self._replayed_in = 0\n"
                 "        self.writers.first.counter = self._vv.get(self.actor, 0)\n",
             ),
         ),

@@ -109,7 +109,7 @@ STEPS = (
     Mutation(
         "R36",
         "a message does not carry the writes before it",
-        (("vector=dict(batch[-1].past.vector)", "vector={}"),),
+        (("vector=dict(past.vector)", "vector={}"),),
         test="tests.resp.test_pubsub.DeliveryTests.test_a_message_about_a_write",
     ),
     Mutation(

@@ -55,6 +55,8 @@ class CommonProtocol:
     @property
     def is_mixed(self) -> bool:
         """Whether some members may run a release without long steps (R52)."""
+        if self._replica.membership.durable.protocol >= LONG_STEPS_PROTOCOL:
+            return False  # Each Redis command asks.
         return self.version < LONG_STEPS_PROTOCOL
 
     @property

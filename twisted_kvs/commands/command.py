@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from enum import Flag, auto
 from itertools import dropwhile
 from typing import Any, Generic, NamedTuple, TypeVar
@@ -179,9 +178,10 @@ class RedisCall(Struct, frozen=True):
 
     def timeout_s(self) -> float | None:
         """Return how long this call may block; None if it does not, or is invalid."""
-        with suppress(RedisError):
+        try:
             return self.command.timeout(self.words) if self.command.timeout else None
-        return None
+        except RedisError:
+            return None
 
     def allowed(
         self, token: AccessToken | None, pause: Pause | None = None

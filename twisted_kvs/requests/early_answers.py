@@ -63,7 +63,7 @@ class EarlyAnswers:
     def for_read(self, site: str) -> WireVector | None:
         """Return the applied VV if writes are owed, and a read may show that state."""
         # With a full disk no commit would come, and no own write is beyond the journal.
-        if self.owed and (self._committer.full or not self._promise(site)):
+        if self.owed and (self._committer.prevented or not self._promise(site)):
             return self._replica.applied_vv
         return None
 

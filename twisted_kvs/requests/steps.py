@@ -16,8 +16,9 @@ from typing import Any, Protocol
 
 from msgspec import Struct
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred, ensureDeferred
+from twisted.internet.defer import Deferred, ensureDeferred, fail, maybeDeferred
 from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
@@ -26,6 +27,7 @@ from twisted_kvs.commands.replies import Popped, Reply, unpack_reply
 from twisted_kvs.commands.steps import ALONE, LEAVE_SITE, MAJORITY, NOT_READY, StepPlan
 from twisted_kvs.commands.steps import plan as plan_step
 from twisted_kvs.commands.table import CONFIRM, KEEP, traits_of
+from twisted_kvs.core.causality import EMPTY, VersionVector
 from twisted_kvs.core.errors import (
     KVSError,
     NotServing,
@@ -231,7 +233,7 @@ class StepRequests:
         waits = None if since is None else (since, self._runtime.now())
         # The last try of a blocked pop is routed as a write, but may fetch a pop.
         if Needs.DECISION in (routing.needs, batch.needs):
-            running = ensureDeferred(self._decide(client, batch, routing))
+            running = self._decide(client, batch, routing, client.waits)
         else:
             running = client.send(batch, routing)
         return running.addCallback(self._send_again, client, batch, routing, waits)
@@ -278,24 +280,25 @@ class StepRequests:
             leaving.add(StepBatch.of(one))
         return self.run(client, leaving, Routing(Needs.DECISION, True))
 
-    async def _decide(
-        self, client: StepClient, batch: StepBatch, routing: Routing
-    ) -> list[Reply]:
+    def _decide(
+        self, client: StepClient, batch: StepBatch, routing: Routing, repeats: bool
+    ) -> Deferred[list[Reply]]:
         """Run steps that may pop; a lone pop without an answer gets a new request."""
-        repeats = client.waits and batch.is_lone_pop()
-        while True:
-            held = self.confirmations.begin()
-            try:
-                outcomes = await client.send(batch, routing)
-            except Unanswered as error:
-                if not repeats or isinstance(error, WritesLost):
-                    raise
-                outcomes = [error]
-            finally:
-                self.confirmations.end(held)
-            if not (repeats and isinstance(outcomes[0], Unanswered)):
-                return [self.hand_out(client, outcome) for outcome in outcomes]
-            repeats = False
+
+        def answered(
+            outcomes: list[Reply] | Failure,
+        ) -> list[Reply] | Deferred[list[Reply]]:
+            self.confirmations.end(held)
+            first = outcomes.value if isinstance(outcomes, Failure) else outcomes[0]
+            is_open = isinstance(first, Unanswered) and type(first) is not WritesLost
+            if is_open and repeats and batch.is_lone_pop():
+                return self._decide(client, batch, routing, False)
+            if isinstance(outcomes, Failure):
+                return fail(outcomes)
+            return [self.hand_out(client, outcome) for outcome in outcomes]
+
+        held = self.confirmations.begin()
+        return maybeDeferred(client.send, batch, routing).addBoth(answered)
 
     def hand_out(self, client: StepClient, outcome: Reply) -> Reply:
         """
@@ -309,7 +312,7 @@ class StepRequests:
             client.when_sent(outcome, settle)
         return outcome
 
-    async def request(
+    def request(
         self,
         plans: Sequence[StepPlan],
         routing: Routing,
@@ -317,7 +320,7 @@ class StepRequests:
         client_left: Callable[[], bool] | None = None,
         *,
         early: bool = False,
-    ) -> Replied | Changed:
+    ) -> Deferred[Replied | Changed]:
         """
         Make one request of steps, for Redis clients or for this node itself.
 
@@ -326,46 +329,63 @@ class StepRequests:
         :param early: whether the clients take an answer before the commit (R55).
         :raises KVSError: if nothing was written, or with ``Unanswered`` maybe nothing.
         """
-        leaves_site, unsettled = routing.site != self._sites.own, self.unsettled
-        seen, losses = None, unsettled.losses
-        if early and routing.ordered and not (leaves_site or routing.majority):
-            seen = unsettled.option()
-        elif unsettled.vector:
-            payload = await unsettled.into(payload, unsettled.vector)
-        if leaves_site:
+        unsettled, stays = self.unsettled, routing.site == self._sites.own
+        early = early and stays and routing.ordered and not routing.majority
+        seen = unsettled.option() if early else None
+        losses = unsettled.losses
+
+        def send(payload: Payload, began: float) -> Deferred[Replied | Changed]:
+            options = RequestOptions(
+                steps=self._steps_of(plans, routing),
+                max_staleness_s=0.0 if routing.recent else None,
+                early=seen,
+            )
+            return self._send(
+                _named_keys(plans),
+                routing,
+                payload,
+                options,
+                until=began + self._runtime.settings.request_s,
+                waits=True,
+                client_left=client_left,
+            ).addCallback(self._answered, losses)
+
+        to_settle = EMPTY if early else unsettled.vector
+        if to_settle or not (stays and self._forwarder.is_ready):
+            return ensureDeferred(self._after_waits(send, payload, to_settle, stays))
+        # Without a coroutine, which would add a tenth to the cost of a step.
+        try:
+            return send(payload, self._runtime.now())
+        except Exception:
+            return fail()
+
+    async def _after_waits(
+        self,
+        send: Callable[[Payload, float], Deferred[Replied | Changed]],
+        payload: Payload,
+        to_settle: VersionVector,
+        stays: bool,
+    ) -> Replied | Changed:
+        if to_settle:
+            payload = await self.unsettled.into(payload, to_settle)
+        if not stays:
             # The cluster's primary must not undo a write that this site has finished.
             payload = await self.barrier(payload) or payload
-        until = self._runtime.now() + self._runtime.settings.request_s
+        began = self._runtime.now()
         # A node that has just started learns meanwhile which replica is the primary.
         await self._forwarder.ready()
-        staleness_s = 0.0 if routing.recent else None
-        options = RequestOptions(
-            steps=self._steps_of(plans, routing),
-            max_staleness_s=staleness_s,
-            early=seen,
-        )
-        named = [key for one in plans if one.names_keys() for key in one.keys]
-        keys = tuple(map(Write, dict.fromkeys(named)))
-        if len(keys) == 1 and any(p.uses_others or not p.names_keys() for p in plans):
-            keys = ()  # Else the replica would wait only for the writes of this key.
-        result = await self._send(
-            keys,
-            routing,
-            payload,
-            options,
-            until=until,
-            waits=True,
-            client_left=client_left,
-        )
-        if seen is not None:
-            unsettled.learn(result, losses)
-        if isinstance(result, Rejected):
-            raise result.error
-        assert isinstance(result, Replied | Changed), result
-        self._learn_reads(result)
-        if leaves_site:
+        result = await send(payload, began)
+        if not stays:
             # After the reply, all Redis clients of this node would wait for its writes.
             await self.bring_to_site(result.payload)
+        return result
+
+    def _answered(self, result: Result, losses: int) -> Replied | Changed:
+        self.unsettled.learn(result, losses)
+        if isinstance(result, Rejected):
+            raise result.error
+        assert isinstance(result, (Replied, Changed)), result
+        self._learn_reads(result)
         return result
 
     def _steps_of(
@@ -566,3 +586,14 @@ class StepRequests:
         if isinstance(result, Repeated):
             return ensureDeferred(self._rests.finish(result))
         return result
+
+
+def _named_keys(plans: Sequence[StepPlan]) -> tuple[Write, ...]:
+    named, has_more = list[str](), False
+    for one in plans:
+        if is_named := one.names_keys():
+            named += one.keys
+        has_more |= one.uses_others or not is_named
+    keys = tuple(map(Write, dict.fromkeys(named)))
+    # With one key, the replica would wait only for the writes of that key.
+    return () if has_more and len(keys) == 1 else keys

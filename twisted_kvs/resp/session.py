@@ -18,6 +18,7 @@ from twisted.internet.defer import Deferred, ensureDeferred, fail
 from twisted_kvs.commands.replies import OK, Reply, unpack_reply
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.causality import EMPTY, Name, VersionVector, including, join, leq
+from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.forwards import GETS_MAX, DirectAnswer
 from twisted_kvs.core.messages.requests import (
     Needs,
@@ -163,7 +164,8 @@ class RedisSession:
         writes = routing.needs is not _READS
         if writes and has_left():
             return fail(ClientLeft())
-        if routing.alone or not (writes or self._node.steps.travel(routing)):
+        is_local_read = not (writes or self._node.steps.travel(routing))
+        if routing.alone or is_local_read or self._steps.skips(routing):
             return self._send(routing, batch.plans, has_left if writes else None)
         outcomes: Deferred[list[Reply]] = Deferred()
         # A Deferred takes a failure for a result, too.
@@ -171,6 +173,17 @@ class RedisSession:
         left = has_left if writes else None
         self._steps.add(routing, Part(batch.plans, batch.keys, batch.size, left, done))
         return outcomes
+
+    def set(self, sets: SharedRequests[None, Write], part: Part[Write]) -> None:
+        """Execute one client's single SET, with those of others if there are many."""
+        if not sets.skips(None):
+            sets.add(None, part)
+            return
+        try:
+            writing = self._write(None, part.items, part.has_left)
+        except KVSError:
+            writing = fail()
+        writing.addBoth(part.done)
 
     def get(self, primary: Name, key: str, done: Callable[[bytes], None]) -> None:
         """Ask the primary for a key's value, as in ``DirectAnswer.replies`` (R54)."""
@@ -213,15 +226,14 @@ class RedisSession:
         plans: Sequence[StepPlan],
         client_left: HasLeft | None = None,
     ) -> Deferred[list[Reply]]:
-        async def request() -> list[Reply]:
-            sending = self._node.steps.request(
+        def request() -> Deferred[list[Reply]]:
+            return self._node.steps.request(
                 plans, routing, self.past, client_left, early=True
-            )
-            return await self.outcomes(await sending)
+            ).addCallback(self.outcomes)
 
         def answered(answer: DirectAnswer) -> None:
             if not (replies := self._replies(answer)):
-                ensureDeferred(request()).chainDeferred(outcomes)
+                request().chainDeferred(outcomes)
             elif sum(map(len, replies)) > LONG_REPLY_BYTES:
                 ensureDeferred(self._unpack_long(replies)).chainDeferred(outcomes)
             else:
@@ -229,17 +241,19 @@ class RedisSession:
 
         primary = self._node.direct.primary() if routing == self._direct else None
         if primary is None or not all(map(_is_simple, plans)):
-            return ensureDeferred(request())
+            return request()
         outcomes: Deferred[list[Reply]] = Deferred()
         keys, steps = [one.keys[0] for one in plans], [one.step for one in plans]
         self._node.direct.ask(primary, self.past, keys, tuple(steps), answered)
         return outcomes
 
-    async def outcomes(self, result: Replied | Changed) -> list[Reply]:
+    def outcomes(
+        self, result: Replied | Changed
+    ) -> list[Reply] | Deferred[list[Reply]]:
         """Add the result of a request to the session, and return its outcomes."""
         self._take(result)
         if sum(map(len, result.replies)) > LONG_REPLY_BYTES:
-            return await self._unpack_long(result.replies)
+            return ensureDeferred(self._unpack_long(result.replies))
         return list(map(unpack_reply, result.replies))
 
     async def _unpack_long(self, replies: list[bytes]) -> list[Reply]:
@@ -247,7 +261,7 @@ class RedisSession:
         return list(map(unpack_reply, replies))
 
     def _write(
-        self, _: None, writes: list[Write], client_left: HasLeft
+        self, _: None, writes: Sequence[Write], client_left: HasLeft | None
     ) -> Deferred[list[Reply]]:
         """Make one request of SETs, all or none; the last one of each key counts."""
         last = tuple({write.key: write for write in writes}.values())

@@ -73,11 +73,16 @@ class SharedRequests(Generic[_Route, _Item]):
             clients are worth waiting for.
         :param send: makes a request, and returns an outcome for each item that has run.
             They run in their order, at least the first.
-        :param is_eager: whether to skip ``postpone`` while few clients are active.
+        :param is_eager: whether ``skips`` says yes while few clients are active.
         """
         self._is_eager, self._unshared = is_eager, 0
         self._now, self._postpone, self._send = now, postpone, send
         self.open: dict[_Route, _Request[_Item]] = {}
+
+    def skips(self, route: _Route) -> bool:
+        """Return whether to send the next part by itself, in place of ``add``."""
+        self._unshared -= 1
+        return self._unshared >= 0 and route not in self.open
 
     def add(self, route: _Route, part: Part[_Item]) -> None:
         """Send a part with the others of this turn; it may be done at once."""
@@ -88,8 +93,7 @@ class SharedRequests(Generic[_Route, _Item]):
                 request.parts.append(part)
                 request.keys, request.size = keys, size
                 return
-        elif self._unshared > 0 or not self._postpone(lambda: self._end_turn(route)):
-            self._unshared -= 1
+        elif not self._postpone(lambda: self._end_turn(route)):
             self._leave(route, [part])
             return
         self.open[route] = _Request(self._now(), [part], part.keys, part.size)

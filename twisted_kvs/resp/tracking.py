@@ -172,7 +172,8 @@ class Tracking:
             raise ClientLeft
         # Not in a shared request, where one version holds the writes of many clients.
         result = await self._node.steps.request(plans, routing, past, left)
-        outcomes = await session.outcomes(result)
+        found = session.outcomes(result)
+        outcomes = found if isinstance(found, list) else await found
         if tracker.noloop and overwrites and isinstance(result, Changed):
             _note_own(tracker, result)
         if tracks:

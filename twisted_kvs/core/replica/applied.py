@@ -134,7 +134,7 @@ class AppliedState:
 
     @property
     def applied_vv(self) -> WireVector:
-        return on_wire(self._vv)
+        return self._vv if type(self._vv) is dict else dict(self._vv)
 
     @property
     def lamport(self) -> int:

@@ -88,6 +88,12 @@ class Forwarder:
         """Whether this node answers clients without asking any other node."""
         return self._standing.serves and not self.runtime.settings.spread
 
+    @property
+    def is_ready(self) -> bool:
+        """Whether ``ready`` would return at once."""
+        members = self._members
+        return not (self._standing.searches or members.removed or members.joining)
+
     async def ready(self) -> None:
         """
         Wait until this node can route requests: its search for a caught-up replica, as
