@@ -299,8 +299,8 @@ class Assembly:
         base = runtime, _, replica_set = self.runtime, self.members, self.replica_set
         standing, forwarder = self.standing, self.forwarder
         self.early = EarlyAnswers(
-            runtime,
-            replica_set,
+            *base,
+            staleness_bound=staleness_bound,
             primary_order=self.primary_order,
             protocol=self.protocol,
             pushes=self.pushes,
@@ -431,6 +431,7 @@ class Assembly:
             staleness_bound=staleness_bound,
             executor=executor,
             long_writes=long_writes,
+            early=self.early,
             large_values=self._large_values,
             on_executed=self.evictor.keep_pace,
             in_flight=self.in_flight,

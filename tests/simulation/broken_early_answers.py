@@ -43,8 +43,8 @@ EARLY_ANSWERS = (
     ),
     _broken(
         "a new primary serves clients whose writes it lacks",
-        "if not seen or leq(seen, self._replica.applied_vv):",
-        "if True:",
+        "not seen or leq(seen, self._showable(site))",
+        "True",
         "FaultTests.test_failover",
     ),
     _broken(
@@ -55,7 +55,7 @@ EARLY_ANSWERS = (
     ),
     _broken(
         "a journaled write is refused as not written",
-        "SlowDisk(SLOW_DISK) if stays else ",
+        "StillJournaled(SLOW_DISK) if stays else ",
         "",
         "FaultTests.test_http_write_in_the_journal",
     ),

@@ -10,16 +10,24 @@ from dataclasses import KW_ONLY, dataclass
 
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 
+from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import VersionVector, leq, own_writes
+from twisted_kvs.core.causality import Name, VersionVector, actor_name, leq, own_writes
 from twisted_kvs.core.errors import DiskFull, WritesLost
 from twisted_kvs.core.messages.requests import RequestOptions
+from twisted_kvs.core.messages.results import Rejected
 from twisted_kvs.core.wire import WireVector
 from twisted_kvs.metrics import Fallback
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.pushes import Pushes
 from twisted_kvs.replication.replica_set import ReplicaSet
+
+from .catching_up import Postponed
+from .request import KeyRequest
+from .staleness import StalenessBound
+
+LACKS_EARLY = "this replica lacks the last writes of the former primary"
 
 
 @dataclass(eq=False, repr=False)
@@ -27,11 +35,13 @@ class EarlyAnswers:
     """Lets a primary show its applied state to Redis clients."""
 
     runtime: Runtime
+    members: Members
     replica_set: ReplicaSet
     _: KW_ONLY
     primary_order: PrimaryOrder
     protocol: CommonProtocol
     pushes: Pushes
+    staleness_bound: StalenessBound
 
     def __post_init__(self) -> None:
         self._replica = self.replica_set.replica
@@ -63,13 +73,17 @@ class EarlyAnswers:
     def for_read(self, site: str) -> WireVector | None:
         """Return the applied VV if writes are owed, and a read may show that state."""
         # With a full disk no commit would come, and no own write is beyond the journal.
-        if self.owed and (self._committer.prevented or not self._promise(site)):
+        if self.owed and (not self._promise(site) or self.is_stranded(site)):
             return self._replica.applied_vv
         return None
 
     def applied_for(self, options: RequestOptions) -> WireVector | None:
         """``for_read``, if a request has steps that take an early answer from here."""
-        if options.early is None or not options.steps or self.loss(options.early):
+        if (
+            options.early is None
+            or not options.steps
+            or not self.has(options.early, options.site)
+        ):
             return None
         return self.for_read(options.site)
 
@@ -78,13 +92,51 @@ class EarlyAnswers:
         """Covers the writes that were answered early; None if all are durable."""
         return self._writes.promised if self.owed else None
 
-    def loss(self, seen: VersionVector | None) -> WritesLost | None:
-        """Return the error for clients that have seen writes which this node lacks."""
-        if not seen or leq(seen, self._replica.applied_vv):
+    def is_stranded(self, site: str) -> bool:
+        """Whether commits fail, and no other replica has taken over."""
+        return self._committer.full and not self.primary_order.of(site).queue()
+
+    def _showable(self, site: str) -> VersionVector:
+        if self._committer.prevented and not self.is_stranded(site):
+            return self._replica.durable.vv
+        return self._replica.applied_vv
+
+    def has(self, seen: VersionVector | None, site: str) -> bool:
+        """Whether this node can show the writes that clients have seen."""
+        return not seen or leq(seen, self._showable(site))
+
+    async def fetch(self, request: KeyRequest) -> Rejected | None:
+        """
+        Pull the unsettled writes of a request; return its result if they are lost.
+
+        :raises Postponed: if they are missing, but their nodes may only be slow.
+        """
+        seen, site = request.options.early or {}, request.options.site
+        if self.has(seen, site):
             return None
-        return WritesLost(
-            "a failover has left out the last writes of the old primary; connect again"
-        )
+        members, replica_set = self.members, self.replica_set
+        since = self.runtime.moment()
+
+        def writers() -> list[Name]:
+            vv = self._showable(site)
+            return sorted({actor_name(a) for a, n in seen.items() if vv.get(a, 0) < n})
+
+        def may_send(name: Name) -> bool:
+            return (
+                name != members.me
+                and name in members.alive()
+                and not members.peer(name).unreachable
+                and replica_set.of(name).place > 0
+                and replica_set.has_all_until(name).before(since)
+            )
+
+        # Also from those that seem dead: a partition may just have healed.
+        await self.staleness_bound.pull_from(writers(), request)
+        if not writers():
+            return None
+        if all(map(may_send, writers())):
+            raise Postponed(LACKS_EARLY)
+        return Rejected.of(WritesLost(LACKS_EARLY))
 
     def is_durable(self, seen: VersionVector | None) -> bool:
         """Whether the durable state has all promises, and what clients have seen."""
@@ -92,10 +144,12 @@ class EarlyAnswers:
 
     async def commit(self, limit_s: float) -> bool:
         """Commit the applied state now; return whether that has succeeded in time."""
+        # A request that has waited for missing writes still gets a moment.
+        limit_s = max(limit_s, self.runtime.settings.push_ack_s)
         if not self._committer.full:
             with suppress(DiskFull, DeferredTimeoutError):
                 durable = self._committer.durable(self._replica.last_commit)
-                await durable.addTimeout(max(limit_s, 0), self.runtime.clock)
+                await durable.addTimeout(limit_s, self.runtime.clock)
                 return True
         return False
 

@@ -21,7 +21,7 @@ from twisted_kvs.core.messages.forwards import (
 )
 from twisted_kvs.core.messages.peer import DAMAGED_VALUE, NOT_SERVING, Refused, Standing
 from twisted_kvs.core.messages.requests import Operation, meets
-from twisted_kvs.core.messages.results import Listed, Read, Replied, Result
+from twisted_kvs.core.messages.results import Listed, Read, Rejected, Replied, Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import LARGE_BYTES
@@ -33,6 +33,7 @@ from twisted_kvs.replication.standing import OwnStanding
 from .reads import ReadRequests
 from .request import KeyRequest
 from .routing.router import Router
+from .write.acks import StillJournaled
 from .write.writes import WriteRequests
 
 
@@ -155,6 +156,11 @@ class ForwardedRequests:
         except ValueDamaged:
             # Omit the error's text, which may name a key: both nodes log refusals.
             return Refused(ValueDamaged.status, f"{self.members.me} {DAMAGED_VALUE}")
+        except StillJournaled as error:
+            if not request.waits:
+                raise
+            # As a result: after an error, the sender would repeat the commands.
+            return Rejected.of(error)
         except NotServing as error:
             return Refused(NOT_SERVING, str(error))
 

@@ -21,7 +21,7 @@ from twisted.logger import Logger
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import ANSWER_TRIPS
-from twisted_kvs.core.causality import Name
+from twisted_kvs.core.causality import Name, VersionVector
 from twisted_kvs.core.errors import (
     BadPeerMessage,
     KVSError,
@@ -37,7 +37,7 @@ from twisted_kvs.core.messages.peer import (
     SubscriberCounts,
 )
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.wire import WireVector
+from twisted_kvs.core.wire import on_wire
 from twisted_kvs.replication.messenger import Messenger
 
 from .steps import StepRequests
@@ -73,7 +73,8 @@ class _Message:
     channel: bytes
     text: bytes
     past: Payload
-    early: WireVector | None
+    early: tuple[VersionVector, int]
+    """The vector and the losses of ``Unsettled`` when it was published (R55)."""
     awaited: set[Name]
     heard: int = 0
     done: Deferred[None] = field(default_factory=Deferred)
@@ -163,7 +164,7 @@ class PubSub:
         """
         self.check()
         queues = self._live_queues()
-        early = self._steps.unsettled.option() or None
+        early = self._steps.unsettled.vector, self._steps.unsettled.losses
         message = _Message(channel, text, past, early, self._punctual(queues))
         if not all(queues[member].has_room(message) for member in message.awaited):
             raise Overloaded(
@@ -240,11 +241,13 @@ class PubSub:
         each, or nothing if the member refuses the batch.
         """
         # The payloads of one node's messages only grow, so the last covers all.
-        past, early, sites = batch[-1].past, batch[-1].early, self._members.sites
+        past, (seen, losses) = batch[-1].past, batch[-1].early
+        sites, unsettled = self._members.sites, self._steps.unsettled
+        early = on_wire(seen) if seen and losses == unsettled.losses else None
         if early and sites.of(member) != sites.own:
             # The primary of that site will have these writes only after their commit.
             with suppress(KVSError):
-                past = await self._steps.unsettled.into(past, early)
+                past = await unsettled.into(past, early)
             early = None
         publish = Publish(
             number=next(self._numbers),

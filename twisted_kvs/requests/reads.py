@@ -20,6 +20,7 @@ from twisted_kvs.core.causality import Name, VersionVector, join, leq
 from twisted_kvs.core.crdt.contents import has_rows
 from twisted_kvs.core.errors import (
     Overloaded,
+    StorageFull,
     TooLarge,
     ValueDamaged,
 )
@@ -46,9 +47,9 @@ from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
 
-from .catching_up import check_caught_up
+from .catching_up import Postponed, check_caught_up
 from .causal_fetch import CausalFetch
-from .early_answers import EarlyAnswers
+from .early_answers import LACKS_EARLY, EarlyAnswers
 from .feed.watching import Watches
 from .in_flight import InFlight
 from .lookups import Lookups
@@ -286,6 +287,8 @@ class ReadRequests:
         """
         check_caught_up(self._runtime, self._standing, request)
         request, since = await self._staleness_bound.prepare(request)
+        if request.options.early and (lost := await self._early.fetch(request)):
+            return lost
         found = await self._read_here(request)
         # If another replica has answered, it has set the staleness already.
         if since is None or found.staleness_s is not None:
@@ -320,8 +323,8 @@ class ReadRequests:
             return None
         await self._lookups.wait_for_turn(request)
         check_caught_up(self._runtime, self._standing, request)
-        if loss := self._early.loss(request.options.early):
-            return Rejected.of(loss)
+        if not self._early.has(request.options.early, request.options.site):
+            raise Postponed(LACKS_EARLY)
         if early := self._early.applied_for(request.options):
             with suppress(RunLater, RunLong):
                 return self._flagged(self._lookups.query(request, early))
@@ -334,19 +337,27 @@ class ReadRequests:
             request.operation is Operation.GET
             and not self._replica_set.replica.antichains.is_pending(request.key)
         )
-        if is_needless or await early.commit(request.starts_by - self._runtime.now()):
-            if seen:
-                if not request.options.steps:
-                    await early.copy(seen)
-                vector, lamport = request.payload
-                payload = Payload(join(vector, seen), lamport)
-                request = msgspec.structs.replace(request, payload=payload)
-            return await self._read_durable(request)
-        if request.waits and not self._replica_set.committer.full:
-            raise Overloaded(TOO_BUSY)
-        return await self._query_early(request) or msgspec.structs.replace(
-            await self._read_durable(request), fresh=False
-        )
+        if not (
+            is_needless or await early.commit(request.starts_by - self._runtime.now())
+        ):
+            if seen is None and not request.waits:
+                found = await self._read_durable(request)
+                return msgspec.structs.replace(found, fresh=False)
+            if not (prevented := self._replica_set.committer.prevented):
+                raise Overloaded(TOO_BUSY)
+            if replied := await self._query_early(request):
+                return replied
+            if early.is_stranded(request.options.site):
+                return Rejected.of(
+                    StorageFull(f"{prevented.means}, and this command needs a commit")
+                )
+        if seen:
+            if not request.options.steps:
+                await early.copy(seen)
+            vector, lamport = request.payload
+            payload = Payload(join(vector, seen), lamport)
+            request = msgspec.structs.replace(request, payload=payload)
+        return await self._read_durable(request)
 
     async def _read_durable(self, request: KeyRequest) -> Result:
         replica = self._replica_set.replica

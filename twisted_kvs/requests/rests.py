@@ -25,6 +25,7 @@ from twisted_kvs.core.payload import Payload
 from .request import KeyRequest
 from .routing.policy import RETRY_S
 from .routing.repeats import SENT_BACK, Repeated, rest_id
+from .unsettled import Unsettled
 
 _UNKNOWN = pack_reply(Unanswered(MAYBE_EXECUTED))
 
@@ -36,6 +37,7 @@ class Rests:
     runtime: Runtime
     route: Callable[[KeyRequest], Awaitable[Result]]
     bring_to_site: Callable[[Payload], Awaitable[None]]
+    unsettled: Unsettled
 
     async def finish(self, repeated: Repeated) -> Changed:
         """Return the result of a repeated request with an outcome for each step."""
@@ -72,7 +74,14 @@ class Rests:
     async def _leave_site(self, rest: KeyRequest) -> Changed | None:
         """Send only the first step of a rest, to the cluster's primary (R43, R48)."""
         first, me = rest.options.steps[:1], self.runtime.me
-        seen = None if rest.options.site else rest.options.early
+        if (seen := rest.options.early) is not None and rest.options.site:
+            try:
+                rest = replace(
+                    rest, payload=await self.unsettled.into(rest.payload, seen)
+                )
+            except KVSError:
+                return None
+            seen = None
         decided = await self._send(
             rest.with_options(steps=first, site="", decided=True, origin=me, early=seen)
         )

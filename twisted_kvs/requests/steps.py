@@ -192,7 +192,7 @@ class StepRequests:
         self._sites, self.rules, self._advice = sites, site_rules, advice
         self._reads = reads
         self._writes = writes
-        self._rests = Rests(runtime, writes.route, self.bring_to_site)
+        self._rests = Rests(runtime, writes.route, self.bring_to_site, unsettled)
         self.confirmations = Confirmations(runtime, self._confirm)
         unsettled.on_settled.append(self.confirmations.follow)
 
@@ -330,7 +330,10 @@ class StepRequests:
         :raises KVSError: if nothing was written, or with ``Unanswered`` maybe nothing.
         """
         unsettled, stays = self.unsettled, routing.site == self._sites.own
-        early = early and stays and routing.ordered and not routing.majority
+        is_ordered = routing.ordered or (
+            self._sites.is_solitary and self._primary_order.is_primary
+        )
+        early = early and stays and is_ordered and not routing.majority
         seen = unsettled.option() if early else None
         losses = unsettled.losses
 
@@ -350,7 +353,7 @@ class StepRequests:
                 client_left=client_left,
             ).addCallback(self._answered, losses)
 
-        to_settle = EMPTY if early else unsettled.vector
+        to_settle = unsettled.vector if seen is None else EMPTY
         if to_settle or not (stays and self._forwarder.is_ready):
             return ensureDeferred(self._after_waits(send, payload, to_settle, stays))
         # Without a coroutine, which would add a tenth to the cost of a step.
@@ -503,7 +506,7 @@ class StepRequests:
             found = await self._reads.look(
                 Operation.QUERY, "", past, options, waits=True
             )
-            return found.payload if found.fresh else None
+            return found.payload if isinstance(found, Replied) and found.fresh else None
         return None
 
     async def run_one(

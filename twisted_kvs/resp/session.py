@@ -94,6 +94,20 @@ class RedisSession:
 
         They may if this node has caught up, and has all that its clients have seen.
         """
+        if not self.has_past():
+            return False
+        seen = self._unsettled.vector
+        if not self._owed:
+            return not seen or leq(seen, self._replica.durable.vv)
+        early = self._node.early.for_read(self._direct.site)
+        if early is not seen:
+            if early is None or not leq(seen, early):
+                return False
+            self._unsettled.add(early)
+        return True
+
+    def has_past(self) -> bool:
+        """Return whether this node has caught up, and has all writes of ``past``."""
         durable = self._replica.durable
         if not self._node.reads.answers_alone:
             return False
@@ -105,13 +119,7 @@ class RedisSession:
                 return False
             self.past = Payload(durable.vv, durable.lamport)
             self._covering = durable
-        if self._owed:
-            early = self._node.early.for_read(self._direct.site)
-            if early is None or not leq(self._unsettled.vector, early):
-                return False
-            self._unsettled.add(early)
-            return True
-        return not (seen := self._unsettled.vector) or leq(seen, durable.vv)
+        return True
 
     def _settled(self, vector: VersionVector) -> None:
         self.learn(Payload(vector, 0))
@@ -308,7 +316,7 @@ class RedisSession:
     def _written(self, result: Result, losses: int, count: int = 0) -> list[Reply]:
         self._unsettled.learn(result, losses)
         if not self._owed:
-            self.answers_alone()
+            self.has_past()
         self._take(result)
         return [OK] * count
 

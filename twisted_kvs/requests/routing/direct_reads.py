@@ -71,6 +71,7 @@ class DirectReads:
             or self.standing.searches
             or members.sites.is_solitary
             or members.removed
+            or (self.unsettled.vector and self.unsettled.option() is None)
         ):
             return None
         name = self._order.first
@@ -119,7 +120,7 @@ class DirectReads:
             return DECLINED
         early = None
         if not self.early.is_durable(read.early):
-            if read.early is not None and not self.early.loss(read.early):
+            if read.early is not None and self.early.has(read.early, read.site):
                 early = self.early.for_read(read.site)
             if early is None:
                 return DECLINED

@@ -37,6 +37,10 @@ LOOK_MAX_S = 0.05
 client that wants more copies than the usual two.  The pause doubles from ``LOOK_S``."""
 
 
+class StillJournaled(SlowDisk):
+    """The commit of a write has failed, but the next one will have it (R55)."""
+
+
 class _Waiting(Struct):
     """A batch of writes that waits for its commit before it is acknowledged."""
 
@@ -144,7 +148,7 @@ class PendingAcks:
         (R55), so it must not be sent to another node as if nothing were written.
         """
         stays = dot and covers(self.replica_set.replica.applied_vv, dot)
-        return SlowDisk(SLOW_DISK) if stays else StorageFull(str(full))
+        return StillJournaled(SLOW_DISK) if stays else StorageFull(str(full))
 
     async def copies(self, request: KeyRequest, dot: Dot) -> int:
         """

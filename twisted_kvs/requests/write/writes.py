@@ -41,6 +41,7 @@ from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.requests.catching_up import Postponed, check_caught_up
 from twisted_kvs.requests.causal_fetch import CausalFetch
+from twisted_kvs.requests.early_answers import EarlyAnswers
 from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.routing.forwarding import Forwarder
@@ -70,6 +71,7 @@ class WriteRequests:
         staleness_bound: StalenessBound,
         executor: WriteExecutor,
         long_writes: LongWrites,
+        early: EarlyAnswers,
         large_values: LargeValues,
         in_flight: InFlight,
         standing: OwnStanding,
@@ -80,7 +82,7 @@ class WriteRequests:
         self._forwarder = forwarder
         self._primary_order = primary_order
         self._router = router
-        self._fetch = fetch
+        self._fetch, self._early = fetch, early
         self._staleness_bound = staleness_bound
         self._executor, self._long_writes = executor, long_writes
         self._large_values = large_values
@@ -227,6 +229,8 @@ class WriteRequests:
             if request.is_large:
                 return await self._execute_large(request)
             request, _ = await self._staleness_bound.prepare(request)
+            if request.options.early and (lost := await self._early.fetch(request)):
+                return lost
             if self._executor.lacks(request):
                 wait = self._fetch.for_read if request.judges else self._fetch.for_write
                 await wait(request.key, request.payload.vector, request.deadline)

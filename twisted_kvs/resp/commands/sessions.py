@@ -8,7 +8,6 @@ from twisted_kvs.commands.replies import (
     RedisError,
     Reply,
 )
-from twisted_kvs.core.errors import StorageFull
 from twisted_kvs.resp.client import RedisClient
 
 WAIT_MAX_S = 30.0
@@ -60,9 +59,8 @@ async def move_session(client: RedisClient, args: Args) -> Reply:
     client.token()
     session, node = shared.session, shared.node
     if not args:
-        if not await node.unsettled.settle(node.unsettled.vector):
-            raise StorageFull("the last writes of the session cannot be committed")
-        session.answers_alone()
+        await node.unsettled.settle(node.unsettled.vector)
+        session.has_past()
         _, complete = shared.open_tokens([])
         return complete(node.tokens.encode(session.past)).encode()
     packed, _ = shared.open_tokens([args.take().decode("latin-1")])
@@ -74,7 +72,7 @@ async def move_session(client: RedisClient, args: Args) -> Reply:
         return int(arrived is not None)
     session.learn(payload)
     await node.reads.wait_for(payload)
-    return int(session.answers_alone())
+    return int(session.has_past())
 
 
 def choose_reads(client: RedisClient, args: Args, *, here: bool) -> Reply:
