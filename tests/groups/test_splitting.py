@@ -29,6 +29,7 @@ from twisted_kvs.groups.splitting import directory_of, prepare
 from twisted_kvs.service.open_cluster import OPEN_FILE
 from twisted_kvs.service.options import directory_name
 from twisted_kvs.slots import SlotRange
+from twisted_kvs.storage.journal import JournalRecord
 from twisted_kvs.storage.sqlite import narrowing
 from twisted_kvs.storage.sqlite.schema import FORMAT_KEPT
 
@@ -90,6 +91,16 @@ class SplitTests(SplitCase):
         for groups in (1, 2, 2, 8):
             self.machine.prepare(groups)
             self.assert_holds(self.machine, groups, self.whole)
+
+    def test_journal(self) -> None:
+        """The writes that a killed node has answered early are split, too (R55)."""
+        early = [version(B, number, f"early {number}") for number in range(1, 9)]
+        with self.machine.opened() as store:
+            store.journal.append(JournalRecord(1, early))
+        self.machine.prepare(2)
+        [state] = self.machine.held(2).states
+        self.assertEqual(state and state.vv.get(B), len(early))
+        self.assert_holds(self.machine, 2, Held([state], self.whole.versions + early))
 
     def test_other_files_stay(self) -> None:
         """Copies of an operator are neither removed nor counted as data to split."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import socket
 import ssl
 import time
@@ -96,6 +97,12 @@ def scrape(name: str) -> str:
         return connection.getresponse().read().decode()
     finally:
         connection.close()
+
+
+def early_count(name: str, metric: str = "answers_total") -> float:
+    """Return the sum of the samples whose names continue ``kvs_early_`` so."""
+    found = re.findall(rf"^kvs_early_{metric}\S* (\S+)", scrape(name), re.MULTILINE)
+    return sum(map(float, found))
 
 
 def send_form(name: str, method: str, path: str, form: Mapping[str, str]) -> Answer:

@@ -18,6 +18,7 @@ from typing import Any
 
 from twisted_kvs.simulation.world.redis_client import encode_command
 
+from .asking import early_count
 from .harness import TWISTD, free_names
 from .redis_commands import APART_S, FAR_S, Commands, Words
 from .redis_servers import REPLY_S, SEED, Address, RedisServersCase
@@ -80,7 +81,8 @@ class Line:
 
     def _read(self) -> tuple[str, Any]:
         line = self._file.readline()
-        assert line, "the connection was closed"
+        if not line:
+            raise ConnectionError("the connection was closed")
         mark, text = chr(line[0]), line[1:-2]
         if mark in "+-_," or (mark != ":" and text == b"-1"):
             return mark, text
@@ -226,10 +228,20 @@ class OracleTests(RedisServersCase):
         command = "-c", _ALL_LONG + TWISTD[1], *TWISTD[2:]
         self.compare_all(range(first, first + HISTORIES // 3), command)
 
-    def compare_all(self, seeds: range, command: Sequence[str]) -> None:
+    def test_early_answers(self) -> None:
+        """The same if the primary answers before its commit (R55)."""
+        first = SEED + 2 * HISTORIES
+        seeds = range(first, first + HISTORIES // 3)
+        self.compare_all(seeds, TWISTD, KVS_REDIS_COMMIT_MS="50")
+        self.assertTrue(any(early_count(node.name) for node in self.nodes))
+
+    def compare_all(
+        self, seeds: range, command: Sequence[str], **settings: str
+    ) -> None:
         """Run histories at a new cluster."""
         *names, spare = free_names(5)
-        redis, nodes = self.start_redis(spare), self.start_nodes(names, command)
+        redis = self.start_redis(spare)
+        nodes = self.start_nodes(names, command, **settings)
         differences = []
         for seed in seeds:
             # All pairs of nodes come in turn.

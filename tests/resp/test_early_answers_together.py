@@ -268,6 +268,16 @@ class DiskTests(TogetherCase):
         replies = [listed, self.reply(0, "MGET k")]
         self.assertEqual([one for one in replies if one in ([b"k"], [b"old"])], [])
 
+    def test_start(self) -> None:
+        """A lone node that starts with a journal pauses between failed commits."""
+        self.begin(1)
+        self.write_early(0)
+        self.fill()
+        self.injector.restart(0)
+        before = self.disk.refused
+        self.cluster.advance(1)
+        self.assertLess(self.disk.refused - before, 10)
+
     def test_closed_only_once(self) -> None:
         """The former primary does not show new clients what its successor lacks."""
         self.begin()

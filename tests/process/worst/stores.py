@@ -16,6 +16,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.values import from_stored
 from twisted_kvs.core.versions import winner
 from twisted_kvs.service.options import directory_name
+from twisted_kvs.storage.early_writes import commit_journal
 from twisted_kvs.storage.sqlite.directory import check_directory
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.thread import CallersThread
@@ -45,9 +46,7 @@ def check_registers(path: Path, name: str, least: Mapping[str, int]) -> str:
         shutil.copytree(path, copy)
     check_directory(copy, name=Name(name), fingerprints=FINGERPRINTS)
     staged = _staged(copy / "kvs.sqlite")
-    store = SqliteStorage(
-        copy, name=Name(name), fingerprints=FINGERPRINTS, thread=CallersThread()
-    )
+    store = _store(copy, name)
     state = store.open()
     try:
         for key, number in least.items():
@@ -68,9 +67,7 @@ def check_registers(path: Path, name: str, least: Mapping[str, int]) -> str:
 
 def read_large(path: Path, name: str) -> dict[str, bytes]:
     """Return the values of a store; check that they have pieces, and no others stay."""
-    store = SqliteStorage(
-        path, name=Name(name), fingerprints=FINGERPRINTS, thread=CallersThread()
-    )
+    store = _store(path, name)
     store.open()
     try:
         store.rest()
@@ -84,6 +81,21 @@ def read_large(path: Path, name: str) -> dict[str, bytes]:
             [(count,)] = opened.execute("SELECT count(DISTINCT reference) FROM piece")
         assert count == len(found), f"{count} values have pieces, not {len(found)}"
     return found
+
+
+def read_keys(path: Path, name: str) -> set[str]:
+    """Return the keys of a store and its journal."""
+    commit_journal(_store(path, name), Name(name))
+    check_whole(path / "kvs.sqlite")
+    with closing(_store(path, name)) as store:
+        store.open()
+        return {key for key, _ in store.listed("")}
+
+
+def _store(path: Path, name: str) -> SqliteStorage:
+    return SqliteStorage(
+        path, name=Name(name), fingerprints=FINGERPRINTS, thread=CallersThread()
+    )
 
 
 def _staged(database: Path) -> int:

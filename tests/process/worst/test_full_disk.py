@@ -6,8 +6,16 @@ import os
 import subprocess
 from unittest import SkipTest
 
-from tests.process.asking import Answer, get, put, status
-from tests.process.harness import NodeProcess, free_names, start_all, wait_until
+from tests.process.asking import Answer, early_count, get, put, status
+from tests.process.harness import (
+    NodeProcess,
+    free_names,
+    start_all,
+    wait_serving,
+    wait_until,
+)
+from tests.process.ledger import Ledger, early_settings
+from twisted_kvs.storage.early_writes import FREE_BYTES_MIN
 
 from .case import WorstCase
 from .registers import Registers, number_of
@@ -16,28 +24,14 @@ DISK_BYTES = 24 * 2**20
 WRITES = 150
 
 
-class FullDiskTests(WorstCase):
-    """One of two nodes has a small disk of its own."""
+class SmallDiskCase(WorstCase):
+    """Has a disk that it can fill."""
 
-    def setUp(self) -> None:
-        """Mount a disk, and start both nodes."""
-        super().setUp()
+    def mount(self, disk_bytes: int) -> None:
+        """Mount a file system in memory; unmounted after the nodes have ended."""
         self.disk = self.directory / "disk"
         self.disk.mkdir()
-        self.mount()
-        names = free_names(2)
-        view = ",".join(names)
-        data = str(self.disk / "store")
-        self.full = self.node(names[0], K="2", VIEW=view, KVS_DATA_DIR=data)
-        self.other = self.node(names[1], K="2", VIEW=view)
-        start_all(self.nodes)
-        for node in self.nodes:
-            self.serves(node.name)
-        self.load = Registers(names[:1], writers=3)
-
-    def mount(self) -> None:
-        """Mount a file system in memory; unmounted after the nodes have ended."""
-        size = f"size={DISK_BYTES}"
+        size = f"size={disk_bytes}"
         mounted = subprocess.run(
             ["mount", "-t", "tmpfs", "-o", size, "none", str(self.disk)],
             capture_output=True,
@@ -52,10 +46,6 @@ class FullDiskTests(WorstCase):
         for node in self.nodes:
             node.discard()
         subprocess.run(["umount", "-l", str(self.disk)], check=True)
-
-    def serves(self, name: str) -> None:
-        """Wait until a node answers as fresh."""
-        wait_until("it serves", lambda: status(name)["standing"] == "serving")
 
     def fill(self) -> None:
         """Leave no byte on the disk."""
@@ -72,6 +62,24 @@ class FullDiskTests(WorstCase):
     def make_room(self) -> None:
         """Free the disk's space."""
         (self.disk / "ballast").unlink()
+
+
+class FullDiskTests(SmallDiskCase):
+    """One of two nodes has a small disk of its own."""
+
+    def setUp(self) -> None:
+        """Mount a disk, and start both nodes."""
+        super().setUp()
+        self.mount(DISK_BYTES)
+        names = free_names(2)
+        view = ",".join(names)
+        data = str(self.disk / "store")
+        self.full = self.node(names[0], K="2", VIEW=view, KVS_DATA_DIR=data)
+        self.other = self.node(names[1], K="2", VIEW=view)
+        start_all(self.nodes)
+        for node in self.nodes:
+            wait_serving(node.name)
+        self.load = Registers(names[:1], writers=3)
 
     def wait_for_writes(self) -> None:
         """Wait until some more writes were acknowledged."""
@@ -176,3 +184,57 @@ class FullDiskTests(WorstCase):
         start_all([self.full])
         self.assert_has_all(least=least)
         print(f"\n  answers: {self.load.statuses}")
+
+
+class EarlyFullDiskTests(SmallDiskCase):
+    """A node that answers a Redis client from its journal (R55)."""
+
+    def setUp(self) -> None:
+        """Start it on a disk with enough room for early answers."""
+        super().setUp()
+        self.mount(FREE_BYTES_MIN + DISK_BYTES)
+        [name], data = free_names(1), str(self.disk / "store")
+        settings = early_settings(name)
+        self.full = self.node(name, K="1", VIEW=name, KVS_DATA_DIR=data, **settings)
+        self.ledger = Ledger(name)
+        start_all(self.nodes)
+
+    def test_little_room(self) -> None:
+        """Writes wait for their commit before the disk is full; a metric says why."""
+        name, ledger = self.full.name, self.ledger
+        metric = 'fallbacks_total{reason="disk_space"}'
+        with ledger.connected():
+            ledger.write_early()
+            (self.disk / "ballast").write_bytes(bytes(DISK_BYTES))
+            wait_until("it waits", lambda: ledger.write() and early_count(name, metric))
+            self.make_room()
+            ledger.write_early()
+            ledger.check()
+
+    def test_full_at_once(self) -> None:
+        """Writes whose commit fails stay, through a kill and a stop, until it works."""
+        ledger = self.ledger
+
+        def fill_before_the_commit() -> bool:
+            ledger.write_early(20)
+            self.full.pause()
+            self.fill()
+            self.full.resume()
+            if is_synced := ledger.ask("WAITAOF 1 0 0")[0][0] == (":", 1):
+                self.make_room()
+            return not is_synced
+
+        with ledger.connected():
+            wait_until("a commit fails", fill_before_the_commit)
+            self.assertFalse(ledger.write())
+            ledger.check()
+        for end in self.full.kill, self.full.stop:
+            end()
+            self.fill()
+            start_all([self.full])
+            with ledger.connected():
+                ledger.check()
+        self.make_room()
+        with ledger.connected():
+            ledger.write_early()
+            ledger.check()

@@ -8,6 +8,7 @@ watched by ``recorder``, in the midst of a random change of a file, half of it d
 
 from __future__ import annotations
 
+import contextlib
 import random
 import shutil
 import subprocess
@@ -24,8 +25,10 @@ from tests.process.harness import (
     start_all,
     wait_until,
 )
+from tests.process.ledger import Ledger, early_settings
 from tests.process.surviving import Said, check_store, last_said
 from tests.process.timing import PATIENCE_S
+from twisted_kvs.storage.journal import JOURNAL_FILE
 
 from .case import WorstCase, end, number_wanted
 from .recorder import Kill, recorder_variables
@@ -154,6 +157,42 @@ class NodeKillTests(WorstCase):
 
         for node in self.nodes:
             wait_until(f"{node.name} has all writes", partial(shows_all, node.name))
+
+
+class EarlyKillTests(WorstCase):
+    """A node that answers a Redis client from its journal (R55)."""
+
+    def test_kills_lose_nothing(self) -> None:
+        """It is killed after a reply, within a record, and within a commit."""
+        [name], chance, library = free_names(1), random.Random(3), self.recorder()
+        node = self.node(name, K="1", VIEW=name, **early_settings(name, 50))
+        ledger, plain = Ledger(name), node.settings
+        for turn in range(max(KILLS // 20, 2)):
+            start_all([node])
+            with ledger.connected():
+                ledger.check()
+                ledger.write_early(chance.randint(1, 30))
+                node.kill()
+            file = "kvs.sqlite-wal" if turn % 2 else JOURNAL_FILE
+            kill = Kill(chance.randint(1, CHANGES), self.directory / str(turn), file)
+            node.settings = plain | recorder_variables(library, node.data, kill=kill)
+            node.start()
+            wait_until("it dies", partial(write_until, kill, ledger), PATIENCE_S)
+            node.ended()
+            node.settings = plain
+        # The journal counts also without the setting.
+        del node.settings["KVS_REDIS_COMMIT_MS"]
+        start_all([node])
+        with ledger.connected():
+            ledger.check()
+
+
+def write_until(kill: Kill, ledger: Ledger) -> bool:
+    """Write some transactions if the node listens; return whether it has died."""
+    with contextlib.suppress(ConnectionError), ledger.connected():
+        for _ in range(CHANGES):
+            ledger.write()
+    return kill.told.exists()
 
 
 class StoreKillTests(WorstCase):

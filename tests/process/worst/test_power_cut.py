@@ -10,10 +10,12 @@ from __future__ import annotations
 
 import random
 import shutil
+import time
 from collections.abc import Iterator, Mapping
 
-from tests.process.asking import ask, get
-from tests.process.harness import free_names, start_all, wait_until
+from tests.process.asking import ask, get, put
+from tests.process.harness import free_names, patiently, start_all, wait_until
+from tests.process.ledger import Ledger, early_settings
 from tests.process.surviving import Said, check_store, last_said
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.settings import LARGE_BYTES
@@ -22,12 +24,13 @@ from twisted_kvs.core.values import OCTETS
 from .case import WorstCase, end, number_wanted
 from .recorder import Disk, read_events, recorder_variables
 from .registers import Registers, number_of
-from .stores import check_registers, directory_of, read_large
+from .stores import check_registers, directory_of, read_keys, read_large
 
 CUTS = number_wanted("KVS_POWER_CUTS", 250)
 ROUNDS = 3
 NODE_CUTS = CUTS // 2
 LARGE_CUTS = CUTS // 5
+EARLY_CUTS, WINDOW_MS = CUTS // 5, 50
 NODE_RESTARTS = 6
 NODE_WRITES = 150
 START_EVENTS = 40
@@ -228,3 +231,72 @@ class NodePowerCutTests(WorstCase):
             shown = get(self.victim.name, key).fields
             self.assertGreaterEqual(number_of(key, shown["value"]), number)
         self.victim.kill()
+
+
+class EarlyPowerCutTests(WorstCase):
+    """Cuts the power of a node that answers a Redis client from its journal (R55)."""
+
+    def setUp(self) -> None:
+        """Watch transactions, with a WAITAOF or an HTTP write after some windows."""
+        super().setUp()
+        [name] = free_names(1)
+        node = self.node(name, K="1", VIEW=name, **early_settings(name, WINDOW_MS))
+        self.root, self.log = self.directory / "kvs-data", self.directory / "log"
+        self.root.mkdir()
+        plain = node.settings
+        watched = recorder_variables(self.recorder(), self.root, log=self.log)
+        node.settings = plain | watched
+        self.ledger = ledger = Ledger(name)
+        self.answered_at: dict[int, float] = {}
+        self.http_keys: dict[str, str] = {}
+        start_all([node])
+        with ledger.connected():
+            ledger.write_early()
+            for turn in range(6):
+                if turn % 2:
+                    answer = patiently(put, name, key := f"http{turn}", "v")
+                    self.http_keys[answer.headers["kvs-dot"]] = key
+                else:
+                    copies, _ = ledger.ask("WAITAOF 1 0 0", "ECHO kvs-dot:synced")
+                    self.assertEqual(copies[0], (":", 1))
+                for _ in range(40):
+                    self.assertTrue(ledger.write())
+                    self.answered_at[ledger.acknowledged] = time.monotonic()
+                    time.sleep(WINDOW_MS / 1000 / 10)
+        node.kill()
+        node.settings = plain
+
+    def test_only_the_last_window_is_lost(self) -> None:
+        """Whole transactions are left, without a gap, and all that was confirmed."""
+        [node], chance, disk = self.nodes, random.Random(1), Disk(self.root)
+        events, at = list(read_events(self.log)), self.answered_at
+        first = [event.said for event in events].index("synced")
+        moments = set(chance.sample(range(first, len(events)), EARLY_CUTS))
+        answered = synced = losses = 0
+        confirmed: set[str] = set()
+        for number, event in enumerate(events):
+            disk.play(event)
+            if (said := event.said.strip()).isdigit():
+                answered = int(said)
+            elif said == "synced" or said in self.http_keys:
+                synced = answered
+                confirmed |= {key for dot, key in self.http_keys.items() if dot == said}
+                moments.add(number)
+            for luck in (None, chance) if number in moments else ():
+                shutil.rmtree(self.root)
+                disk.cut(self.root, luck)
+                left = self.ledger.count(keys := read_keys(node.data, node.name))
+                self.assertGreaterEqual(left, synced)
+                self.assertLessEqual(confirmed, keys)
+                losses += left < answered
+                if left + 1 < answered:
+                    # The node has run the first lost transaction before this span, and
+                    # the last one after it.  So a busy machine cannot stretch it.
+                    self.assertLess(at[answered - 1] - at[left + 1], WINDOW_MS / 1000)
+        self.assertGreater(losses, 0, "no cut was before a commit")
+        shutil.rmtree(self.root)
+        disk.cut(self.root, chance)
+        start_all([node])
+        self.ledger.acknowledged = synced
+        with self.ledger.connected():
+            self.ledger.check()
