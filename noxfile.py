@@ -28,6 +28,7 @@ GATE = (
     "tests.process.test_command",
     "tests.process.test_copies",
     "tests.process.test_counting.CountingTests.test_some",
+    "tests.process.test_early_answers",
     "tests.process.test_failover_order.FailoverOrderTests.test_join_and_removal",
     "tests.process.test_failover_order.FailoverOrderTests.test_rolling_restarts",
     "tests.process.test_health.HealthcheckTests",
@@ -50,6 +51,7 @@ GATE = (
     "tests.process.test_start.SingleTests.test_memory_only",
     "tests.process.test_tls.TlsTests.test_a_cluster_with_tls",
     "tests.process.test_updates.UpdateTests.test_from_the_last_release",
+    "tests.process.worst.test_kills.EarlyKillTests",
     "tests.process.worst.test_kills.NodeKillTests",
 )
 """The gate's tests with real processes.  Each must pass on a busy machine."""

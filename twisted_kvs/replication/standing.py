@@ -232,7 +232,11 @@ class OwnStanding:
             return
         behind = self._is_behind()
         if members.alone and not behind and self._search_waiters is None:
-            self._alone_since = self._replica_set.replica.last_commit
+            replica = self._replica_set.replica
+            views = replica.membership.record, replica.membership.durable
+            # Only a change of the view can be undone; a journal stays pending (R55).
+            is_stored = views[0].entries == views[1].entries
+            self._alone_since = 0 if is_stored else replica.last_commit
             self._serve("it is the only member")
         elif self._search_waiters is not None or self._replica_set.serving_peers():
             self.level = Standing.LAGGING

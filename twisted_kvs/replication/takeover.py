@@ -217,7 +217,9 @@ class Takeover:
         if primary_order.has_unconfirmed():
             return True
         replica, committer = self.replica_set.replica, self.replica_set.committer
-        if committer.early.owed and not committer.full:
+        if committer.early.owed:
+            if committer.full:
+                return False  # They may wait for room for a long time (R55).
             committer.kick()
             if replica.is_replaying:
                 return True
