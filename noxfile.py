@@ -465,8 +465,11 @@ def kubernetes(session: nox.Session) -> None:
         return
     image(session)
     install_programs(session, "kubernetes", *KUBERNETES)
-    settings = (f"PATH={session.env['PATH']}", f"KUBERNETES_IMAGE={IMAGE}")
-    local = (*AS_ROOT, "env", *settings, "tests/kubernetes/local.sh", IMAGE)
+    haproxy, recipe = "kvs-haproxy:ci", "tests/kubernetes/haproxy.Dockerfile"
+    session.run("docker", "build", "-t", haproxy, "-f", recipe, "tests/kubernetes")
+    images = f"KUBERNETES_IMAGE={IMAGE}", f"KUBERNETES_HAPROXY_IMAGE={haproxy}"
+    env = ("env", f"PATH={session.env['PATH']}", *images)
+    local = (*AS_ROOT, *env, "tests/kubernetes/local.sh", f"{IMAGE},{haproxy}")
     run_tests(session, *local, *tests)
 
 

@@ -32,6 +32,7 @@ TLS_PATCH = PROJECT / "deploy" / "kubernetes-tls.yaml"
 CHART = PROJECT / "deploy" / "chart"
 CHART_VALUES = (
     "nodes=3",
+    "balancer.enabled=true",
     "groups=16,resources.requests=null,backup.enabled=true,backup.className=slow",
     "nodes=16,resources=null,env=null,userId=auto,backup.enabled=true",
     "nodes=7,tls.mode=none,secret.name=own,env.KVS_DRAIN_S=2.5",
@@ -236,6 +237,7 @@ def check_chart(versions: list[str]) -> None:
         found = list(filter(None, yaml.safe_load_all(done.stdout)))
         for version in (versions[0], versions[-1]):
             assert all(is_valid(one, version) for one in found), values
+        found = [one for one in found if one["metadata"]["name"] != "other-primary"]
         objects = {one["kind"]: one for one in found}
         check_stateful_set(objects, [one for one in found if one["kind"] == "Service"])
         assert not any(

@@ -31,6 +31,7 @@ LOOKUP = "lookup (index . 1) (index . 2) $root.Release.Namespace (last .)"
 FROM_FILE = 'dig (index . 2) (last .) dict ($root.Files.Get "installed" | fromJson)'
 QUICK = "tls.generate=false"
 """Making the keys takes most of the time."""
+BALANCER = "balancer.enabled=true"
 Object = dict[str, Any]
 
 
@@ -163,7 +164,10 @@ class ReleasedTests(ChartCase):
 
     def test_reused_values(self) -> None:
         """With ``--reuse-values`` the new defaults are missing, and nothing changes."""
-        changes = (QUICK, "secret.generate=false"), (QUICK, "backup.enabled=true")
+        changes = (
+            (QUICK, "secret.generate=false"),
+            (QUICK, "backup.enabled=true", BALANCER),
+        )
         wanted = [[*filter(_has_spec, self.render(*values))] for values in changes]
         show = ["helm", "show", "values", str(RELEASED)]
         reused = yaml.safe_load(subprocess.check_output(show))
@@ -538,3 +542,47 @@ class BackupTests(ChartCase):
                 self.assertNotEqual(done.returncode, 0)
                 self.assertIn(said, done.stdout + done.stderr)
                 self.assertEqual(sorted(place.iterdir()), old)
+
+
+class BalancerTests(ChartCase):
+    """HAProxy leads Redis clients to the primary."""
+
+    def added(self, *values: str) -> list[Object]:
+        """Return the objects that the balancer adds or changes."""
+        values = QUICK, "secret.generate=false", *values
+        without = self.render(*values)
+        return [one for one in self.render(BALANCER, *values) if one not in without]
+
+    def test_no_rights(self) -> None:
+        """It changes no node, has no role or secret, and admits only clients."""
+        added = self.added()
+        kinds = "ConfigMap Deployment NetworkPolicy PodDisruptionBudget Service"
+        self.assertEqual(names(added), [f"{x}/kvs-primary" for x in kinds.split()])
+        template = only(added, "Deployment")["spec"]["template"]
+        self.assertFalse(template["spec"]["automountServiceAccountToken"])
+        self.assertNotIn("secret", str(template))
+        policy, client = only(added, "NetworkPolicy")["spec"], {"kvs-client": "true"}
+        selected = policy["podSelector"]["matchLabels"]
+        self.assertEqual(template["metadata"]["labels"], selected | client)
+        [rule] = policy["ingress"]
+        self.assertEqual(rule["from"], [{"podSelector": {"matchLabels": client}}])
+        self.assertNotIn("NetworkPolicy", str(self.added("networkPolicy=false")))
+
+    def test_checks(self) -> None:
+        """It asks the pods of its own site, however many, with TLS if they have it."""
+        added = self.added()
+        self.assertEqual(self.added("nodes=9,site.name=a,site.domain=a.example"), added)
+        self.assertIn("check-ssl", str(added))
+        self.assertNotIn("check-ssl", str(self.added("tls.mode=none")))
+
+    def test_refusals(self) -> None:
+        """Groups are refused, and so is a generated certificate without its name."""
+        self.assert_refused("expected false with groups", QUICK, BALANCER, "groups=2")
+        self.install(self.render())
+        self.render(BALANCER)
+        self.install(
+            [only(self.render("secret.generate=false,nameOverride=old"), "Secret")]
+        )
+        old = BALANCER, "tls.secretName=kvs-old-tls"
+        self.assert_refused("lacks the name kvs-primary", *old)
+        self.render(*old, "tls.generate=false")

@@ -101,7 +101,15 @@ resources:
   limits:
     memory: 1Gi
 
-# Of the service for clients.
+# HAProxy behind the service RELEASE-primary, which leads Redis clients to the primary.  Not with groups.
+balancer:
+  enabled: false
+  image: haproxy:3.0-alpine
+  pods: 2
+  # Empty: requests of 50m and 64Mi, and a limit of 512Mi.
+  resources: {}
+
+# Of the services for clients.
 serviceType: ClusterIP
 # Whether only pods with the label kvs-client or kvs-metrics reach the nodes.
 networkPolicy: true

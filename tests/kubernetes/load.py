@@ -75,6 +75,8 @@ class HttpLoad:
 class RedisLoad:
     """Writes and reads as a Redis client."""
 
+    host = HOST
+
     def __init__(self, *, keeps: bool) -> None:
         """:param keeps: whether a connection is used until the node ends it."""
         self._keeps = keeps
@@ -87,6 +89,10 @@ class RedisLoad:
         self._expect(f"GET {key}", f"${len(key)}\r\n{key}\r\n")
 
     def _expect(self, command: str, wanted: str) -> None:
+        reply = self._ask(command)
+        assert reply == wanted, f"{command}: {reply!r}"
+
+    def _ask(self, command: str) -> str:
         # A node cannot announce that it will close a connection.  So clients connect
         # again if one that they have kept has ended without a reply.
         line, self._socket = self._socket, None
@@ -94,19 +100,33 @@ class RedisLoad:
         if line is None or not reply:
             line = self._connect()
             reply = _exchange(line, command)
-        assert reply == wanted, f"{command}: {reply!r}"
         if self._keeps:
             self._socket = line
         else:
             line.close()
+        return reply
 
     def _connect(self) -> socket.socket:
-        line = socket.create_connection((HOST, 6379), TIMEOUT_S)
+        line = socket.create_connection((self.host, 6379), TIMEOUT_S)
         if self._context is not None:
-            line = self._context.wrap_socket(line, server_hostname=HOST)
+            line = self._context.wrap_socket(line, server_hostname=self.host)
         reply = _exchange(line, f"AUTH {os.environ['KVS_TOKEN']}")
         assert reply == "+OK\r\n", f"AUTH: {reply!r}"
         return line
+
+
+class PrimaryLoad(RedisLoad):
+    """Uses the balancer instead, and also fails at a node that is not the primary."""
+
+    host = "kvs-primary"
+
+    def __call__(self, key: str) -> None:
+        """Write a key and read it, and ask which node answers."""
+        super().__call__(key)
+        primary = self._ask("SENTINEL GET-MASTER-ADDR-BY-NAME kvs").split()[2]
+        reached = self._ask("CLIENT INFO").partition("laddr=")[2].split()[0]
+        wanted = f"{socket.gethostbyname(primary)}:6379"
+        assert reached.endswith(wanted), f"reached {reached}, not {wanted}"
 
 
 def _exchange(line: socket.socket, command: str) -> str:
@@ -132,8 +152,9 @@ def run(name: str, write_and_read: Callable[[str], None]) -> None:
 
 
 if __name__ == "__main__":
+    loads = {"http": HttpLoad, "redis": RedisLoad, "primary": PrimaryLoad}
     for kind, keeps in itertools.product(sys.argv[1:], (True, False)):
-        client = {"http": HttpLoad, "redis": RedisLoad}[kind](keeps=keeps)
+        client = loads[kind](keeps=keeps)
         Thread(
             target=run, args=(f"{kind}-{'kept' if keeps else 'new'}", client)
         ).start()

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-#   tests/kubernetes/local.sh IMAGE COMMAND...
+#   tests/kubernetes/local.sh IMAGE[,IMAGE...] COMMAND...
 #
 # Runs a command beside a new Kubernetes of one machine, with KUBECONFIG set, and returns its
-# status. IMAGE is copied from the Docker engine, so no registry is needed. Needs root.
+# status. The images are copied from the Docker engine, so no registry is needed. Needs root.
 #
 # Everything runs in new network, mount and process namespaces. So the cluster reaches no other
 # machine, changes no firewall rule of this one, and ends with the command. It does not enforce
@@ -19,12 +19,13 @@ volumes=40
 if [ $$ -ne 1 ]; then
     state=$(mktemp -d -t kvs-kubernetes.XXXXXX)
     trap 'rm -rf "$state"' EXIT
+    IFS=, read -ra images <<<"$1"
     # Each pod needs a container that only holds its namespaces.
-    holder=$(docker create "$1")
+    holder=$(docker create "${images[0]}")
     sandbox=$(docker commit --change 'ENTRYPOINT ["sleep", "infinity"]' --change 'CMD []' "$holder")
     docker rm --volumes "$holder" >/dev/null
     docker tag "$sandbox" "kvs-sandbox:$$"
-    docker save --output "$state/images.tar" "$1" "kvs-sandbox:$$"
+    docker save --output "$state/images.tar" "${images[@]}" "kvs-sandbox:$$"
     docker rmi "kvs-sandbox:$$" >/dev/null
     status=0
     unshare --net --mount --uts --pid --mount-proc --kill-child \

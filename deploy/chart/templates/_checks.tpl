@@ -127,3 +127,19 @@ replaces.  They stay so: if one entry went, the patch that Helm 3 sends would de
 {{- fail (printf "tls.secretName: the secret %s does not exist, and no client would trust a new CA. The pods use the secret %s: name that one, or create the other one first" $name $used) }}
 {{- end }}
 {{- end }}
+
+{{/* Refuses a balancer that clients could not use.  Only the chart's own certificate is examined. */}}
+{{- define "kvs.checkBalancer" -}}
+{{- if gt (int .Values.groups) 1 }}
+{{- fail "balancer.enabled: got true, expected false with groups: each group has its own primary, which clients of Redis Cluster find themselves" }}
+{{- end }}
+{{- $secret := include "kvs.installed" (list . "v1" "Secret" (include "kvs.tlsSecret" .)) | fromJson }}
+{{- if and (ne .Values.tls.mode "none") .Values.tls.generate (dig "metadata" "annotations" "helm.sh/hook" "" $secret) }}
+{{- $host := printf "%s-primary" (include "kvs.base" .) }}
+{{- /* Helm cannot parse a certificate, but its names are plain text in DER. */}}
+{{- $first := dig "data" "tls.crt" "" $secret | b64dec | regexFind "-\\s[^-]+" | trimPrefix "-" | nospace | b64dec }}
+{{- if not (contains $host $first) }}
+{{- fail (printf "balancer.enabled: the certificate in the secret %s lacks the name %s, so clients would refuse it. Replace it, or delete the secret to get a new one with a new CA. If clients use another name, set tls.generate=false" $secret.metadata.name $host) }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -32,6 +32,9 @@ stringData:
 {{- end }}
 {{- $client := printf "%s-client" $base }}
 {{- $names := list "localhost" $client (printf "%s.%s" $client .Release.Namespace) }}
+{{- /* Also without a balancer: no name can be added later. */}}
+{{- $primary := printf "%s-primary" $base }}
+{{- $names = concat $names (list $primary (printf "%s.%s" $primary .Release.Namespace)) }}
 {{- $addresses := list "127.0.0.1" }}
 {{- range $tls.extraNames }}
 {{- if regexMatch "^[0-9.]+$|^[^/]*:[^/]*:" . }}
@@ -43,7 +46,7 @@ stringData:
 {{- end }}
 {{- end }}
 {{- /* The wildcard covers the pods, however many there will be. */}}
-{{- range $host := list $client (printf "*.%s" $base) }}
+{{- range $host := list $client $primary (printf "*.%s" $base) }}
 {{- $inside := printf "%s.%s.svc" $host $.Release.Namespace }}
 {{- $names = concat $names (list $inside (printf "%s.%s" $inside $.Values.clusterDomain)) }}
 {{- end }}

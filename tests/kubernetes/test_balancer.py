@@ -1,0 +1,44 @@
+"""A Redis client with one URL, behind the chart's balancer."""
+
+from __future__ import annotations
+
+import os
+import time
+
+from twisted.trial.unittest import FailTest
+
+from .case import KubernetesCase
+
+HAPROXY = os.environ.get("KUBERNETES_HAPROXY_IMAGE", "")
+"""Empty: the chart's default."""
+
+
+class BalancerTests(KubernetesCase):
+    """Three nodes with TLS and tokens."""
+
+    def test_follows_the_primary(self) -> None:
+        """Kept and new connections reach it, also when all pods have new addresses."""
+        self.install()
+        pods = self.pods()
+        self.upgrade(f"balancer.enabled=true,balancer.image={HAPROXY}")
+        self.assertEqual(self.pods(), pods)
+        self.start_load("primary", tls=True)
+        self.wait_for_primary(5)
+        self.kubectl("rollout", "restart", "statefulset/kvs")
+        self.wait_for_pods()
+        # DNS may keep the old addresses for so long.
+        self.wait_for_primary(30)
+
+    def wait_for_primary(self, seconds: int) -> None:
+        """Wait until both clients have used only the primary for so long."""
+
+        def is_settled() -> bool:
+            log = self.kubectl("logs", f"--since={seconds}s", "load")
+            return "failed" not in log and all(name in log for name in self.clients)
+
+        time.sleep(seconds)
+        try:
+            self.wait_until("all connections reach the primary", is_settled)
+        except FailTest:
+            self.show_state()
+            raise
