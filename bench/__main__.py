@@ -116,6 +116,11 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         "version; nothing else without --only",
     )
     parser.add_argument(
+        "--hops",
+        action="store_true",
+        help="with --against: only its rows with three nodes",
+    )
+    parser.add_argument(
         "--backlog",
         type=int,
         metavar="JOBS",
@@ -147,7 +152,8 @@ def _chosen(options: argparse.Namespace) -> Iterator[tuple[str, ModuleType, obje
     """Return the measurements to run, each with its name and its plan."""
     if options.against:
         turns = against.QUICK if options.quick else against.Plan()
-        yield "against", against, replace(turns, checkout=options.against)
+        turns = replace(turns, checkout=options.against, only_hops=options.hops)
+        yield "against", against, turns
     names = options.only or ([] if options.against else MEASUREMENTS)
     # Only on request: it needs root, and the packages of the tests.
     extra = {"sites": import_module("bench.sites")} if "sites" in names else {}

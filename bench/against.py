@@ -30,7 +30,14 @@ REQUESTS: dict[str, Callable[[str, str], bytes] | str] = {
     "Redis HSET": HSET,
 }
 """Reads come first: the work that writes leave behind would count for them."""
-HOPS = {"GET": REDIS_GET, "EXISTS": f"EXISTS {KEY}", "SET": REDIS_SET}
+HOPS = {
+    "hop_get": ("a forwarded GET", REDIS_GET, 0.45),
+    "hop_exists": ("a forwarded EXISTS", f"EXISTS {KEY}", None),
+    "hop_set": ("a forwarded SET", REDIS_SET, None),
+    "primary_set": ("a SET at the primary", REDIS_SET, 0.8),
+}
+"""The rows with three nodes, each with its goal relative to ``GOALS_RELEASE``."""
+GOALS_RELEASE = "0.5.0"
 HOP_KEYS = 500
 
 
@@ -43,6 +50,7 @@ class Plan:
     turns: int = 7
     seconds: float = 2.0
     jobs: int = 500
+    only_hops: bool = False
 
 
 QUICK = Plan(turns=1, seconds=0.5, jobs=50)
@@ -53,6 +61,9 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     if plan.checkout.is_file():
         unpack_archive(plan.checkout, sandbox.directory / LAST_RELEASE, "zip")
         plan = replace(plan, checkout=sandbox.directory / LAST_RELEASE)
+    if plan.only_hops:
+        yield from _hop(sandbox, plan)
+        return
     # On a slow machine, BullMQ's jobs exceed the default limit of a transaction.
     settings = {"KVS_SCRIPT_CPU_S": "1"}
     ours = start_node(sandbox, settings)
@@ -83,18 +94,22 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
 
 
 def _hop(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
-    """Let one waiting client use a replica that is not the primary of three."""
+    """Let one waiting client use three nodes: the primary, or another replica."""
     ours, theirs = (
-        primary_first(start_replicas(sandbox, redis=True, settings=settings))[::-1]
+        primary_first(start_replicas(sandbox, redis=True, settings=settings))
         for settings in ({}, {"PYTHONPATH": str(plan.checkout)})
     )
     for nodes in ours, theirs:
-        fill(nodes[-1], HOP_KEYS)
-    for name, request in HOPS.items():
-        order = Order(ours, request, plan.seconds, keys=HOP_KEYS, connections=1)
-        reference = replace(order, servers=theirs)
+        fill(nodes[0], HOP_KEYS)
+    for name, (what, request, goal) in HOPS.items():
+        # The client connects to the first node of its order.
+        step = -1 if name.startswith("hop") else 1
+        order = Order(ours[::step], request, plan.seconds, keys=HOP_KEYS, connections=1)
+        reference = replace(order, servers=theirs[::step])
         yield side_by_side(order, reference, plan.checkout.name, plan.turns).cpu(
-            f"against.hop_{name.lower()}", f"a forwarded {name}, one connection"
+            f"against.{name}",
+            f"{what}, one connection",
+            at_most=goal if plan.checkout.name == GOALS_RELEASE else None,
         )
     for node in *ours, *theirs:
         node.stop()
