@@ -1,4 +1,4 @@
-"""Ways to break the pacing of pushes (R8)."""
+"""Ways to break the pacing of pushes (R8), and their frames (R56)."""
 
 from __future__ import annotations
 
@@ -24,5 +24,14 @@ PACING = (
         "a node stops without its paced pushes",
         (("await self.pushes.finish()", "pass"),),
         test=f"{_TESTS}.OneCopyTests.test_stop",
+    ),
+)
+
+FRAMES = (
+    Mutation(
+        "R56",
+        "the first frame of a connection carries a write",
+        (("return self._question.repeatable and now >=", "return now >="),),
+        test="tests.peers.test_frames.ProxyTests.test_no_request_fails",
     ),
 )

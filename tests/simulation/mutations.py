@@ -34,7 +34,7 @@ from tests.simulation.broken_long_steps import LONG_STEPS
 from tests.simulation.broken_majority import MAJORITY
 from tests.simulation.broken_pages import PAGES
 from tests.simulation.broken_preloads import PRELOADS
-from tests.simulation.broken_pushes import PACING
+from tests.simulation.broken_pushes import FRAMES, PACING
 from tests.simulation.broken_queues import QUEUES
 from tests.simulation.broken_reads import READS
 from tests.simulation.broken_repairs import REPAIRS
@@ -66,6 +66,7 @@ MUTATIONS = (
     *SITE_KEYS,
     *SITE_LINKS,
     *PRELOADS,
+    *FRAMES,
     *PACING,
     *QUEUES,
     *CONSUMER_GROUPS,

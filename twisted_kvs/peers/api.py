@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
+from msgspec import Struct
 from twisted.internet.defer import Deferred
 
 from twisted_kvs.core.causality import Name
@@ -11,7 +12,7 @@ from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 
 
-class Reply(NamedTuple):
+class Reply(Struct, frozen=True, gc=False):
     """A verified answer of a peer."""
 
     boot_id: int
@@ -34,9 +35,9 @@ class PeerTransport(Protocol):
         """
         Send one request to a peer and wait for its answer.
 
-        It is retried in one case only: the peer had already closed a keep-alive
-        connection, and the request is idempotent (neither a forwarded write nor a view
-        change, ``Tell``).
+        It is retried only if it is idempotent (neither a forwarded write nor a view
+        change, ``Tell``), and the peer had already closed a keep-alive connection, or
+        an HTTP proxy has refused a frame.
 
         :param connect_s: limit for getting a connection, name lookup included.
         :param total_s: limit for the whole exchange, bodies included.  It also ends if

@@ -28,6 +28,7 @@ from twisted_kvs.core.errors import BadPeerMessage, PeerTimedOut
 
 from .eager import EagerSender
 from .envelope import PEER_HEADER
+from .frames import OFFER, Frames
 from .tls import TlsConnection, sender_of
 
 UPLOAD_PIECE_BYTES = 64 * 1024
@@ -48,6 +49,15 @@ class ConnectionUser(TypingProtocol):
 
     def progress(self) -> None:
         """Note that a part of the request was sent, or of the answer received."""
+
+    def expect(self, length: int) -> None:
+        """Allow time for a body of this length to cross the network."""
+
+    def answered(self, body: bytes) -> None:
+        """End the request with the verified body of its answer."""
+
+    def failed(self, failure: Failure) -> None:
+        """End this attempt: the answer is invalid, or the connection is lost."""
 
     def check_head(self, code: int, seals: list[bytes], length: int) -> None:
         """
@@ -174,7 +184,7 @@ class _WholeAnswer:
 
 
 class PeerConnection(Protocol):
-    """An outgoing HTTP/1.1 connection to a peer, for one request at a time."""
+    """An outgoing connection to a peer, for one request at a time."""
 
     transport: Any
     sender: EagerSender | TlsConnection
@@ -184,7 +194,14 @@ class PeerConnection(Protocol):
         self.kept = False
         """Whether the connection is reused (keep-alive), not new for this request."""
         self.closing = False
-        """Whether the peer has announced ``Connection: close`` in its answer."""
+        """Whether the peer has said in its answer that it closes the connection."""
+        self.offers_frames = False
+        """Whether the last HTTP answer has offered frames."""
+        self.frames: Frames | None = None
+        self.boot_id = 0
+        """That of the process which has signed the last HTTP answer."""
+        self._awaited: Frames | None = None
+        """``frames``, while a request waits for one."""
         self.user: ConnectionUser | None = None
         self._reader: AnswerReader | None = None
         self._head = b""
@@ -210,6 +227,12 @@ class PeerConnection(Protocol):
         upload.send(b"%bContent-Length: %d\r\n\r\n" % (head, upload.length))
         return answer.body
 
+    def send_frame(self, body: bytes) -> None:
+        """Send a request in a frame; ``user`` gets the outcome."""
+        assert self.frames is not None
+        self._awaited = self.frames
+        self.sender.send(self.frames.write(body))
+
     def expect_answer(self, reader: AnswerReader) -> None:
         """Pass the next answer to ``reader``; the caller writes the request."""
         self._reader = reader
@@ -219,6 +242,9 @@ class PeerConnection(Protocol):
             self.user.progress()
 
     def dataReceived(self, data: bytes) -> None:
+        if self._awaited is not None and self.user is not None:
+            self._read_frame(self._awaited, self.user, data)
+            return
         reader = self._reader
         if reader is None:
             # No request is waiting for an answer.
@@ -231,6 +257,20 @@ class PeerConnection(Protocol):
                 self._read_body(reader, data, self._missing)
         except BadPeerMessage as error:
             self._fail(error)
+
+    def _read_frame(self, frames: Frames, user: ConnectionUser, data: bytes) -> None:
+        had_head = frames.missing
+        try:
+            body = frames.read(data)
+        except BadPeerMessage as error:
+            self._fail(error)
+            return
+        if body is None:
+            user.expect(0 if had_head else frames.missing)
+            user.progress()
+        else:
+            self._awaited, self.closing = None, frames.closes
+            user.answered(body)
 
     def _read_head(self, reader: AnswerReader, data: bytes) -> None:
         head, end, body = (self._head + data).partition(b"\r\n\r\n")
@@ -261,6 +301,7 @@ class PeerConnection(Protocol):
         length = int(lengths[0])
         ends = headers.get(b"connection", [])
         self.closing = b"close" in [value.lower() for value in ends]
+        self.offers_frames = OFFER.encode() in ends
         assert self.user is not None
         self.user.check_head(int(status[1]), headers.get(_SEAL, []), length)
         return length
@@ -281,11 +322,14 @@ class PeerConnection(Protocol):
         reader, self._reader = self._reader, None
         if reader is not None:
             reader.failed(error)
+        elif self._awaited is not None and self.user is not None:
+            self.user.failed(Failure(error))
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Fail the request that is not answered yet."""
         self._connections.discard(self)
-        if self._head or self._missing is not None:
+        in_frame = self.frames is not None and self.frames.pieces
+        if in_frame or self._head or self._missing is not None:
             self._fail(
                 PeerTimedOut("the connection was lost in the middle of the answer")
             )
@@ -322,6 +366,8 @@ class PeerPool:
         self._waiting: dict[Deferred[PeerConnection], None] = {}
         """Requests that wait for a connection, the oldest first."""
         self._making: set[Deferred[PeerConnection]] = set()
+        self.frames_after = 0.0
+        """Until when no connection sends its first frame, because one has failed."""
 
     def take(self) -> PeerConnection | None:
         """Take an idle connection, if any; give it back with ``free``, or close it."""

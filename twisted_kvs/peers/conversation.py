@@ -41,12 +41,16 @@ from .certificates import Certificates
 from .connections import Lost, PeerConnection, PeerConnections, PeerPool, Upload
 from .deadlines import Alarm, Deadlines
 from .envelope import Envelope, Signer, peer_path
+from .frames import FRAMES_PROTOCOL, REQUEST_BYTES_MAX
 from .gate import PeerWarnings
 from .tls import OneProtocol, TlsFailed, connect_secured
 from .treq_request import post
 
 _HEAD = b"POST %b HTTP/1.1\r\nHost: %b\r\nKVS-Peer: %b\r\n"
 _NO_TLS = "no TLS with {peer}: {reason}"
+NO_FRAMES_S = 60.0
+"""After the first frame of a connection has failed, as at an HTTP proxy, no other
+connection to that peer tries frames for this long."""
 NO_TLS_INTERVAL_S = 60.0
 """The shortest time between two warnings that TLS with a peer has failed."""
 
@@ -96,66 +100,73 @@ class Conversation:
 
     _log = Logger()
 
-    def __init__(self, question: Question, *, pool: PeerPool, wiring: Wiring) -> None:
-        """Prepare the request; nothing is sent before ``start``."""
+    def __init__(
+        self,
+        question: Question,
+        pool: PeerPool,
+        wiring: Wiring,
+        ended: Callable[[Conversation], None],
+    ) -> None:
+        """:param ended: called just before ``reply`` fires."""
         self.pool = pool
-        self._question = question
-        self._wiring = wiring
+        self.reply: Deferred[Reply] = Deferred(self._cancel)
+        """Fires or fails as in ``PeerTransport.ask``."""
+        self._question, self._wiring, self._ended = question, wiring, ended
+        progress_s = question.total_s if question.is_forward else wiring.progress_s
         self._deadlines = Deadlines(
-            wiring.alarm,
-            total_s=question.total_s,
-            progress_s=question.total_s if question.is_forward else wiring.progress_s,
-            expired=self.stop,
+            wiring.alarm, question.total_s, progress_s, self.stop
         )
-        self._upload: Upload | None = None
-        """The body of the current attempt; None until there is a connection."""
+        self._connection: PeerConnection | None = None
+        self._is_first_frame = self._is_over = False
         self._sent: Envelope | None = None
         self._answer: Envelope | None = None
-        self._verdict: PeerError | None = None
-        self._running: Deferred[Reply] | None = None
+        self._pending: Deferred[Any] | None = None
+        """The wait for a connection, or the HTTP exchange."""
 
-    def start(self) -> Deferred[Reply]:
-        """Send the request; the Deferred fires or fails as in ``PeerTransport.ask``."""
-        self._running = ensureDeferred(self._ask())
-        return self._running.addBoth(self._ended)
-
-    def stop(self, error: PeerError) -> None:
-        """Abort the request now; its Deferred fails with ``error``."""
-        if self._verdict is None and self._running is not None:
-            self._verdict = error
-            self._running.cancel()
+    def start(self) -> None:
+        """Send the request as soon as there is a connection."""
+        connection = self.pool.take()
+        if connection is None:
+            self._deadlines.connecting(self._question.connect_s)
+            self._pending = self.pool.wait(self._connect)
+            self._pending.addCallback(self._send).addErrback(self.failed)
+        else:
+            self._send(connection)
 
     @property
     def connected(self) -> bool:
         """Whether the request has a connection, so that it may have been sent."""
-        return self._upload is not None
+        return self._connection is not None
 
     # Request and answer.
 
-    async def _ask(self) -> Reply:
-        while True:
-            try:
-                return await self._attempt()
-            except Lost:
-                # The peer may have closed an idle connection just before the request
-                # was sent over it.  That does not explain the loss of a new one.
-                assert self._upload is not None
-                if not (self._upload.connection.kept and self._question.repeatable):
-                    raise
-            # The other idle connections are as old, so they are probably closed, too.
-            self.pool.close_idle()
+    def _send(self, connection: PeerConnection) -> None:
+        question, frames = self._question, connection.frames
+        self._connection, connection.user = connection, self
+        self._deadlines.connected(transfer_s(len(question.body)))
+        if (
+            frames is not None
+            and frames.version == question.version
+            and not question.with_treq
+            and len(question.body) <= REQUEST_BYTES_MAX
+            and (frames.received or self._may_try_frames())
+        ):
+            self._is_first_frame = not frames.received
+            self._wiring.traffic.sent += len(question.body)
+            connection.send_frame(question.body)
+        else:
+            self._pending = ensureDeferred(self._post(connection))
+            self._pending.addCallbacks(self.answered, self.failed)
 
-    async def _attempt(self) -> Reply:
+    def _may_try_frames(self) -> bool:
+        # An HTTP proxy may have passed on the offer.  It refuses the first frame.
+        now = self._wiring.reactor.seconds()
+        return self._question.repeatable and now >= self.pool.frames_after
+
+    async def _post(self, connection: PeerConnection) -> bytes:
+        """Send the request with HTTP, and return the verified body of the answer."""
         question, wiring = self._question, self._wiring
-        self._upload = None
-        connection = self.pool.take()
-        if connection is None:
-            self._deadlines.connecting(question.connect_s)
-            connection = await self.pool.wait(self._connect)
-        connection.user = self
-        self._deadlines.extend(transfer_s(len(question.body)))
-        self._deadlines.connected()
-        self._upload = upload = Upload(question.body, connection)
+        upload = Upload(question.body, connection)
         self._sent, seal = wiring.signer.sign_request(
             question.peer,
             question.body,
@@ -174,8 +185,14 @@ class Conversation:
                 wiring.traffic.sent += len(question.body)
         assert self._answer is not None
         self._answer.check_body(hashlib.sha256(body).digest(), len(body))
-        wiring.traffic.received += len(body)
-        return Reply(self._answer.boot_id, wiring.codec.decode_answer(body))
+        connection.closing |= not upload.sent
+        connection.boot_id = boot_id = self._answer.boot_id
+        if connection.offers_frames and question.version >= FRAMES_PROTOCOL:
+            connection.frames = wiring.signer.frames(self._sent, boot_id, asks=True)
+        return body
+
+    def expect(self, length: int) -> None:
+        self._deadlines.extend(transfer_s(length))
 
     def progress(self) -> None:
         self._deadlines.progress()
@@ -190,7 +207,7 @@ class Conversation:
         self._answer = self._wiring.signer.verify_answer(seals, self._sent)
         if length != self._answer.length:
             raise BadPeerMessage("the Content-Length is not the signed length")
-        self._deadlines.extend(transfer_s(length))
+        self.expect(length)
 
     # The connection.
 
@@ -255,32 +272,76 @@ class Conversation:
             every_s=NO_TLS_INTERVAL_S,
         )
 
-    # Cleanup.
+    # The end.
 
-    def _ended(self, result: Reply | Failure) -> Reply | Failure:
+    def answered(self, body: bytes) -> None:
+        connection, wiring = self._connection, self._wiring
+        if connection is None:
+            return
+        wiring.traffic.received += len(body)
+        self._is_first_frame = False
+        try:
+            answer = wiring.codec.decode_answer(body)
+        except Exception:
+            self.failed(Failure())
+            return
+        self._is_over = True
         self._deadlines.stop()
-        upload, failed = self._upload, isinstance(result, Failure)
-        if upload is not None:
-            upload.connection.user = None
-            if failed or not upload.sent or upload.connection.closing:
-                upload.connection.transport.abortConnection()
-            else:
-                self.pool.free(upload.connection)
-        if not isinstance(result, Failure):
-            return result
-        cancelled = self._verdict is None and result.check(CancelledError)
-        if upload is not None and not cancelled:
-            # The idle connections lead to the same process, which may be gone.
-            self.pool.close_idle()
+        if connection.closing:
+            self._hang_up(is_suspect=False)
+        else:
+            self.pool.free(connection)
+        self._ended(self)
+        self.reply.callback(Reply(connection.boot_id, answer))
+
+    def failed(self, failure: Failure) -> None:
+        if self._is_over:
+            return
+        error, connection = failure.value, self._connection
+        # The peer may have closed an idle connection just before the request was sent
+        # over it.  That does not explain the loss of a new one.
+        was_closed = isinstance(error, Lost) and connection and connection.kept
+        if (was_closed or self._is_first_frame) and self._question.repeatable:
+            self._hang_up(is_suspect=True)
+            self.start()
+        elif isinstance(error, PeerError | CancelledError):
+            self.stop(error)
+        else:
+            peer = self._question.peer
+            self._log.failure(
+                "internal error in a request to {peer}", failure, peer=peer
+            )
+            self.stop(PeerTimedOut("internal error; see this node's log"))
+
+    def _cancel(self, _: object) -> None:
+        self.stop(CancelledError())
+
+    def stop(self, error: PeerError | CancelledError) -> None:
+        """Abort the request now; ``reply`` fails with ``error``."""
+        if self._is_over:
+            return
+        self._is_over = True
+        self._deadlines.stop()
+        if self._pending is not None:
+            self._pending.cancel()
+        is_suspect = isinstance(error, PeerError)
+        if is_suspect and self.connected:
             # The peer may have moved, and another node may have its old address.
             self._wiring.addresses.failed(split_name(self._question.peer)[0])
-        if self._verdict is not None:
-            return Failure(self._verdict)
-        if not cancelled and not result.check(PeerError):
-            self._log.failure(
-                "internal error in a request to {peer}",
-                result,
-                peer=self._question.peer,
-            )
-            return Failure(PeerTimedOut("internal error; see this node's log"))
-        return result
+        self._hang_up(is_suspect=is_suspect)
+        self._ended(self)
+        self.reply.errback(error)
+
+    def _hang_up(self, *, is_suspect: bool) -> None:
+        """Close the connection; ``is_suspect``: the peer or the network has failed."""
+        connection, self._connection = self._connection, None
+        if connection is None:
+            return
+        connection.user = None
+        connection.transport.abortConnection()
+        if is_suspect:
+            # The idle connections lead to the same process, which may be gone.
+            self.pool.close_idle()
+            if self._is_first_frame:
+                self._is_first_frame = False
+                self.pool.frames_after = self._wiring.reactor.seconds() + NO_FRAMES_S

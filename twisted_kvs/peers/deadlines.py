@@ -69,7 +69,6 @@ class Deadlines:
     def __init__(
         self,
         alarm: Alarm,
-        *,
         total_s: float,
         progress_s: float,
         expired: Callable[[PeerError], None],
@@ -100,9 +99,11 @@ class Deadlines:
         self._connect_at = self._alarm.clock.seconds() + connect_s
         self._alarm.watch(self)
 
-    def connected(self) -> None:
+    def connected(self, upload_s: float) -> None:
+        self._total_s += upload_s
+        self._total_at += upload_s
         self._connect_at = None
-        self.progress()
+        self._progress_at = self._alarm.clock.seconds() + self._progress_s
         self._alarm.watch(self)
 
     def extend(self, more_s: float) -> None:

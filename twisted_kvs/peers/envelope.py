@@ -33,6 +33,8 @@ from twisted_kvs.core.messages.peer import MESSAGE_BYTES_MAX
 from twisted_kvs.core.names import is_name
 from twisted_kvs.core.protocol import LAST_RELEASE, PROTOCOL_MIN, PROTOCOL_VERSION
 
+from .frames import REQUEST_BYTES_MAX, Frames
+
 PEER_HEADER = "KVS-Peer"
 PEER_PREFIX = "/kvs-peer/"
 NONCE_BYTES = 16
@@ -161,6 +163,26 @@ class Signer:
                 f"sent a request to {request.receiver}, but {answer.sender} answered"
             )
         return answer
+
+    def frames(self, request: Envelope, boot_id: int, *, asks: bool) -> Frames:
+        """
+        Return one end of the frames that may follow a verified exchange.
+
+        :param boot_id: of the process that has answered ``request``.
+        :param asks: whether this node has sent ``request``.
+        """
+        names = request.sender.encode(), request.receiver.encode()
+        numbers = b"%d %d %d" % (request.version, request.boot_id, boot_id)
+        own, other = (
+            _framed(use + b" frame", *names, numbers, request.nonce)
+            for use in ((_REQUEST, _ANSWER) if asks else (_ANSWER, _REQUEST))
+        )
+        return Frames(
+            MessageMac(self._keys[0], own),
+            [MessageMac(key, other) for key in self._keys],
+            version=request.version,
+            bytes_max=BODY_BYTES_MAX if asks else REQUEST_BYTES_MAX,
+        )
 
     def _envelope(
         self, receiver: Name, body: bytes, nonce: bytes, version: int

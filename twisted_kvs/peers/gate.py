@@ -18,6 +18,7 @@ from twisted_kvs.core.messages.peer import PeerAnswer
 from twisted_kvs.metrics import Traffic
 
 from .envelope import Envelope, Signer
+from .frames import Frames
 
 COMPLAINT_INTERVAL_S = 10.0
 _COMPLAINTS_MAX = 1024
@@ -100,6 +101,10 @@ class PeerGate:
                 f"{envelope.length}"
             )
         return envelope
+
+    def frames(self, request: Envelope) -> Frames:
+        """Return this node's end of the frames that may follow a verified request."""
+        return self._signer.frames(request, self._signer.boot_id, asks=False)
 
     def complain(self, peer: str, error: KVSError) -> None:
         """Log an invalid message of a peer; repeated warnings are dropped."""

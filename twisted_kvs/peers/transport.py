@@ -1,5 +1,5 @@
 """
-The ``PeerTransport`` of a real network: HTTP over pooled connections, gossip with treq.
+The ``PeerTransport`` of a real network: pooled connections, and gossip with treq.
 
 Invariants:
 
@@ -7,7 +7,7 @@ Invariants:
   or with one of three errors: certainly not sent, perhaps sent, or invalid answer.
 * After an interrupted exchange the connection is closed, never reused.
 * Only idempotent requests are sent a second time, and only if the peer had already
-  closed the idle connection that was used.
+  closed the idle connection that was used, or the first frame on it has failed.
 """
 
 from __future__ import annotations
@@ -67,6 +67,7 @@ class _Peer:
     """The connections to one peer, and the requests to it."""
 
     def __init__(self, reactor: Any) -> None:
+        self._reactor = reactor
         self.pool = PeerPool(
             reactor,
             kept_max=CONNECTIONS_KEPT_MAX,
@@ -76,6 +77,17 @@ class _Peer:
         self.conversations: set[Conversation] = set()
         self.waiting: dict[Deferred[None], None] = {}
         """Requests that wait for another one to end, the oldest first."""
+
+    def ended(self, conversation: Conversation) -> None:
+        self.conversations.discard(conversation)
+        if self.waiting:
+            # In a new turn of the reactor: if requests fail at once, each would start
+            # the next one recursively.
+            self._reactor.callLater(0, self._next)
+
+    def _next(self) -> None:
+        if self.waiting:
+            next(iter(self.waiting)).callback(None)
 
 
 class TreqTransport:
@@ -152,22 +164,10 @@ class TreqTransport:
         return self._converse(known, question)
 
     def _converse(self, known: _Peer, question: Question) -> Deferred[Reply]:
-        conversation = Conversation(question, pool=known.pool, wiring=self._wiring)
+        conversation = Conversation(question, known.pool, self._wiring, known.ended)
         known.conversations.add(conversation)
-
-        def over(result: Any) -> Any:
-            known.conversations.discard(conversation)
-            if known.waiting:
-                # In a new turn of the reactor: if requests fail at once, each would
-                # start the next one recursively.
-                self._reactor.callLater(0, self._next, known)
-            return result
-
-        return conversation.start().addBoth(over)
-
-    def _next(self, known: _Peer) -> None:
-        if known.waiting:
-            next(iter(known.waiting)).callback(None)
+        conversation.start()
+        return conversation.reply
 
     async def _in_turn(self, known: _Peer, question: Question) -> Reply:
         """

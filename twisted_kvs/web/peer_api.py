@@ -8,8 +8,9 @@ peer causes a traceback in the log.
 from __future__ import annotations
 
 import hashlib
+from functools import partial
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import (
@@ -19,17 +20,18 @@ from twisted_kvs.core.errors import (
     NotFound,
     Overloaded,
 )
-from twisted_kvs.core.messages.peer import PeerAnswer
+from twisted_kvs.core.messages.peer import PeerAnswer, Refused
 from twisted_kvs.limits.admission import PEER_REQUESTS_MAX
 from twisted_kvs.metrics import Kind
 from twisted_kvs.peers.envelope import PEER_PREFIX, Envelope, peer_path
+from twisted_kvs.peers.frames import FRAMES_PROTOCOL
 from twisted_kvs.peers.gate import PeerGate
 from twisted_kvs.requests.api import NodeApi
 
 from .api import Answer, error_answer
 from .app import answers, app
 from .port.answering import signed_answer
-from .port.request import HttpRequest, Right
+from .port.request import Asker, HttpRequest, Right
 
 
 class PeerApi:
@@ -66,28 +68,38 @@ class PeerApi:
             # The answer is not signed, because the sender of this body is unknown.
             gate.complain(request.connection.asker(), error)
             return error_answer(error)
-        gate.traffic.received += len(request.body)
+        answer = partial(self._answer, envelope, request.connection)
+        if envelope.version >= FRAMES_PROTOCOL:
+            request.connection.offer_frames(envelope, answer)
+        return answer(request.body).addCallback(partial(signed_answer, request))
+
+    def _answer(
+        self, envelope: Envelope, connection: Asker, body: bytes
+    ) -> Deferred[PeerAnswer]:
+        """Answer the verified body of a request, or of a frame that follows it."""
+        gate = self._gate
+        gate.traffic.received += len(body)
         try:
             self._check(envelope)
-            message = gate.codec.decode_request(request.body)
+            message = gate.codec.decode_request(body)
         except KVSError as error:
             gate.complain(envelope.sender, error)
-            raise
+            return succeed(Refused(error.status, str(error)))
         answered = self._node.answer_peer(
             envelope.sender,
             envelope.boot_id,
             message,
             version=envelope.version,
-            asker_left=request.connection.asker_left,
+            asker_left=connection.asker_left,
         )
-        self.answering += 1
-        return answered.addBoth(self._answered, request)
+        if not answered.called or answered.paused:
+            self.answering += 1
+            answered.addBoth(self._answered)
+        return answered
 
-    def _answered(
-        self, answer: PeerAnswer | Failure, request: HttpRequest
-    ) -> Answer | Failure:
+    def _answered(self, answer: PeerAnswer | Failure) -> PeerAnswer | Failure:
         self.answering -= 1
-        return answer if isinstance(answer, Failure) else signed_answer(request, answer)
+        return answer
 
     def _check(self, envelope: Envelope) -> None:
         if envelope.receiver != self._gate.me:

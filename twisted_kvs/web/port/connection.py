@@ -8,6 +8,9 @@ peers by their verified envelope.  Every answer but a stream has a length, and e
 error is JSON.  Every state of a connection has a time limit; for answering it is the
 node's ``request_s``.  A stream has none while its client reads.
 
+Between its HTTP requests, a verified peer may send frames (``peers/frames.py``).  They
+are short, so only their number is limited, by ``PeerApi``.
+
 After a refusal that did not wait for the whole body, the connection reads and drops
 input for a while ("lingering close", RFC 9112 section 9.6).  TCP resets a connection
 that is closed with unread input, and the client would lose the answer.
@@ -20,22 +23,27 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IPushProducer, ITCPTransport
 from twisted.internet.protocol import Protocol, connectionDone
+from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from twisted_kvs.core.errors import (
+    BadPeerMessage,
     BadRequest,
     KVSError,
     NotServing,
     Overloaded,
     RequestTimedOut,
 )
+from twisted_kvs.core.messages.peer import PeerAnswer
 from twisted_kvs.limits.admission import ANSWER_BYTES_MAX
 from twisted_kvs.limits.connection_limit import Activity
 from twisted_kvs.limits.deliveries import Deliveries
 from twisted_kvs.limits.outbox import BYTES_PER_S_MIN, CLOSE_S, Outbox
 from twisted_kvs.limits.refused_writes import CAUSES
 from twisted_kvs.metrics import Kind
+from twisted_kvs.peers.envelope import Envelope
+from twisted_kvs.peers.frames import OFFER, Frames
 from twisted_kvs.peers.tls import HANDSHAKE
 from twisted_kvs.web.api import UNAVAILABLE, Answer, Stream
 
@@ -44,7 +52,7 @@ from .connections import Connections
 from .incoming import IncomingBody
 from .open_stream import TOKEN_CHECK_S, OpenStream
 from .readers import Bad, SimpleReader, WebReader
-from .request import HttpRequest, Reply
+from .request import AnswerFrame, HttpRequest, Reply
 from .request_log import log_request
 
 READ_AHEAD_BYTES = 16 * 1024
@@ -79,6 +87,8 @@ class Connection(Protocol):
     The server side of an HTTP connection, which carries one request after another.
     """
 
+    _log = Logger()
+
     transport: Any
     outbox: Outbox
     stage = _IDLE
@@ -106,6 +116,10 @@ class Connection(Protocol):
     _since = 0.0
     """When the connection entered its current state, such as idle or receiving."""
     _heard = 0.0
+    _frames: Frames | None = None
+    _answer_frame: AnswerFrame | None = None
+    _offer = ""
+    """The header line that offers frames in the next answer."""
 
     def __init__(self, site: Connections) -> None:
         self.site = site
@@ -127,6 +141,7 @@ class Connection(Protocol):
             self._leave_stream(self.stream)
         self._enter(_CLOSING)
         self._ended, self._input = True, b""
+        self._answer_frame = None  # It refers to this connection.
         self.outbox.forget()
         self._deliveries.abandon()
         incoming = self.incoming
@@ -184,7 +199,11 @@ class Connection(Protocol):
                     self.transport.pauseProducing()
                 break
             data, self._input = self._input, b""
-            self._read(data)
+            frames = self._frames
+            if frames and (frames.pieces or (self.stage is _IDLE and not data[0])):
+                self._read_frame(frames, data)
+            else:
+                self._read(data)
         self._reads = False
 
     def _go_on(self) -> None:
@@ -232,6 +251,50 @@ class Connection(Protocol):
         """Reserve memory for incomplete request headers, or raise ``Overloaded``."""
         self.site.state.heads.take(length - self._head_bytes)
         self._head_bytes = length
+
+    # Frames.
+
+    def offer_frames(self, request: Envelope, answer: AnswerFrame) -> None:
+        if self._frames is None or self._frames.version < request.version:
+            self._frames, self._answer_frame = self.site.gate.frames(request), answer
+            self._offer = f"Connection: {OFFER}\r\n"
+
+    def _read_frame(self, frames: Frames, data: bytes) -> None:
+        try:
+            body = frames.read(data)
+        except BadPeerMessage as error:
+            self.site.gate.complain(self.asker(), error)
+            self._hang_up()
+            return
+        if body is not None:
+            assert self._answer_frame is not None
+            # Without ``_enter``: the connection limit ignores whether peers are idle.
+            self.stage, self._since = _ANSWERING, self.site.reactor.seconds()
+            self._answer_frame(body).addBoth(self._say_frame, frames)
+        elif self.stage is _IDLE:
+            self._received = 0
+            self._enter(_RECEIVING)
+
+    def _say_frame(self, answer: PeerAnswer | Failure, frames: Frames) -> None:
+        if self._ended:
+            return
+        site, closes = self.site, self.site.closing or self._outlived_pause
+        try:
+            if isinstance(answer, Failure):
+                answer.raiseException()
+            body = site.gate.codec.encode(answer)
+        except Exception:
+            self._log.failure("internal error while answering a peer")
+            self._hang_up()
+            return
+        site.gate.traffic.sent += len(body)
+        self.outbox.put(frames.write(body, closes=closes))
+        self.outbox.send()
+        now = site.reactor.seconds()
+        site.state.requests.answered(Kind.PEER, 200, now - self._since)
+        self.stage, self._since = _IDLE, now
+        if closes or self._input:
+            self._finish(keeps=not closes)
 
     # Requests.
 
@@ -351,8 +414,9 @@ class Connection(Protocol):
             and (of_peer or not state.draining)
             and self not in state.connection_limit.surplus
         )
-        head = head_of(answer, lines=site.lines(request), keeps=keeps)
+        head = head_of(answer, lines=site.lines(request) + self._offer, keeps=keeps)
         if of_peer:
+            self._offer = ""
             # A peer has one request on a connection, and a client waits behind it.
             self.outbox.put(head, body)
             self._send()

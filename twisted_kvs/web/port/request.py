@@ -16,6 +16,7 @@ from twisted.internet.defer import Deferred
 from twisted.web.http_headers import Headers
 
 from twisted_kvs.core.auth.access_tokens import AccessToken
+from twisted_kvs.core.messages.peer import PeerAnswer
 from twisted_kvs.limits.admission import RequestBudget
 from twisted_kvs.metrics import Kind
 from twisted_kvs.peers.envelope import Envelope
@@ -77,6 +78,9 @@ class Route(NamedTuple):
 Match: TypeAlias = "Callable[[HttpRequest], Route]"
 """Returns the route of a request, even of an invalid one; sets the request's key."""
 
+AnswerFrame: TypeAlias = "Callable[[bytes], Deferred[PeerAnswer]]"
+"""Answers the verified body of a peer's frame; errors become refusals."""
+
 
 class Asker(Protocol):
     """The connection on which a request arrived, as an endpoint sees it."""
@@ -86,6 +90,9 @@ class Asker(Protocol):
 
     def asker_left(self) -> bool:
         """Return whether the client has closed the connection."""
+
+    def offer_frames(self, request: Envelope, answer: AnswerFrame) -> None:
+        """Take frames from the sender of a verified request, after its answer (R56)."""
 
 
 class HttpRequest(Struct, eq=False):

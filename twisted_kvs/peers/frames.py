@@ -1,0 +1,101 @@
+"""
+Frames: signed messages without HTTP, on a connection that has proved its peer (R56).
+
+After one verified HTTP exchange, both ends know sender, receiver, boot ids and protocol
+version.  So the head of a frame has only the length and the SHA-256 of its body, and an
+HMAC.  That also covers the exchange, the direction and the number of the frame.
+
+Invariants: as with HTTP, a head is verified before its body is kept, and a connection
+carries one request at a time.  So to close it cancels exactly that request.
+"""
+
+from __future__ import annotations
+
+from hashlib import sha256
+from hmac import compare_digest
+from struct import Struct
+
+from twisted_kvs.core.auth.secrets import MessageMac
+from twisted_kvs.core.errors import BadPeerMessage
+
+FRAMES_PROTOCOL = 8
+OFFER = "kvs-frames"
+"""In the header ``Connection`` of an answer, which most HTTP proxies do not pass on:
+this connection also takes frames from now on."""
+REQUEST_BYTES_MAX = 64 * 1024
+"""A larger request uses HTTP, whose upload reports its progress."""
+_MARK = b"\0\r\n\r\n"
+"""Begins a frame.  To an HTTP proxy it is a whole bad request, refused at once."""
+_FIELDS = Struct(f"!{len(_MARK)}s?I32s")
+_MAC_AT = _FIELDS.size
+_BODY_AT = _MAC_AT + sha256().digest_size
+
+
+class Frames:
+    """Writes and reads the frames of one end of a connection."""
+
+    def __init__(
+        self, own: MessageMac, others: list[MessageMac], *, version: int, bytes_max: int
+    ) -> None:
+        """
+        :param others: verify the other end; one for each secret.
+        :param version: the protocol version of all messages in these frames.
+        :param bytes_max: limit for a body that is read.
+        """
+        self._own, self._others, self._bytes_max = own, others, bytes_max
+        self.version = version
+        self._sent = self.received = 0
+        """The numbers of frames so far."""
+        self.pieces: list[bytes] = []
+        """What has arrived of an incomplete frame."""
+        self.missing = 0
+        """Bytes of a body that have not arrived; 0 until its head is verified."""
+        self.closes = False
+        """Whether the other end closes the connection after the last frame read."""
+        self._digest = b""
+
+    def write(self, body: bytes, *, closes: bool = False) -> bytes:
+        """Return the next frame to send."""
+        fields = _FIELDS.pack(_MARK, closes, len(body), sha256(body).digest())
+        mac = self._own.digest(b"%b%d" % (fields, self._sent))
+        self._sent += 1
+        return fields + mac + body
+
+    def read(self, data: bytes) -> bytes | None:
+        """
+        Return the verified body of a frame; None until all of it has arrived.
+
+        :raises BadPeerMessage: if it is invalid, or more follows; close the connection.
+        """
+        pieces = self.pieces
+        if not self.missing:
+            if pieces:
+                data = pieces.pop() + data
+            if len(data) < _BODY_AT and not data[0]:
+                pieces.append(data)
+                return None
+            self._read_head(data)
+            data = data[_BODY_AT:]
+        pieces.append(data)
+        self.missing -= len(data)
+        if self.missing > 0:
+            return None
+        body = b"".join(pieces)
+        pieces.clear()
+        if sha256(body).digest() != self._digest:
+            raise BadPeerMessage("the body of a frame does not match its signature")
+        self.received += 1
+        return body
+
+    def _read_head(self, data: bytes) -> None:
+        signed, verified = b"%b%d" % (data[:_MAC_AT], self.received), False
+        # Always try every key, so that the time does not reveal which one is right.
+        for mac in self._others:
+            verified |= compare_digest(data[_MAC_AT:_BODY_AT], mac.digest(signed))
+        if not verified:
+            raise BadPeerMessage("a frame has a wrong signature")
+        _, self.closes, self.missing, self._digest = _FIELDS.unpack_from(data)
+        if self.missing > self._bytes_max:
+            raise BadPeerMessage(
+                f"a frame has {self.missing} bytes, expected at most {self._bytes_max}"
+            )
