@@ -13,8 +13,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import Concatenate, ParamSpec
+
+from msgspec import Struct, field, structs
 
 from twisted_kvs.core.causality import Dot, covers
 from twisted_kvs.core.gc.fence import Fence
@@ -50,8 +52,7 @@ class ActiveFence:
     """How far the scan for doomed versions has come: a cursor, -1 at the start."""
 
 
-@dataclass(slots=True)
-class Tally:
+class Tally(Struct):
     """
     A store's checksum and version counts, also for each stage.
 
@@ -86,13 +87,8 @@ class Tally:
         return self.visible + sum(filling.versions for filling in self.filling.values())
 
     def copy(self) -> Tally:
-        return Tally(
-            serial=self.serial,
-            live_hash=self.live_hash,
-            visible=self.visible,
-            usage=self.usage,
-            readable=self.readable,
-            count_fault=self.count_fault,
+        return structs.replace(
+            self,
             valid=dict(self.valid),
             active_fences=dict(self.active_fences),
             filling=dict(self.filling),

@@ -133,10 +133,12 @@ def store_small(
     :param removed: the dots of stored versions to remove.
     :returns: by how much ``count_waiting`` has grown.
     """
-    values: list[object] = [*_NO_ROW, 0, record]
-    for row, dot in zip_longest(rows, removed):
+    values: list[object] = []
+    for row, dot in zip_longest(rows, removed or [0]):
         values += row or _NO_ROW
         values += dot or 0, 0
+    # The record gets no row of its own: for several, SQLite makes a temporary table.
+    values[-1] = record
     count = len(values) // ARRIVAL_COLUMNS
     if count > 2 * _STEP:
         missing = -count % _STEP

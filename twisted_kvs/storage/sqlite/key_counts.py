@@ -179,9 +179,8 @@ def changed_alone(
     gone, come = _unexpired(removed, until), _unexpired(added, until)
     size += sum([value_bytes(row[1], row[2]) for row in come])
     size -= sum([value_bytes(row[1], row[2]) for row in gone])
-    return Readable(
-        size, until, recounted(counts, map(_shown, gone), map(_shown, come))
-    )
+    had, has = [*map(_shown, gone)], [*map(_shown, come)]
+    return Readable(size, until, counts if had == has else recounted(counts, had, has))
 
 
 def _unexpired(rows: list[LoneRow], until: Expiry) -> list[LoneRow]:

@@ -222,12 +222,16 @@ class CommitWriter:
         self._tally, self.fences = before.copy(), dict(fences)
         garbage, fresh = list(self._garbage), (self._fresh, self._backlog)
         try:
-            with report_full_disk(self._connection):
+            try:
                 if begun:
                     self._begin()
                 result = change()
                 if is_explicit := self._connection.in_transaction:
                     self._connection.execute("COMMIT")
+            except apsw.Error:
+                # Only now, because the context manager would slow down every commit.
+                with report_full_disk(self._connection):
+                    raise
         except BaseException:
             self._tally, self.fences, self._garbage = before, fences, garbage
             self._fresh, self._backlog = fresh
@@ -282,9 +286,11 @@ class CommitWriter:
         """Put a small commit in the write buffer's tables, mostly in one statement."""
         tally, state = self._tally, commit.state
         rows = self._pack(commit.insert, 0, lone=commit.lone)
-        self._count_readable(commit, rows)
-        removed = self._count_removed(commit)
-        if seals := self._stored_dots(commit.dropped_seals):
+        dots = self._stored_dots(commit.remove)
+        self._count_readable(commit, dots, rows)
+        removed = self._count_removed(commit, dots)
+        if commit.dropped_seals:
+            seals = self._stored_dots(commit.dropped_seals)
             removed += [row[0] for row in self._count_gone(seals)]
         self._count_added(rows, 0)
         tally.serial += 1
@@ -308,8 +314,7 @@ class CommitWriter:
         self.space.count(_COMMIT_PAGES + scattered + _pages(rows))
         return record
 
-    def _count_removed(self, commit: Commit) -> list[int]:
-        dots = self._stored_dots(commit.remove)
+    def _count_removed(self, commit: Commit, dots: list[int]) -> list[int]:
         known = commit.removed
         if not known or DAMAGED in [version.value for version in known]:
             return [row[0] for row in self._count_gone(dots)]
@@ -320,10 +325,11 @@ class CommitWriter:
         )
         return dots
 
-    def _count_readable(self, commit: Commit, rows: list[AllColumns]) -> None:
+    def _count_readable(
+        self, commit: Commit, dots: list[int], rows: list[AllColumns]
+    ) -> None:
         """Count the keys and bytes that a commit changes, before it writes rows."""
         tally, known = self._tally, commit.removed
-        dots = self._stored_dots(commit.remove)
         is_known = commit.lone and not (tally.valid or commit.fold_versions)
         if is_known and DAMAGED not in [version.value for version in known]:
             added = [(row[0], row[1], len(row[2]), row[7]) for row in rows]
@@ -401,15 +407,16 @@ class CommitWriter:
         if self._tally.active_fences:
             assert not any(self._tally.claims(v.dot) for v in commit.insert)
         rows = self._pack(commit.insert, 0, lone=commit.lone)
-        self._count_readable(commit, rows)
+        dots = self._stored_dots(commit.remove)
+        self._count_readable(commit, dots, rows)
         # To hash short values takes less time than to look up their rows.
         are_short = all(len(v.value or b"") <= _HASHED_BYTES for v in commit.removed)
         if are_short and self._is_ordinary(commit) and not commit.fold_versions:
-            self._delete_counted(self._count_removed(commit))
+            self._delete_counted(self._count_removed(commit, dots))
             self._insert(rows, 0)
             return
         # An inserted version replaces a staged one with the same dot.
-        gone = self._delete([row[0] for row in rows] + self._stored_dots(commit.remove))
+        gone = self._delete([row[0] for row in rows] + dots)
         self._insert(rows, 0)
         # Folding a staged version also removes those that it dominates.  The staged
         # ones in "gone" will not be folded any more, so do that in this commit.
