@@ -97,7 +97,8 @@ class Sites:
 
     def is_far(self, peer: Name) -> bool:
         """Whether the round trip to a peer is too long to confirm a write (R3)."""
-        return self.round_trip_s(peer) > self._runtime.settings.push_ack_s
+        seconds = self._round_trips[peer].seconds or 0.0
+        return seconds > self._runtime.settings.push_ack_s
 
     def may_be_far(self, peer: Name) -> bool:
         """Whether a peer seems far, but has not answered often enough to tell."""

@@ -13,6 +13,7 @@ from typing import TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.protocol import CommonProtocol
@@ -92,21 +93,29 @@ class Messenger:
 
         :raises PeerError: as ``PeerTransport.ask`` does.
         """
+        return await self.send(peer, request, connect_s=connect_s, total_s=total_s)
+
+    def send(
+        self, peer: Name, request: PeerRequest, *, connect_s: float, total_s: float
+    ) -> Deferred[PeerAnswer]:
+        """Do the same as ``ask``, without the cost of a coroutine."""
         protocol, for_all = self._protocol, isinstance(request, AGREED_ONLY)
-        asked_at, sites = self._runtime.now(), self._members.sites
-        try:
-            reply = await self._transport.ask(
-                peer,
-                self.written_for(peer, request),
-                connect_s=connect_s + CONNECT_TRIPS * sites.delay_s(peer),
-                total_s=total_s,
-                version=protocol.agreed if for_all else protocol.version,
-            )
-        except PeerError as error:
-            refused = isinstance(error, PeerRefused)
-            self._members.failed(peer, asked_at=asked_at, refused=refused)
-            raise
-        sites.measured(peer, asked_at, self._replica_set.of(peer).lag_s)
+        asked_at = self._runtime.now()
+        return self._transport.ask(
+            peer,
+            self.written_for(peer, request),
+            connect_s=connect_s + CONNECT_TRIPS * self._members.sites.delay_s(peer),
+            total_s=total_s,
+            version=protocol.agreed if for_all else protocol.version,
+        ).addBoth(self._learn, peer, asked_at)
+
+    def _learn(self, reply: Reply | Failure, peer: Name, asked_at: float) -> PeerAnswer:
+        if isinstance(reply, Failure):
+            if isinstance(reply.value, PeerError):
+                refused = isinstance(reply.value, PeerRefused)
+                self._members.failed(peer, asked_at=asked_at, refused=refused)
+            reply.raiseException()
+        self._members.sites.measured(peer, asked_at, self._replica_set.of(peer).lag_s)
         self.heard(peer, reply.boot_id)
         self._members.answered(peer)
         header = getattr(reply.answer, "header", None)

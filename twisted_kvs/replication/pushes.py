@@ -14,8 +14,9 @@ from __future__ import annotations
 import math
 from collections import deque
 from dataclasses import dataclass, field
+from functools import partial
 
-from twisted.internet.defer import Deferred, ensureDeferred, succeed
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -24,7 +25,7 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Actor, Dot, Name, VersionVector, join
 from twisted_kvs.core.errors import PeerError
-from twisted_kvs.core.messages.peer import Push, PushAnswer
+from twisted_kvs.core.messages.peer import PeerAnswer, Push, PushAnswer
 from twisted_kvs.core.replica.cuts import cuts_id
 from twisted_kvs.core.settings import LARGE_BYTES, Settings
 from twisted_kvs.core.versions import Version
@@ -215,8 +216,16 @@ class Pushes:
                 queue.pause = clock.callLater(pause_s, self._resume, peer, queue)
             return
         _end_pause(queue)
+        queued_bytes, turn = queue.size_bytes, self._runtime.turn
+        batch = _next_batch(queue, self._runtime.settings)
         queue.flying = True
-        ensureDeferred(self._send(peer, queue)).addErrback(self._crashed, peer, queue)
+        queue.urgent, queue.sent_at = bool(queue.versions), self._runtime.now()
+        is_large = queued_bytes - queue.size_bytes > LARGE_BYTES
+        if is_large and not turn.has_time():
+            # Else the messages for all peers would be encoded in one turn.
+            turn.enqueue(partial(self._send, peer, queue, batch, is_large=True))
+        else:
+            self._send(peer, queue, batch, is_large=is_large)
 
     def _pause_s(self, queue: _Queue) -> float:
         """Return how long the next push to a peer waits for more writes."""
@@ -229,25 +238,14 @@ class Pushes:
         queue.pause, queue.sent_at = None, -math.inf
         self._kick(peer, queue)
 
-    def _crashed(self, failure: Failure, peer: Name, queue: _Queue) -> None:
-        self._log.failure(
-            "internal error while pushing writes to {peer}; it pulls them instead",
-            failure=failure,
-            peer=peer,
-        )
-        queue.flying = False
-        self._failed(peer, queue)
-
-    async def _send(self, peer: Name, queue: _Queue) -> None:
-        replica_set, settings = self._replica_set, self._runtime.settings
-        while queue.versions and not self._pause_s(queue):
-            queued_bytes = queue.size_bytes
-            batch = _next_batch(queue, settings)
-            queue.urgent, queue.sent_at = bool(queue.versions), self._runtime.now()
-            if is_large := queued_bytes - queue.size_bytes > LARGE_BYTES:
-                # Else the messages for all peers would be encoded in one turn.
-                await self._runtime.turn.keep()
-            replica = replica_set.replica
+    def _send(
+        self, peer: Name, queue: _Queue, batch: list[Version], *, is_large: bool
+    ) -> None:
+        replica, settings = self._replica_set.replica, self._runtime.settings
+        # On a thin link a batch takes seconds, and a pull would send it again.
+        is_far = self._members.sites.is_far(peer)
+        total_s = settings.gossip_total_s if is_far else settings.gossip_progress_s
+        try:
             push = Push(
                 lamport=replica.durable.lamport,
                 versions=batch,
@@ -256,32 +254,34 @@ class Pushes:
             )
             if is_large:
                 push = self._large_values.shortened(peer, push)
-            # On a thin link a batch takes seconds, and a pull would send it again.
-            is_far = self._members.sites.is_far(peer)
-            total_s = settings.gossip_total_s if is_far else settings.gossip_progress_s
-            try:
-                answer = await self._messenger.ask(
-                    peer,
-                    push,
-                    connect_s=settings.connect_s,
-                    total_s=total_s,
-                )
-            except PeerError as error:
-                self._log.debug(
-                    "push to {peer} failed: {error}", peer=peer, error=error
-                )
-                self._members.skip(peer)
-                break
-            if not isinstance(answer, PushAnswer):
-                self._log.debug("{peer} refused a push", peer=peer)
-                break
-            self._messenger.learn_vv(peer, join(replica_set.of(peer).vv, answer.vv))
-            self._confirm(peer, answer.vv)
-        else:
-            queue.flying = False
-            self._kick(peer, queue)
+            sent = self._messenger.send(
+                peer, push, connect_s=settings.connect_s, total_s=total_s
+            )
+        except Exception:
+            sent = fail()
+        sent.addCallback(self._answered, peer, queue)
+        sent.addErrback(self._unanswered, peer, queue)
+
+    def _answered(self, answer: PeerAnswer, peer: Name, queue: _Queue) -> None:
+        if not isinstance(answer, PushAnswer):
+            self._log.debug("{peer} refused a push", peer=peer)
+            self._failed(peer, queue)
             return
+        self._messenger.learn_vv(peer, join(self._replica_set.of(peer).vv, answer.vv))
+        self._confirm(peer, answer.vv)
         queue.flying = False
+        self._kick(peer, queue)
+
+    def _unanswered(self, failure: Failure, peer: Name, queue: _Queue) -> None:
+        if isinstance(error := failure.value, PeerError):
+            self._log.debug("push to {peer} failed: {error}", peer=peer, error=error)
+            self._members.skip(peer)
+        else:
+            self._log.failure(
+                "internal error while pushing writes to {peer}; it pulls them instead",
+                failure=failure,
+                peer=peer,
+            )
         self._failed(peer, queue)
 
     def _confirm(self, peer: Name, vv: VersionVector) -> None:
@@ -292,6 +292,7 @@ class Pushes:
                     self._fire(waiter, True)
 
     def _failed(self, peer: Name, queue: _Queue) -> None:
+        queue.flying = False
         _drop(queue)
         if peer == self._fastest:
             self._fastest = None

@@ -8,6 +8,7 @@ invalid message raises ``BadPeerMessage`` before it has changed any state.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, TypeVar
 
 import msgspec
@@ -27,6 +28,8 @@ from .peer import (
     PeerAnswer,
     PeerRequest,
     Preload,
+    Push,
+    PushAnswer,
     Vectors,
 )
 from .requests import Executed
@@ -140,9 +143,13 @@ def _versions(message: object) -> list[Version]:
     return found
 
 
-def _actors(message: object) -> set[str]:
+def _actors(message: object) -> Iterable[str]:
     if isinstance(message, (DirectRead, DirectAnswer)):
-        return set(message.vector)
+        return message.vector
+    if isinstance(message, PushAnswer):
+        return message.vv
+    if isinstance(message, Push):
+        return _writers(message.executed, message.versions)
     found: set[str] = set()
     for field in ("vv", "base", "vector", "upto", "live"):
         found.update(getattr(message, field, ()))
@@ -166,9 +173,13 @@ def _actors(message: object) -> set[str]:
     if isinstance(delta, Delta):
         found.update(delta.base, delta.claim, delta.floor)
     executed = getattr(delta or message, "executed", None) or ()
-    for request in [executed] if isinstance(executed, Executed) else executed:
-        found.add(request.first[0])
-    for version in _versions(message):
+    requests = [executed] if isinstance(executed, Executed) else executed
+    return found | _writers(requests, _versions(message))
+
+
+def _writers(requests: Iterable[Executed], versions: list[Version]) -> set[str]:
+    found: set[str] = {request.first[0] for request in requests}
+    for version in versions:
         found.add(version.actor)
         found.update(version.past)
         for actor, _, _ in version.evicted:
