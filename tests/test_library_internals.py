@@ -51,6 +51,16 @@ reactor.addReader(Reader())
 reactor.iterate()
 assert "_call_logging_errors" in callers and "callWithContext" not in callers, callers
 """
+THREAD = """
+import select
+from twisted.internet import reactor
+from twisted_kvs.service.reactor_patches import patch_reactor
+
+patch_reactor(reactor)
+reactor.waker.wakeUp = None
+reactor.callFromThread(int)
+assert select.select([reactor.waker], [], [], 0)[0]
+"""
 CHUNKED = b"PUT /a HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 
@@ -64,6 +74,10 @@ class ReactorPatchTests(SynchronousTestCase):
     def test_events_have_no_logging_context(self) -> None:
         """The reactor handles an event through the node's function."""
         self.assertEqual(run_python(SOCKET_EVENT), (0, b""))
+
+    def test_threads_wake_the_reactor(self) -> None:
+        """A call from a thread wakes the reactor through the node's function."""
+        self.assertEqual(run_python(THREAD), (0, b""))
 
 
 class SlowSocket:

@@ -1,13 +1,16 @@
 """
-The two functions of Twisted that a node replaces, for its whole process.
+The functions of Twisted that a node replaces, for its whole process.
 
-Twisted has no setting for either.  ``tests/test_library_internals.py`` fails if a
+Twisted has no setting for them.  ``tests/test_library_internals.py`` fails if a
 release of Twisted stops calling them.
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
+from functools import partial
+from typing import Any
 
 from twisted.python import log
 
@@ -15,13 +18,23 @@ from twisted_kvs import clock
 
 
 def patch_reactor(reactor: object) -> None:
-    """Make timers monotonic and socket events cheaper; call before any timer is set."""
+    """Make timers monotonic and events cheaper; call before any timer is set."""
     # Twisted schedules by the wall clock.  If that were set back by an hour, every
     # timer would fire an hour late.
     vars(reactor)["seconds"] = clock.seconds
     # Twisted sets a logging context for each socket event, which takes 3 microseconds.
     # Only calls of ``twisted.python.log`` read it, for the prefix of their lines.
     vars(log)["callWithLogger"] = _call_logging_errors
+    # Each commit wakes the reactor.  Twisted takes eight calls to write that byte.
+    if hasattr(waker := getattr(reactor, "waker", None), "o"):
+        vars(reactor)["wakeUp"] = partial(_wake, waker)
+
+
+def _wake(waker: Any) -> None:
+    try:
+        os.write(waker.o, b"x")
+    except BlockingIOError:
+        return  # A full pipe wakes the reactor, too.
 
 
 def _call_logging_errors(
