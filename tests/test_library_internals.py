@@ -61,6 +61,28 @@ reactor.waker.wakeUp = None
 reactor.callFromThread(int)
 assert select.select([reactor.waker], [], [], 0)[0]
 """
+TURNS = """
+from twisted.internet import reactor
+from twisted_kvs import clock
+from twisted_kvs.cluster.turn_budget import TURN_BUDGET_S, TurnBudget
+from twisted_kvs.service.reactor_patches import patch_reactor
+
+now, events = 0, []
+clock.seconds = lambda: now
+reactor.doIteration = events.append
+patch_reactor(reactor)
+turn = TurnBudget(reactor)
+assert turn.has_time() and not reactor.getDelayedCalls()
+reactor.iterate(9)
+now += 1
+assert turn.has_time()
+now += 1.5 * TURN_BUDGET_S
+assert not turn.has_time()
+turn.enqueue(lambda: events.append("work"))
+for _ in range(3):
+    reactor.iterate(9)
+assert events == [0, 0, 9, "work", 0], events
+"""
 CHUNKED = b"PUT /a HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 
@@ -78,6 +100,10 @@ class ReactorPatchTests(SynchronousTestCase):
     def test_threads_wake_the_reactor(self) -> None:
         """A call from a thread wakes the reactor through the node's function."""
         self.assertEqual(run_python(THREAD), (0, b""))
+
+    def test_turns_end_without_a_timer(self) -> None:
+        """A short turn ends with its poll; after a long one, work waits for another."""
+        self.assertEqual(run_python(TURNS), (0, b""))
 
 
 class SlowSocket:

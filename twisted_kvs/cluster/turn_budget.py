@@ -29,6 +29,8 @@ class TurnBudget:
 
     def __init__(self, clock: IReactorTime) -> None:
         self._clock, self._now = clock, clock.seconds
+        self._after_poll = getattr(clock, "call_after_poll", None)
+        """Saves a timer in each turn; see ``service/reactor_patches.py``."""
         self._began: float | None = None
         """When the first work of this turn began; None if the budget is unused."""
         self._queue: deque[Callable[[], object]] = deque()
@@ -51,7 +53,10 @@ class TurnBudget:
         if self._began is not None:
             return self._now() - self._began <= TURN_BUDGET_S
         self._began = self._now()
-        self._clock.callLater(0, self._end_turn)
+        if self._after_poll is None:
+            self._clock.callLater(0, self._end_turn)
+        else:
+            self._after_poll(self._polled)
         return True
 
     def enqueue(self, work: Callable[[], object]) -> None:
@@ -104,6 +109,13 @@ class TurnBudget:
         """Drop the work that waits for a later reactor turn."""
         self._queue.clear()
         self._held = None
+
+    def _polled(self) -> None:
+        assert self._began is not None
+        if self._queue or self._now() - self._began > TURN_BUDGET_S:
+            self._clock.callLater(0, self._end_turn)
+        else:
+            self._began = None
 
     def _end_turn(self) -> None:
         assert self._began is not None

@@ -17,7 +17,7 @@ from twisted.python import log
 from twisted_kvs import clock
 
 
-def patch_reactor(reactor: object) -> None:
+def patch_reactor(reactor: Any) -> None:
     """Make timers monotonic and events cheaper; call before any timer is set."""
     # Twisted schedules by the wall clock.  If that were set back by an hour, every
     # timer would fire an hour late.
@@ -28,6 +28,26 @@ def patch_reactor(reactor: object) -> None:
     # Each commit wakes the reactor.  Twisted takes eight calls to write that byte.
     if hasattr(waker := getattr(reactor, "waker", None), "o"):
         vars(reactor)["wakeUp"] = partial(_wake, waker)
+    if hasattr(reactor, "doIteration"):
+        _add_call_after_poll(reactor)
+
+
+def _add_call_after_poll(reactor: Any) -> None:
+    """
+    Add ``call_after_poll``, a cheap ``callLater(0, ...)`` for ``TurnBudget``.
+
+    It calls a function after the socket events of the current poll, or else of the next
+    one, which then does not wait.
+    """
+    calls: list[Callable[[], object]] = []
+    poll = reactor.doIteration
+
+    def poll_and_call(wait_s: float | None) -> None:
+        poll(0 if calls else wait_s)
+        while calls:
+            calls.pop()()
+
+    vars(reactor).update(doIteration=poll_and_call, call_after_poll=calls.append)
 
 
 def _wake(waker: Any) -> None:
