@@ -145,19 +145,21 @@ def _versions(message: object) -> list[Version]:
 
 def _actors(message: object) -> Iterable[str]:
     if isinstance(message, (DirectRead, DirectAnswer)):
-        return message.vector
+        return [*message.vector, *(message.early or ())]
     if isinstance(message, PushAnswer):
         return message.vv
     if isinstance(message, Push):
         return _writers(message.executed, message.versions)
     found: set[str] = set()
-    for field in ("vv", "base", "vector", "upto", "live"):
-        found.update(getattr(message, field, ()))
+    for field in ("vv", "base", "vector", "upto", "live", "early"):
+        found.update(getattr(message, field, None) or ())
+    if isinstance(message, Forward):
+        return found.union(message.options.early or ())
     if isinstance(message, ForwardGets):
         return found.union(*(get.vector for get in message.gets))
     if isinstance(message, Forwarded):
         for result in filter(None, message.results):
-            found.update(result.payload.vector)
+            found.update(result.payload.vector, getattr(result, "early", None) or ())
             if isinstance(result, Read) and result.version:
                 found.add(result.version.actor)
             elif isinstance(result, Changed) and result.executed:
