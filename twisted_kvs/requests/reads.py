@@ -20,6 +20,7 @@ from twisted_kvs.core.causality import Name, VersionVector, join, leq
 from twisted_kvs.core.crdt.contents import has_rows
 from twisted_kvs.core.errors import (
     Overloaded,
+    StorageFull,
     TooLarge,
     ValueDamaged,
 )
@@ -344,9 +345,12 @@ class ReadRequests:
             return await self._read_durable(request)
         if request.waits and not self._replica_set.committer.full:
             raise Overloaded(TOO_BUSY)
-        return await self._query_early(request) or msgspec.structs.replace(
-            await self._read_durable(request), fresh=False
-        )
+        if found := await self._query_early(request):
+            return found
+        if seen and not leq(seen, self._replica_set.replica.durable.vv):
+            text = "the last writes of the session cannot be committed"
+            return Rejected.of(StorageFull(text))
+        return msgspec.structs.replace(await self._read_durable(request), fresh=False)
 
     async def _read_durable(self, request: KeyRequest) -> Result:
         replica = self._replica_set.replica

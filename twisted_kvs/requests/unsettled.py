@@ -81,14 +81,14 @@ class Unsettled:
             for close in self.on_lost:
                 close()
 
-    async def settle(self, seen: VersionVector) -> bool:
+    async def settle(self, seen: VersionVector) -> None:
         """
-        Settle a present or earlier ``vector``; return False if the disk is full.
+        Settle a present or earlier ``vector``.
 
-        :raises KVSError: ``WritesLost``, or why no replica has answered.
+        :raises KVSError: ``WritesLost``, ``StorageFull``, or why no replica answers.
         """
         if not seen:
-            return True
+            return
         losses, site = self.losses, self.runtime.settings.site
         options = RequestOptions(ordered=True, site=site, early=on_wire(seen))
         result = await self.reads.look(
@@ -97,18 +97,15 @@ class Unsettled:
         self.learn(result, losses)
         if isinstance(result, Rejected):
             raise result.error
-        if not leq(seen, result.payload.vector):
-            return False
         if leq(self.vector, seen):
             self.vector = EMPTY
         for learn in self.on_settled:
             learn(seen)
-        return True
 
     async def into(self, payload: Payload, seen: VersionVector) -> Payload:
-        """Settle writes, and return a payload that covers them if that has worked."""
-        settled = seen if await self.settle(seen) else EMPTY
-        return Payload(join(payload.vector, settled), payload.lamport)
+        """Settle writes, and return a payload that covers them."""
+        await self.settle(seen)
+        return Payload(join(payload.vector, seen), payload.lamport)
 
     def beat(self) -> None:
         """Settle while the clients are idle, so that they learn of a loss, too."""
@@ -118,7 +115,8 @@ class Unsettled:
 
     async def _try_settle(self) -> bool:
         with suppress(KVSError):
-            return await self.settle(self.vector)
+            await self.settle(self.vector)
+            return True
         return False
 
     def settle_within(self, limit_s: float) -> Deferred[bool]:

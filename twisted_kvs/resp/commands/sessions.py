@@ -8,7 +8,6 @@ from twisted_kvs.commands.replies import (
     RedisError,
     Reply,
 )
-from twisted_kvs.core.errors import StorageFull
 from twisted_kvs.resp.client import RedisClient
 
 WAIT_MAX_S = 30.0
@@ -60,8 +59,7 @@ async def move_session(client: RedisClient, args: Args) -> Reply:
     client.token()
     session, node = shared.session, shared.node
     if not args:
-        if not await node.unsettled.settle(node.unsettled.vector):
-            raise StorageFull("the last writes of the session cannot be committed")
+        await node.unsettled.settle(node.unsettled.vector)
         session.answers_alone()
         _, complete = shared.open_tokens([])
         return complete(node.tokens.encode(session.past)).encode()
