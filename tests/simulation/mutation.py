@@ -28,6 +28,8 @@ class Mutation:
     """The same for ``--evictions``."""
     majority: bool = False
     """The same for ``--majority``."""
+    early: bool = False
+    """The same for ``--early``."""
     control: bool = False
     """The same for ``--control``."""
 
@@ -36,7 +38,7 @@ class Mutation:
         """The modes of its histories; without others, plain values and CRDTs."""
         if self.control:
             return ["control"]
-        names = "merging", "queues", "evictions", "sites", "groups", "majority"
+        names = "merging", "queues", "evictions", "sites", "groups", "majority", "early"
         values = [] if self.merging or self.queues else ["plain", "merging"]
         return values + [name for name in names if getattr(self, name)]
 

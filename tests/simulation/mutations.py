@@ -31,6 +31,7 @@ from tests.simulation.broken_early_answers import EARLY_ANSWERS
 from tests.simulation.broken_evictions import ABSENCES, EVICTIONS
 from tests.simulation.broken_groups import GROUPS
 from tests.simulation.broken_hiding import HIDING
+from tests.simulation.broken_journal import JOURNAL
 from tests.simulation.broken_long_steps import LONG_STEPS
 from tests.simulation.broken_majority import MAJORITY
 from tests.simulation.broken_pages import PAGES
@@ -59,6 +60,7 @@ MUTATIONS = (
     *MAJORITY,
     *DIRECT_READS,
     *EARLY_ANSWERS,
+    *JOURNAL,
     *TRACKING,
     *MERGES,
     *PAGES,

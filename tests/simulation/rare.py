@@ -187,6 +187,11 @@ WRITTEN = {
     ),
     "forgets the pending entry": _STREAMS,
     "XACK leaves the item": _STREAMS,
+    "ignores the journal": "advance 2000; fail_owing 'crash' 0 1",
+    "early answer names": "advance 2000; fail_owing 'not' 0 1",
+    "only gossip commits": "advance 2000; fail_owing 'not' 700 1",
+    "lacks early writes": "advance 2000; fail_owing 'crash' 4000 1",
+    "stay open after a loss": "advance 2000; fail_owing 'power-cut' 4000 1",
     "keeps foreign graves": (
         "use_any_group 0 0 0; use_any_group 0 0 1; advance 200; batch 0 0 0; "
         "advance 200; delete_and_compact 0 0; delete_and_compact 0 1; "

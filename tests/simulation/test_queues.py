@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
 from tests.simulation.test_runner import ask
 from twisted_kvs.core.causality import Name
 from twisted_kvs.simulation.checks.job_log import JobLog
+from twisted_kvs.simulation.checks.monitor import Monitor
 from twisted_kvs.simulation.checks.queues import QueueChecks
 from twisted_kvs.simulation.excuses.events import Cause, Timeline, Verdicts
 from twisted_kvs.simulation.excuses.fault_log import FaultLog
@@ -21,6 +24,10 @@ from twisted_kvs.simulation.simulation import Simulation
 from twisted_kvs.simulation.violation import Violation
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.simulation.world.sites import Sites
+
+
+def _empty_log() -> JobLog:
+    return Monitor(SimulatedCluster(1), Counter()).jobs
 
 
 @slow
@@ -64,7 +71,7 @@ class DuplicateTests(SynchronousTestCase):
     def is_excused(self, cause: Cause, node: str, *, cut_at: int) -> bool:
         """Judge a run in which a fault lasts for 20 s, and a link breaks briefly."""
         cluster, a, b = SimulatedCluster(1), Name("a"), Name("b")
-        timeline, log = Timeline(cluster), JobLog()
+        timeline, log = Timeline(cluster), _empty_log()
         faults, log.primaries[1] = FaultLog(timeline), [a, b]
         for tenth in range(1, 300):
             cluster.clock.advance(0.1)
@@ -107,7 +114,7 @@ class MovedJobTests(SynchronousTestCase):
     """A job is pushed after two seconds, and moved for a client that gets no reply."""
 
     def check(self, evicted_at: dict[str, float]) -> None:
-        timeline, log, node = Timeline(SimulatedCluster(1)), JobLog(), Name("a")
+        timeline, log, node = Timeline(SimulatedCluster(1)), _empty_log(), Name("a")
         log.primaries[1] = [node]
         push = QueueCall(Act.PUSH, QUEUE, [[b""]], node=node, answered=True, jobs=[1])
         move = QueueCall(Act.POP, QUEUE, [[b"BLMOVE"]], node=node)

@@ -18,6 +18,7 @@ from .fault_kinds import FAULTS, NODE, Form, Op, form
 from .histories import SETTINGS, Plan
 from .knobs import LOOK, SHORT, draw_knobs
 from .modes import (
+    EARLY,
     EVICTIONS,
     MAJORITY,
     MERGING,
@@ -37,6 +38,9 @@ DESTRUCTIVE = "destructive"
 """Allowed like a kind of fault, in the histories that may lose an only copy."""
 DESTRUCTIVE_SHARE = 0.2
 SHIFTING_SHARE, MAJORITY_SHARE = 0.2, 0.12
+EARLY_SHARE, COMMITS_MS = 1 / 3, (5, 50, 50, 500, 500)
+_BESIDE = "race", "script", "change_crdt", "work_queue", "work_stream", "produce"
+"""Redis clients of these operations may still be active during the next one."""
 _SHIFT = form("shift_partition", range(12), (*["alone"] * 4, "too", "pair", "bridge"))
 _GAP = form("advance", (3, 10, 50, 300))
 _RESTART = form("restart", NODE)
@@ -64,6 +68,25 @@ def draw(
     :param modes: those that it must have; see ``draw_modes``.
     :param allowed: the kinds of faults that it may have.
     """
+    others = [name for name in modes if name != EARLY.name]
+    plan, rng = _draw_with_majority(seed, others, allowed), Random(f"early {seed}")
+    if (rng.random() >= EARLY_SHARE or modes) and EARLY.name not in modes:
+        return plan
+    history = list(plan.history)
+    for op in drawn(rng, _allowed(EARLY.workloads, allowed), rng.choice(EARLY.counts)):
+        weights = [1 + 5 * (one[0] in _BESIDE) for one in history]
+        history.insert(rng.choices(range(len(history)), weights)[0] + 1, op)
+    return replace(
+        plan,
+        modes=(*plan.modes, EARLY.name),
+        commit_ms=rng.choice(COMMITS_MS),
+        history=tuple(history),
+    )
+
+
+def _draw_with_majority(
+    seed: int, modes: Collection[str], allowed: Collection[str]
+) -> Plan:
     plan, rng = _draw_with_knobs(seed, modes, allowed), Random(f"majority {seed}")
     if modes or plan.policy or rng.random() >= MAJORITY_SHARE:
         return plan
@@ -163,6 +186,7 @@ def draw_usual(
         page_items=rng.choice(_PAGE_ITEMS),
         sites=sites,
         ordered_keys=rng.choice(_ORDERED_KEYS) if has_orders else (),
+        commit_ms=rng.choice(COMMITS_MS) if EARLY in chosen else 0,
         older="updates" in faults,
         faults=tuple(faults) if is_long else (),
         history=tuple(history),

@@ -341,6 +341,7 @@ FAULTS: Mapping[str, Fault] = MappingProxyType({row.name: row for row in _ROWS})
 MODE_FAULTS = (
     Fault("split", "machines are started with more groups", "split"),
     Fault("move", "a member is moved to the end of the view", "moved"),
+    Fault("power-cut", "a journal is shortened or torn", "journal damaged"),
     Fault("site-cut", "a site reaches no other site", "lost by: site cut"),
     Fault("site-restart", "the nodes of a site restart in order", "site restarted"),
 )

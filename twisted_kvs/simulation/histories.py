@@ -115,6 +115,8 @@ class Plan:
     sites: Sites | None = None
     ordered_keys: tuple[str, ...] = ()
     """``KVS_ORDERED_KEYS``; the patterns match all keys of a race, or none."""
+    commit_ms: int = 0
+    """``KVS_REDIS_COMMIT_MS``."""
     older: bool = False
     """Whether the nodes start with the last release."""
     faults: tuple[str, ...] = ()
@@ -147,6 +149,7 @@ class Plan:
         head.append(f"pages of {self.page_items}" if self.page_items else "")
         head.append(" ".join(f"{pattern} ordered" for pattern in self.ordered_keys))
         head.append(f"{len(self.knobs)} knobs" if self.knobs else "")
+        head.append(f"commits in {self.commit_ms} ms" if self.commit_ms else "")
         head += "of the last release" * self.older, f"seed {self.seed}"
         return [", ".join(filter(None, head)), *(f"  {spell(o)}" for o in self.history)]
 
@@ -160,7 +163,10 @@ def run(plan: Plan, observe: Callable[[str], None] | None = None) -> Simulation:
     :raises FaultMissing: if a planned fault did not happen.
     """
     settings = replace(
-        SETTINGS[plan.settings], id_keys=ID_KEYS, ordered_keys=plan.ordered_keys
+        SETTINGS[plan.settings],
+        id_keys=ID_KEYS,
+        ordered_keys=plan.ordered_keys,
+        redis_commit_ms=plan.commit_ms,
     )
     if MAJORITY.name in plan.modes:
         settings = replace(settings, majority_keys=PATTERNS)

@@ -85,6 +85,8 @@ KNOBS: Mapping[str, tuple[float, ...]] = {
     "storage.api.EXAMINED_PER_LISTED": (1,),
     "storage.api.OUTLINES_MAX": (2, 5),
     "storage.api.OUTLINED_BYTES_MAX": (100, 1000),
+    "storage.early_writes.VERSIONS_MAX": (2, 5, 20),
+    "storage.journal.JOURNAL_BYTES_MAX": (1, 500, 5000),
     "storage.sqlite.fresh.FRESH_MAX": (2, 12, 40),
     "storage.sqlite.fresh.BACKLOG_MAX": (3, 20),
     "storage.sqlite.fresh.LARGE_STORE_ROWS": (1, 20),

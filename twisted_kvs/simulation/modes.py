@@ -361,10 +361,30 @@ MAJORITY = Mode(
     checkers=("majority",),
 )
 
+
+def _fail_owing(how: str, needs: str = "", weight: int = 1) -> Form:
+    lasts_ms = (0, 0, 50, 700, 700, 4000)
+    return form("fail_owing", (how,), lasts_ms, DRAW, needs=needs or how, weight=weight)
+
+
+EARLY = Mode(
+    name="early",
+    percent=0,  # As for ``MAJORITY``.
+    workloads=(
+        _fail_owing("power-cut", "crash", weight=3),
+        *map(
+            _fail_owing, ("crash", "full-disk", "partition", "pause", "stop", "views")
+        ),
+        form("fail_owing", ("not",), (0,), DRAW),
+    ),
+    counts=range(3),
+    checkers=("journal",),
+)
+
 MODES: Mapping[str, Mode] = MappingProxyType(
     {
         mode.name: mode
-        for mode in (PLAIN, MERGING, QUEUES, EVICTIONS, SITES, GROUPS, MAJORITY)
+        for mode in (PLAIN, MERGING, QUEUES, EVICTIONS, SITES, GROUPS, MAJORITY, EARLY)
     }
 )
 _VALUES = PLAIN, MERGING, QUEUES

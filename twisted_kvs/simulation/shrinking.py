@@ -90,6 +90,7 @@ def _simpler(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
     yield lambda now: replace(now, settings="ordinary")
     yield lambda now: replace(now, knobs=())
     yield lambda now: replace(now, keys=1)
+    yield lambda now: replace(now, commit_ms=0)
     yield lambda now: replace(now, older=False)
     yield lambda now: replace(now, page_items=0)
     for nodes in range(2, plan.nodes):

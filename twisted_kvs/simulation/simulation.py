@@ -27,6 +27,7 @@ from twisted_kvs.web.answers import Answers
 from .checks.sessions import stamp_of
 from .excuses.promises import CONVERGE_S
 from .fault_kinds import FAULTS, Fault, Op
+from .faults.early_failures import EarlyFailures
 from .faults.group_splits import GroupSplits
 from .faults.injector import FaultInjector
 from .faults.joins import Joins
@@ -176,6 +177,7 @@ class Simulation:
         self.queue_faults = QueueFaults(
             testbed, self.injector, self.workers, self.streams
         )
+        self.early_failures = EarlyFailures(testbed, self.injector)
         self.ids_and_trims = IdsAndTrims(testbed, self.clients, self.injector)
 
     def _ends(self, process: Process, keep_disk: bool) -> None:
@@ -184,6 +186,7 @@ class Simulation:
         self.ids_and_trims.lost_with(process)
         self.streams.lost_with(process)
         self.majority.lost_with(process)
+        self.early_failures.lost_with(process)
 
     def run(
         self,
@@ -291,6 +294,7 @@ class Simulation:
         self.ids_and_trims.look()
         self.streams.look()
         self.majority.look()
+        self.early_failures.look()
         now = self.cluster.clock.seconds()
         for session in self.clients.sessions:
             asking = session.asking
@@ -310,6 +314,7 @@ class Simulation:
         self.majority.stop()
         self.ids_and_trims.hold()
         self.streams.hold()
+        self.early_failures.hold()
         self.caching_clients.finish()
         self.redis_races.finish()
         self.crdt_clients.finish()

@@ -158,6 +158,11 @@ _fault_choice = click.Choice(tuple(FAULTS))
     help="Every history has clients of majority keys at all nodes.",
 )
 @click.option(
+    "--early",
+    is_flag=True,
+    help="In every history the primary answers Redis writes before their commit.",
+)
+@click.option(
     "--control",
     is_flag=True,
     help="Every history compares a cluster with one that collects no garbage.",

@@ -36,6 +36,8 @@ class ConsumerGroupChecks(QueueChecks):
     def _holds(
         self, part: str, holds: object, what: str, excuse: Cause | None = None
     ) -> None:
+        if self._calls[-1].key in self._log.journal.lost_at:
+            excuse = Cause.LOST_JOURNAL
         self._demand(f"groups, {part}", holds, excuse, what, *self._calls)
 
     def _check_ids(self, listed: QueueCall) -> None:

@@ -56,6 +56,7 @@ from .idempotency import IdempotencyChecks
 from .ids import IdChecks
 from .invariants import Invariants, minted
 from .job_log import JobLog
+from .journal import JournalChecks
 from .key_counts import check_key_counts
 from .made import Made
 from .pages import PageChecks
@@ -73,6 +74,7 @@ CHECKERS = (
     "invariants",
     "stability",
     "durability",
+    "journal",
     "sessions",
     "unseen",
     "hidden",
@@ -118,7 +120,6 @@ class Monitor:
         self.events = events
         self.timeline = Timeline(cluster)
         self.verdicts, self.faults = Verdicts(self.timeline), FaultLog(self.timeline)
-        self.destruction = Destruction(cluster, self.timeline)
         self.oracle = Oracle()
         self.oracle.latest_us = lambda: max(cluster.latest_us.values(), default=0)
         self.invariants = Invariants(self.oracle)
@@ -130,14 +131,16 @@ class Monitor:
             events=events,
             verdicts=self.verdicts,
         )
+        self.journal = JournalChecks(facts)
+        self.destruction = Destruction(cluster, self.timeline, self.journal.promised)
         self.lost_graves = LostGraves(self.oracle, cluster.settings.graves_min)
         self.pages = PageChecks(facts)
         self.merges = CrdtChecks(facts, self.pages)
         self.stability = StabilityChecks(facts, self._exists, merges=self.merges)
         self.evictions = EvictionChecks(facts, self.note, merges=self.merges)
-        self.jobs = JobLog()
+        self.jobs = JobLog(self.journal)
         self.ids = IdChecks(facts, self.evictions.last_at)
-        self.trims = TrimChecks(facts, self.evictions.last_at)
+        self.trims = TrimChecks(facts, self.evictions.last_at, self.jobs)
         self.skewed: set[Name] = set()
         """The nodes whose wall clock the simulator has changed."""
         self.slowest_s = 0.0
@@ -180,12 +183,15 @@ class Monitor:
         self.timeline.started(process)
         self.evictions.watch(process)
         self.trims.watch(process)
+        self.journal.watch(process)
 
     def ends(self, process: Process, keep_disk: bool) -> None:
         """Take note of a process that is about to end."""
         self.timeline.ends(process, keep_disk)
         if not keep_disk and self.destruction.has_only_copy(process.name):
             self.timeline.destroy(Cause.ONLY_COPY)
+        if not keep_disk:
+            self.journal.lose(process.name)
 
     def _batch_made(
         self, process: Process, batch: OpenBatch, before: Mapping[str, Antichain]
@@ -232,6 +238,7 @@ class Monitor:
         except Violation as violation:
             # Not raised here: the node would take it for a failed commit.
             self.cluster.deaths.append(violation)
+        self.journal.committing(name, commit)
         self.lost_graves.committing(name, commit, seals=self.events["sealed"])
         self.events["delta in parts"] += commit.validate is not None
         fenced = commit.validate is not None and commit.validate.fence is not None
@@ -316,8 +323,9 @@ class Monitor:
             self.events["condition held"] += 1
 
     def _exists(self, dot: Dot) -> bool:
-        """Return whether a write survives on any disk or in a running process."""
-        running = (p.node.replica.applied.vv for p in self.cluster.processes)
+        """Return whether a write survives on a disk, in a journal or in a process."""
+        running = [p.node.replica.applied.vv for p in self.cluster.processes]
+        running += map(self.journal.promised, self.cluster.disks)
         return self.on_disk(dot) or any(vv.get(dot[0], 0) >= dot[1] for vv in running)
 
     def _check_stamp(self, version: Version, long: Made | None) -> None:
@@ -382,6 +390,7 @@ class Monitor:
             if cuts := process.node.replica.cuts.known:
                 what = f"{process.name} gives up the writes above {cuts}; none is lost"
                 raise Violation("durability", what)
+        self.journal.look()
         self.merges.look([process.node.replica for process in changed])
         with checking("stability"):
             self.stability.look()
@@ -409,9 +418,10 @@ class Monitor:
 
     def on_disk(self, dot: Dot) -> bool:
         """Return whether any disk has a write, or one that replaced it."""
-        return self._copies(dot) > 0
+        return self.copies(dot) > 0
 
-    def _copies(self, dot: Dot) -> int:
+    def copies(self, dot: Dot) -> int:
+        """Return how many disks have a write, or one that replaced it."""
         return sum(covers(vv_on(disk), dot) for disk in self.cluster.disks.values())
 
     # Clients.
@@ -426,6 +436,7 @@ class Monitor:
         stale = "KVS-Stale" in headers
         token = headers.get("KVS-Causal-Payload", "")
         payload = self._payload(asking.node.payloads, token)
+        self.journal.check_payloads(payload)
         fields = msgspec.json.decode(answer.body)
         dots = [headers["KVS-Dot"]] if "KVS-Dot" in headers else []
         dots += [write["dot"] for write in fields.get("writes", ()) if "dot" in write]
@@ -507,7 +518,7 @@ class Monitor:
         if not self.verdicts.judges("durability: second copy", excuse):
             return
         with checking("durability"):
-            assert self._copies(dot) > 1 or waited >= settings.push_ack_s, (
+            assert self.copies(dot) > 1 or waited >= settings.push_ack_s, (
                 f"{dot} was acknowledged but is on one disk only"
             )
 

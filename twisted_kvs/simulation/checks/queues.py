@@ -62,6 +62,7 @@ class QueueChecks:
         self._queued_s = QUEUED_S + QUEUED_TRIPS * round_trip_s
         self._served_s = SERVED_S + SERVED_TRIPS * round_trip_s
         self._confirmed_s = CONFIRMED_S + SERVED_TRIPS * round_trip_s
+        self._confirmed_s += log.journal.window_s
         self._handover_s = REQUEUED_S + 2 * SERVED_TRIPS * round_trip_s
         self._pushes = {n: call for call in self._of(Act.PUSH) for n in call.jobs}
         self._pops: dict[int, list[QueueCall]] = {}
@@ -134,7 +135,7 @@ class QueueChecks:
             if push.answered and push.sent > cleared.get(push.key, 0):
                 told = f"element {number} is lost", push
                 holds = number in self._pops or self._was_moved_and_evicted(number)
-                self._demand("none lost", holds, None, *told)
+                self._demand("none lost", holds, self._log.loss(number), *told)
 
     def _was_moved_and_evicted(self, number: int) -> bool:
         """Return whether a move without a reply may have put it in an evicted list."""
@@ -162,6 +163,7 @@ class QueueChecks:
 
     def _faults_of(self, number: int) -> Iterator[Cause | None]:
         find, pops = self._faults.find, self._pops.get(number, [])
+        yield self._log.loss(number)
         if self._log.pushed[number] > 1:
             yield self._repeated(self._pushes[number])
         primaries = self._log.primaries.get(number, [])

@@ -100,6 +100,10 @@ class RefusalChecks:
         if isinstance(result, RefusedCommand) and "has not caught up" in str(result):
             needs |= Requires.REPLICA  # Its node has waited in vain for the data (R15).
         allowed = self._allowed(node, sent, needs)
+        if isinstance(result, RefusedCommand) and "cannot be committed" in str(result):
+            # It needs early writes on disk, and their primary may be any node (R55).
+            full = self._timeline.find((Cause.FULL_DISK,), since=sent - DISK_RETRY_S)
+            allowed[ErrorKind.FULL] = allowed[ErrorKind.FULL] or full
         if isinstance(result, Overloaded) and not allowed[ErrorKind.TRY_AGAIN]:
             # Only over HTTP: a Redis client waits for a busy node.
             busy = self._timeline.find((Cause.BUSY,), since=sent)

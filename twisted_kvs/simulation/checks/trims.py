@@ -26,6 +26,7 @@ from twisted_kvs.simulation.world.cluster import Process
 
 from .executions import commands_of
 from .facts import Facts
+from .job_log import JobLog
 from .made import Made
 
 
@@ -70,10 +71,10 @@ class Consumed:
 class TrimChecks:
     """Sees each read and trim of the consumers' lists, and judges at the end."""
 
-    def __init__(self, facts: Facts, evicted: Container[str]) -> None:
+    def __init__(self, facts: Facts, evicted: Container[str], log: JobLog) -> None:
         """:param evicted: the keys that any node has evicted so far."""
         self._timeline, self._verdicts = facts.timeline, facts.verdicts
-        self._evicted = evicted
+        self._evicted, self._log = evicted, log
         self.lists: dict[str, Consumed] = {}
 
     def watch(self, process: Process) -> None:
@@ -158,6 +159,7 @@ class TrimChecks:
             if push.act is Act.PUSH and push.answered and push.reply not in (0, -1):
                 excuse = next((why for at, why in one.excused if at >= push.sent), None)
                 lost = set(push.jobs) - seen - one.in_order
+                lost = {job for job in lost if not self._log.loss(job)}
                 if self._verdicts.judges("queues: read, then trim", excuse) and lost:
                     what = f"read, then trim: no read has shown {sorted(lost)}"
                     raise _violation(what, push.key, calls)

@@ -41,6 +41,8 @@ from .plans import (
 
 CAP_BYTES = 4 * MIB
 """Far above the data: only the plan evicts, and the filter has no false positives."""
+COMMIT_MS = 20
+"""The window of one subject in three (R55); it ends well within ``PROMPT_S``."""
 _BUDGET = "replication.absences.EVICTIONS_SHARE"
 _MISSING = -2
 """The expiry of a key that does not exist."""
@@ -89,6 +91,8 @@ class Comparison:
         if plan.page_items:
             settings = replace(settings, page_size=PageSize(items=plan.page_items))
         control = whole if plan.profile is Profile.PAGES else settings
+        if plan.seed % 3 == 0:
+            settings = replace(settings, redis_commit_ms=COMMIT_MS)
         self.subject = DrivenCluster(plan, settings)
         self.control = DrivenCluster(plan, replace(control, compacts=False))
         self._both = self.subject, self.control

@@ -11,7 +11,7 @@ asserts the rest in written scenarios.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.versions import Version
@@ -25,7 +25,14 @@ from .events import Cause, Timeline
 class Destruction:
     """Tells the timeline of lost only copies, and of writes at nodes with old state."""
 
-    def __init__(self, cluster: SimulatedCluster, timeline: Timeline) -> None:
+    def __init__(
+        self,
+        cluster: SimulatedCluster,
+        timeline: Timeline,
+        promised: Callable[[Name], VersionVector],
+    ) -> None:
+        """:param promised: returns what a node has with its journal (R55)."""
+        self._promised = promised
         self._cluster, self._timeline = cluster, timeline
         self._removed_at: dict[Name, float] = {}
         self._was_alone = False
@@ -69,6 +76,7 @@ class Destruction:
             if has_left or (node and node.members.removed):
                 self._missed[name] = self._on_disks(cluster.disks)
             has = node.replica.applied.vv if node else self._on_disks([name])
+            has = joined(has, self._promised(name))
             for view in dict.fromkeys(p.node.members.view for p in cluster.processes):
                 is_out = view.removed(name) if view.knows(name) else bool(view)
                 if is_out and not leq(has, self._on_disks(view.members)):

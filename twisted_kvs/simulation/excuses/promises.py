@@ -59,6 +59,13 @@ NO_ORDER = (
 )
 """The faults after which Redis commands need not be linearizable."""
 
+FAILOVER = tuple(cause for cause in NO_ORDER if cause is not Cause.NEW_REPLICAS)
+"""The faults after which a node may close its Redis connections, because a replica
+lacks writes that were answered early (R55)."""
+
+LATE_COMMIT = (Cause.KILL, Cause.FULL_DISK, Cause.SLOW_DISK, Cause.PAUSE, Cause.BUSY)
+"""The faults of a node after which it may commit such writes later than promised."""
+
 NO_ANSWER = (
     Cause.NEW_CUT,
     Cause.LOST_MESSAGE,

@@ -335,7 +335,10 @@ class CrdtClients:
             one.since = now
         if one.line.closed:
             find = self._testbed.timeline.find
-            if one.awaited and not find((Cause.STOP,), since=now, node=process.name):
+            if one.awaited and not (
+                find((Cause.STOP,), since=now, node=process.name)
+                or self._monitor.journal.has_closed(process, since=one.began)
+            ):
                 raise Violation("answers", f"{process.name} hung up: {one.awaited[0]}")
             return False
         if not one.awaited:
@@ -399,7 +402,8 @@ class CrdtClients:
         oracle, count = self._monitor.oracle, self.ask(0, "PFCOUNT key", DISTINCT)
         writes = oracle.by_key.get(DISTINCT, ())
         was_evicted = any(write.dot in oracle.evictions for write in writes)
-        least = 0 if was_evicted else sum(self._distinct.values())
+        is_lost = DISTINCT in self._monitor.journal.lost_at
+        least = 0 if was_evicted or is_lost else sum(self._distinct.values())
         allowed = range(least, len(self._distinct) + 1)
         assert count in allowed, f"PFCOUNT gives {count!r} after {self._distinct}"
 
@@ -410,7 +414,8 @@ class CrdtClients:
         kept = [w.dot for _, w in made if known.get(w.actor, 0) >= w.counter]
         refused = isinstance(reply, RefusedCommand)
         if reply is not None and not refused:
-            assert kept, f"{words} was acknowledged, and is lost"
+            is_lost = any(write.dot in monitor.journal.lost for _, write in made)
+            assert kept or is_lost, f"{words} was acknowledged, and is lost"
             self._testbed.events["increment acknowledged"] += 1
         limit = int(not refused or str(reply).startswith("UNKNOWN"))
         # Of a request that arrives twice, its sender gets only one of the answers.

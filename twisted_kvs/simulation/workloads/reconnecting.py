@@ -20,10 +20,7 @@ from twisted_kvs.simulation.excuses.reply_limits import count_reply, reply_limit
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import checking
 from twisted_kvs.simulation.world.cluster import Process
-from twisted_kvs.simulation.world.redis_client import (
-    RefusedCommand,
-    SimulatedRedisClient,
-)
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 from .clients import Clients
 
@@ -48,9 +45,9 @@ class ReconnectingClients:
         first = self._connect(self._testbed.at(node))
         if first is None:
             return
-        [wrote] = self._ask([first], "SET", key, value)
+        wrote = list(self._ask([first], "SET", key, value))
         self._monitor.note()
-        if isinstance(wrote, RefusedCommand):
+        if wrote != ["OK"]:
             return
         # Without its session, a client finds its write at once only at the same site.
         is_remote = self._monitor.sites.is_remote
@@ -77,8 +74,14 @@ class ReconnectingClients:
             limit_s = reply_limit_s(
                 self._testbed.timeline, process.name, sent, plain=is_plain
             )
+            if not line.is_readable():
+                left_s = sent + SLACK_S + limit_s - now()
+                self._cluster.advance(left_s, until=line.is_readable)
+            if line.closed and self._monitor.journal.has_closed(process, since=sent):
+                line.hang_up()
+                continue
             with checking("answers"):
-                reply = line.answer(limit_s=sent + SLACK_S + limit_s - now())
+                reply = line.answer(limit_s=0)
             count_reply(self._testbed.timeline, self._testbed.verdicts, sent)
             refusals = self._monitor.refusals
             refusals.check(process.name, reply, sent=sent, needs=needs, what=words)

@@ -241,7 +241,7 @@ class SimulatedCluster:
         foreign = self.placement.foreign(slot_range.groups)
         holds = (lambda key: key not in foreign) if foreign else None
         if holds is not None and disk.slot_range != slot_range:
-            disk.narrow(slot_range, holds)
+            disk.narrow(name, slot_range, holds)
         disk.clock = clock
 
         def fatal(failure: Failure) -> None:

@@ -31,6 +31,8 @@ from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.versions import Antichain, Version
 from twisted_kvs.slots import WHOLE, SlotRange
+from twisted_kvs.storage.early_writes import commit_journal
+from twisted_kvs.storage.journal import JOURNAL_FILE
 from twisted_kvs.storage.sqlite.directory import (
     DATABASE_FILE,
     IDENTITY_FILE,
@@ -126,6 +128,7 @@ class SimulatedDisk(SqliteStorage):
         super().close()
         self._clock = self.clock
         self.state = super().open()
+        weakref.finalize(self, self.journal.close)
         self._connection.pragma("synchronous", "OFF")
         return self.state
 
@@ -149,6 +152,12 @@ class SimulatedDisk(SqliteStorage):
             self._resting = None
         self._thread.release()
         self.close_snapshots()
+
+    def damage_journal(self, at: int, *, tears: bool) -> None:
+        """End the journal at a byte, or spoil only that one, as a power cut may."""
+        data = self.journal.path.read_bytes()
+        rest = bytes([data[at] ^ 0xFF]) + data[at + 1 :] if tears and data[at:] else b""
+        self.journal.path.write_bytes(data[:at] + rest)
 
     def versions(self, key: str) -> Antichain:
         # Checkers read all keys after each step; SQLite answers once for each change.
@@ -233,6 +242,8 @@ class SimulatedDisk(SqliteStorage):
     def copied(self) -> SimulatedDisk:
         """Return a copy of what is durable: a backup, or a cloned machine's disk."""
         files = {**_new_files(), DATABASE_FILE: self._reader.serialize("main")}
+        if self.journal.size:
+            files[JOURNAL_FILE] = self.journal.path.read_bytes()
         made = SimulatedDisk(
             self.clock,
             self._rng,
@@ -245,9 +256,13 @@ class SimulatedDisk(SqliteStorage):
         made.crash()
         return made
 
-    def narrow(self, slot_range: SlotRange, keeps: Callable[[str], bool]) -> None:
+    def narrow(
+        self, name: Name, slot_range: SlotRange, keeps: Callable[[str], bool]
+    ) -> None:
         """Split the store: keep only the keys of the group with ``slot_range``."""
         super().close()
+        if (self._directory.path / JOURNAL_FILE).exists():
+            commit_journal(_real_store(self._directory.path), name)
         identity, whole = self._directory.inspect(), self._directory.database
         assert identity is not None
         others, kept = parts = whole.with_name("others"), whole.with_name("kept")
@@ -280,13 +295,17 @@ def _refuse() -> bool:
     raise DiskFull("no room on the simulated disk")
 
 
+def _real_store(place: Path) -> SqliteStorage:
+    return SqliteStorage(
+        place, name=_OWNER, fingerprints=_FINGERPRINTS, thread=CallersThread()
+    )
+
+
 @lru_cache(maxsize=1)
 def _new_files() -> dict[str, bytes]:
     """Return the files of a new store; to create them would sync the real disk."""
     with tempfile.TemporaryDirectory() as place:
-        store = SqliteStorage(
-            place, name=_OWNER, fingerprints=_FINGERPRINTS, thread=CallersThread()
-        )
+        store = _real_store(Path(place))
         with closing(store):
             store.open()
         return {n: Path(place, n).read_bytes() for n in (IDENTITY_FILE, DATABASE_FILE)}

@@ -125,6 +125,8 @@ class Network:
         self.reaches_older: Callable[[Link, bool], None] = lambda link, refused: None
         """Called when gossip arrives at a process of the last release, with the link
         and whether the process refuses it."""
+        self.sends: Callable[[object], None] = lambda message: None
+        """Called with each request and answer that is sent."""
         self.doubled: list[bytes] = []
         """The requests that were delivered twice, and so may be executed twice."""
         self.heard: set[int] = set()
@@ -367,6 +369,7 @@ class _Asking:
     def send(self, request: PeerRequest, connect_s: float, total_s: float) -> None:
         """Encode a request, and let it arrive after a while, twice, or never."""
         network, link = self._network, (self._me, self._peer)
+        network.sends(request)
         packed = network.codec.encode(request)
         network.count(link, packed, type(request).__name__)
         dark = link in network.faults.cuts
@@ -453,6 +456,7 @@ class _Asking:
         if not network.listens(self._peer, port):
             return  # The process died before it could answer.
         network.answering.get(port.boot_id, {}).pop(self, None)
+        network.sends(answer)
         packed = network.codec.encode(answer)
         network.count((self._peer, self._me), packed, type(answer).__name__)
         if network.carries(self._peer, self._me):

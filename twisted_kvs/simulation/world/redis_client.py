@@ -36,6 +36,10 @@ class SimulatedRedisClient:
         """Whether the node has closed the connection."""
         return bool(self.transport.disconnecting or self.transport.disconnected)
 
+    def is_readable(self) -> bool:
+        """Return whether new bytes have come, or the connection is closed."""
+        return self.closed or self._at < len(self.transport.value())
+
     def write(self, data: bytes) -> None:
         self.protocol.dataReceived(data)
 

@@ -1,0 +1,51 @@
+"""Ways to break R55 that histories notice, and to undo the repairs that they led to."""
+
+from __future__ import annotations
+
+from tests.simulation.mutation import Mutation
+
+
+def _broken(says: str, old: str, new: str, test: str = "") -> Mutation:
+    named = test and f"tests.protocol.test_journal.{test}"
+    return Mutation("R55", says, ((old, new),), test=named, early=True)
+
+
+JOURNAL = (
+    _broken(
+        "a start ignores the journal",
+        "self._replay(self._journal.left.versions)",
+        "pass",
+    ),
+    _broken(
+        "the payload of an early answer names its write",
+        "payload=accepted.request.payload,",
+        "payload=Payload(early, accepted.request.payload.lamport),",
+    ),
+    _broken(
+        "only gossip commits promised writes",
+        "callLater(self._delay_s, self._commit_now)",
+        "callLater(60, self._commit_now)",
+    ),
+    _broken(
+        "a read ignores that its replica lacks early writes",
+        "if not seen or leq(seen, self._replica.applied_vv):",
+        "if True:",
+    ),
+    _broken(
+        "connections stay open after a loss",
+        "node.unsettled.on_lost.append(self._abort_all)",
+        "pass",
+    ),
+    _broken(
+        "commands go on without early writes that cannot be committed",
+        "            raise result.error\n        if leq(self.vector, seen):",
+        "            return\n        if leq(self.vector, seen):",
+        "FullDiskTests.test_reads_that_settle",
+    ),
+    _broken(
+        "at a full disk, a long read misses early writes",
+        "if seen and not leq(seen, self._replica_set.replica.durable.vv):",
+        "if False:",
+        "FullDiskTests.test_long_read",
+    ),
+)

@@ -1,0 +1,175 @@
+"""
+Checks early answers against the disks (R55).
+
+A *promise* is a state that a primary has let Redis clients see before its commit.
+
+* Each later state and commit of that store has it, also after a kill or a rollback.
+* The promises that are not durable were made within one window, and a healthy node
+  commits them in that time.
+* A power cut loses exactly the promises from the first damaged byte of the journal on.
+* No causal payload names a write before a disk has it.
+* Only after an unplanned failover does a node close its Redis connections.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from twisted_kvs.core.causality import Dot, Name, VersionVector, covers, leq
+from twisted_kvs.core.gc.retired_actors import has_marker
+from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.metrics import Fallback
+from twisted_kvs.simulation.excuses.destruction import vv_on
+from twisted_kvs.simulation.excuses.events import Cause
+from twisted_kvs.simulation.excuses.promises import FAILOVER, LATE_COMMIT, SETTLED_S
+from twisted_kvs.simulation.model.oracle import joined
+from twisted_kvs.simulation.violation import Violation
+from twisted_kvs.simulation.world.cluster import Process
+
+from .facts import Facts
+
+COMMITS_S = 0.1
+"""Two commits of a disk that does not count as slow: one under way, and the next."""
+
+
+class _Promise(NamedTuple):
+    vv: VersionVector
+    at: float
+    """By the clock of its process."""
+    end: int
+    """The size of the journal with it."""
+
+
+class JournalChecks:
+    """Follows each promise until it is durable or lost; idle without the setting."""
+
+    def __init__(self, facts: Facts) -> None:
+        self._cluster, self._oracle = facts.cluster, facts.oracle
+        self._timeline, self._verdicts = facts.timeline, facts.verdicts
+        self._events = facts.events
+        self.window_s = facts.cluster.settings.redis_commit_ms / 1000
+        self._promises: dict[Name, list[_Promise]] = {}
+        self._stored: VersionVector = {}
+        """All that was ever on a disk."""
+        self.lost: set[Dot] = set()
+        """The promised writes that a power cut or a lost disk has taken."""
+        self.lost_at: dict[str, float] = {}
+        """When each key last lost such a write."""
+        self._closed_at: dict[Process, float] = {}
+        if self.window_s:
+            facts.cluster.network.sends = self.check_payloads
+
+    def watch(self, process: Process) -> None:
+        """Observe the promises of a new process, and the closing of its connections."""
+        early = process.node.committer.early
+        promise = early.promise
+
+        def observed() -> Fallback | None:
+            if (fallback := promise()) is None:
+                self._promised(process)
+            return fallback
+
+        vars(early)["promise"] = observed
+        process.node.unsettled.on_lost.append(lambda: self._closes(process))
+
+    def _demand(
+        self, part: str, holds: bool, what: str, excuse: Cause | None = None
+    ) -> None:
+        if self._verdicts.judges(f"journal: {part}", excuse) and not holds:
+            # Not raised here: the node would take it for an error of its own.
+            self._cluster.deaths.append(Violation("journal", what))
+
+    def _owed(self, name: Name) -> list[_Promise]:
+        owed = self._promises.setdefault(name, [])
+        while owed and leq(owed[0].vv, vv_on(self._cluster.disks[name])):
+            del owed[0]
+        return owed
+
+    def promised(self, name: Name) -> VersionVector:
+        """Return the last promise of a node; empty if it is durable."""
+        return owed[-1].vv if (owed := self._owed(name)) else {}
+
+    def _promised(self, process: Process) -> None:
+        name, vv = process.name, process.node.replica.applied.vv
+        if self._cluster.disks.get(name) is process.disk and vv != self.promised(name):
+            owed, now = self._owed(name), process.clock.seconds()
+            owed.append(_Promise(vv, now, process.disk.journal.size))
+            what = f"{name} risks the writes of {now - owed[0].at:.3f} s"
+            self._demand("window", now - owed[0].at <= self.window_s, what)
+
+    def committing(self, name: Name, commit: Commit) -> None:
+        """Check a commit that begins."""
+        self._note_disks()
+        if promised := self.promised(name):
+            what = f"{name} commits {commit.state.vv}, and has promised {promised}"
+            self._demand("kept", leq(promised, commit.state.vv), what)
+
+    def look(self) -> None:
+        """Check the state of each process; call this after every step."""
+        for process in self._cluster.processes if self.window_s else ():
+            name, vv = process.name, process.node.replica.applied.vv
+            if "redis" in vars(process.ports):
+                self.check_payloads(process.ports.redis.shared.session.past)
+            if self.has_lost(vv):
+                self._demand("kept", False, f"{name} has read beyond a damaged record")
+            if owed := self._owed(name):
+                what = f"{name} has only {vv}, and has promised {owed[-1].vv}"
+                self._demand("kept", leq(owed[-1].vv, vv), what)
+                age_s = process.clock.seconds() - owed[0].at
+                if age_s > self.window_s + COMMITS_S and not self._timeline.find(
+                    LATE_COMMIT, since=owed[0].at - SETTLED_S, node=name
+                ):
+                    self._demand("window", False, f"{name} commits late: {age_s:.3f} s")
+
+    def lose(self, name: Name, kept_bytes: int = 0) -> None:
+        """Record that only the beginning of a node's journal is left."""
+        self._note_disks()
+        promised = self.promised(name)
+        self._promises[name] = [p for p in self._owed(name) if p.end <= kept_bytes]
+        kept = joined(self._stored, self.promised(name))
+        for dot, write in self._oracle.writes.items():
+            if covers(promised, dot) and not covers(kept, dot):
+                self.lost.add(dot)
+                self.lost_at[write.key] = self._timeline.now
+                self._events["promised write lost"] += 1
+
+    def has_lost(self, vv: VersionVector) -> bool:
+        """Return whether a state has a write that is now lost."""
+        return any(covers(vv, dot) for dot in self.lost)
+
+    def _note_disks(self) -> None:
+        for disk in self._cluster.disks.values() if self.window_s else ():
+            if not leq(vv_on(disk), self._stored):
+                self._stored = joined(self._stored, vv_on(disk))
+
+    def check_payloads(self, message: object) -> None:
+        """Check a causal payload, or all those in a message."""
+        for vector in _vectors(message) if self.window_s else ():
+            if not leq(vector, self._stored):
+                self._note_disks()
+                for dot in vector.items():
+                    holds = covers(self._stored, dot) or has_marker(dict([dot]))
+                    what = f"a {type(message).__name__} names {dot}, which no disk has"
+                    self._demand("payloads", holds, what)
+
+    def _closes(self, process: Process) -> None:
+        timeline, name = self._timeline, process.name
+        self._closed_at[process] = timeline.now
+        self._events["connections closed"] += 1
+        since = timeline.awake_since(name, timeline.now - SETTLED_S)
+        if not timeline.find(FAILOVER, since=since):
+            self._demand("kept", False, f"{name} closes its connections for no fault")
+
+    def has_closed(self, process: Process, *, since: float) -> bool:
+        """Return whether a failover has made a process close its Redis connections."""
+        return self._closed_at.get(process, -math.inf) >= since
+
+
+def _vectors(message: object) -> Iterator[VersionVector]:
+    yield getattr(message, "vector", {})
+    for name in "payload", "result", "results", "gets":
+        if part := getattr(message, name, None):
+            for one in part if isinstance(part, list) else [part]:
+                yield from _vectors(one)
