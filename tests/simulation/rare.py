@@ -189,7 +189,9 @@ WRITTEN = {
     "XACK leaves the item": _STREAMS,
     "ignores the journal": "advance 2000; fail_owing 'crash' 0 1",
     "early answer names": "advance 2000; fail_owing 'not' 0 1",
-    "only gossip commits": "advance 2000; fail_owing 'not' 700 1",
+    "only gossip commits": "; ".join(
+        f"change_crdt 0 {n}; advance 700" for n in range(6)
+    ),
     "lacks early writes": "advance 2000; fail_owing 'crash' 4000 1",
     "stay open after a loss": "advance 2000; fail_owing 'power-cut' 4000 1",
     "keeps foreign graves": (

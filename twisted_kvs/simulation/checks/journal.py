@@ -117,6 +117,8 @@ class JournalChecks:
             if owed := self._owed(name):
                 what = f"{name} has only {vv}, and has promised {owed[-1].vv}"
                 self._demand("kept", leq(owed[-1].vv, vv), what)
+                if process.disk.full:
+                    self._timeline.note(Cause.FULL_OWING, name)
                 age_s = process.clock.seconds() - owed[0].at
                 if age_s > self.window_s + COMMITS_S and not self._timeline.find(
                     LATE_COMMIT, since=owed[0].at - SETTLED_S, node=name

@@ -102,7 +102,7 @@ class RefusalChecks:
         allowed = self._allowed(node, sent, needs)
         if isinstance(result, RefusedCommand) and "cannot be committed" in str(result):
             # It needs early writes on disk, and their primary may be any node (R55).
-            full = self._timeline.find((Cause.FULL_DISK,), since=sent - DISK_RETRY_S)
+            full = self._timeline.find((Cause.FULL_OWING,), since=sent - DISK_RETRY_S)
             allowed[ErrorKind.FULL] = allowed[ErrorKind.FULL] or full
         if isinstance(result, Overloaded) and not allowed[ErrorKind.TRY_AGAIN]:
             # Only over HTTP: a Redis client waits for a busy node.
@@ -137,7 +137,8 @@ class RefusalChecks:
             full = find((Cause.FULL_DISK,), since=since, node=node)
             paused = find((Cause.PAUSE,), since=sent, node=node)
             again = again or find((Cause.STALL,), since=sent, node=node)
-            unknown = slow or paused
+            # A write that is in the journal outlasts its failed commit (R55).
+            unknown = slow or paused or find((Cause.FULL_OWING,), since=sent)
         if Requires.ANSWER in needs:
             unknown = unknown or find(NO_ANSWER, since=sent - SILENT_S)
         if Requires.REPLICA in needs:

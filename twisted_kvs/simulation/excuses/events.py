@@ -81,6 +81,7 @@ class Cause(Enum):
     SLOW_TAKEOVER = Event.OVERLOAD, "a disk is slow while the primary may change"
     STOP = Event.OVERLOAD, "a process is told to stop, and still runs"
     FULL_DISK = Event.OVERLOAD, "a disk is full"
+    FULL_OWING = Event.OVERLOAD, "the same, while writes are only in its journal"
     SLOW_DISK = Event.OVERLOAD, "a disk is slow"
     SLOW_NETWORK = Event.OVERLOAD, "messages are slow"
     PAUSE = Event.OVERLOAD, "a process is suspended"
