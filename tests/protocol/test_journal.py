@@ -1,4 +1,4 @@
-"""No reply is computed without the writes that its client has got early (R55)."""
+"""Early answers at a full disk, and after a power cut (R55)."""
 
 from __future__ import annotations
 
@@ -29,3 +29,20 @@ class FullDiskTests(EarlyCase):
         """So is a read that needs a snapshot."""
         with turned(((SHORT, 1),), Settings()):
             self.assert_refused(self.lines[0].ask("MGET", "k", "a"), "MISCONF")
+
+
+class PowerCutTests(EarlyCase):
+    """The journal is damaged."""
+
+    def test_wrong_length(self) -> None:
+        """The journal ends before a record that claims more bytes than the file has."""
+        self.begin(1)
+        self.write_early(0, "SET k kept")
+        size = self.disk.journal.size
+        self.write_early(0)
+        self.injector.kill(0)
+        self.disk.damage_journal(size + 3, tears=True)
+        self.simulation.monitor.journal.lose(self.names[0], size)
+        self.injector.start(0)
+        self.assertEqual(self.disk.journal.size, size)
+        self.assert_everywhere(b"kept")

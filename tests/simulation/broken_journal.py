@@ -48,4 +48,10 @@ JOURNAL = (
         "if False:",
         "FullDiskTests.test_long_read",
     ),
+    _broken(
+        "the last record of a journal may have any length",
+        "0 < length == len(body)",
+        "length",
+        "PowerCutTests.test_wrong_length",
+    ),
 )

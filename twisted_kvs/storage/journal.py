@@ -54,7 +54,10 @@ class Journal:
             while (start := self.size + _HEAD.size) < len(data):
                 length, checksum = _HEAD.unpack_from(data, self.size)
                 body = data[start : start + length]
-                if not length or crc32(body, self._checksum) != checksum:
+                if (
+                    not 0 < length == len(body)
+                    or crc32(body, self._checksum) != checksum
+                ):
                     break
                 record = _decode(body)
                 self.left.lamport = record.lamport
