@@ -242,7 +242,9 @@ class CountTests(ExcuseCase):
                 ("split_one", 0, 2),
             ]
         )
-        settings = Settings(page_size=PageSize(items=1), id_keys=ID_KEYS)
+        settings = Settings(
+            page_size=PageSize(items=1), id_keys=ID_KEYS, redis_commit_ms=50
+        )
         far = Simulation(settings, nodes=2, sites=Sites("ab", 80))
         far.step(("renew", 0))
         far.step(("take_ids", 0))
