@@ -1,0 +1,48 @@
+"""Early answers at a full disk, and after a power cut (R55)."""
+
+from __future__ import annotations
+
+from tests.resp.test_early_answers import EarlyCase
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.simulation.knobs import SHORT, turned
+
+
+class FullDiskTests(EarlyCase):
+    """The disk fills up before the commit, so the durable state lacks the write."""
+
+    def setUp(self) -> None:
+        self.begin(1)
+        self.write_early(0, "MSET k new a 1")
+        self.injector.full(0, True)
+
+    def test_reads_that_settle(self) -> None:
+        """Listings and reads after READONLY are refused until there is room."""
+        [line] = self.lines
+        line.ask("READONLY")
+        for command in "MGET k", "DBSIZE", "KEYS *", "SCAN 0":
+            self.assert_refused(line.ask(*command.split()), "MISCONF")
+        self.injector.full(0, False)
+        self.cluster.advance(2)
+        self.assertEqual(line.ask("DBSIZE"), 2)
+
+    def test_long_read(self) -> None:
+        """So is a read that needs a snapshot."""
+        with turned(((SHORT, 1),), Settings()):
+            self.assert_refused(self.lines[0].ask("MGET", "k", "a"), "MISCONF")
+
+
+class PowerCutTests(EarlyCase):
+    """The journal is damaged."""
+
+    def test_wrong_length(self) -> None:
+        """The journal ends before a record that claims more bytes than the file has."""
+        self.begin(1)
+        self.write_early(0, "SET k kept")
+        size = self.disk.journal.size
+        self.write_early(0)
+        self.injector.kill(0)
+        self.disk.damage_journal(size + 3, tears=True)
+        self.simulation.monitor.journal.lose(self.names[0], size)
+        self.injector.start(0)
+        self.assertEqual(self.disk.journal.size, size)
+        self.assert_everywhere(b"kept")
