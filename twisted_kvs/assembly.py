@@ -14,7 +14,8 @@ from .cluster.runtime import Runtime
 from .cluster.view_changes import ViewChanges
 from .commands.table import RESTORE, SERVE
 from .core.cluster.view import ReplicaCount, View
-from .core.payload import PayloadCodec
+from .core.messages.requests import Operation
+from .core.payload import EMPTY_PAYLOAD, PayloadCodec
 from .core.replica.membership import fresh_state
 from .core.replica.replica import Replica
 from .core.replica.state import Commit, ReplicaState
@@ -341,7 +342,9 @@ class Assembly:
         self.unsettled = Unsettled(
             runtime,
             protocol=self.protocol,
-            reads=self.reads,
+            ask=partial(
+                self.reads.look, Operation.QUERY, "", EMPTY_PAYLOAD, waits=True
+            ),
             metrics=self.committer.metrics,
         )
         self.direct = DirectReads(

@@ -28,8 +28,8 @@ JOURNAL = (
     ),
     _broken(
         "a read ignores that its replica lacks early writes",
-        "if not seen or leq(seen, self._replica.applied_vv):",
-        "if True:",
+        "not seen or leq(seen, self._showable(site))",
+        "True",
     ),
     _broken(
         "connections stay open after a loss",
@@ -44,7 +44,7 @@ JOURNAL = (
     ),
     _broken(
         "at a full disk, a long read misses early writes",
-        "if seen and not leq(seen, self._replica_set.replica.durable.vv):",
+        "if early.is_stranded(request.options.site):",
         "if False:",
         "FullDiskTests.test_long_read",
     ),

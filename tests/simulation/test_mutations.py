@@ -27,7 +27,7 @@ CHECKERS = {
     "give_up_on_both_sides": "invariants",
     "lose_only_copy": "feed",
 }
-RULES = {f"R{number}" for number in range(1, 55)} | {"R56", "G2", "G5", "G8"}
+RULES = {f"R{number}" for number in range(1, 57)} | {"G2", "G5", "G8"}
 
 
 @slow

@@ -341,15 +341,17 @@ class ReadRequests:
             is_needless or await early.commit(request.starts_by - self._runtime.now())
         ):
             if seen is None and not request.waits:
-                found = await self._read_durable(request)
-                return msgspec.structs.replace(found, fresh=False)
+                stale = await self._read_durable(request)
+                return msgspec.structs.replace(stale, fresh=False)
             if not (prevented := self._replica_set.committer.prevented):
                 raise Overloaded(TOO_BUSY)
             if replied := await self._query_early(request):
                 return replied
             if early.is_stranded(request.options.site):
                 return Rejected.of(
-                    StorageFull(f"{prevented.means}, and this command needs a commit")
+                    StorageFull(
+                        f"{prevented.means}: its last writes cannot be committed"
+                    )
                 )
         if seen:
             if not request.options.steps:

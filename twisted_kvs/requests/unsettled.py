@@ -20,13 +20,11 @@ from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, VersionVector, join, leq
 from twisted_kvs.core.errors import KVSError, WritesLost
-from twisted_kvs.core.messages.requests import Operation, RequestOptions
+from twisted_kvs.core.messages.requests import RequestOptions
 from twisted_kvs.core.messages.results import Changed, Rejected, Replied, Result
-from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
+from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.wire import WireVector, on_wire
 from twisted_kvs.metrics import CommitMetrics
-
-from .reads import ReadRequests
 
 
 @dataclass(eq=False, repr=False)
@@ -38,7 +36,8 @@ class Unsettled:
     runtime: Runtime
     _: KW_ONLY
     protocol: CommonProtocol
-    reads: ReadRequests
+    ask: Callable[[RequestOptions], Deferred[Result]]
+    """Routes a read of no keys."""
     metrics: CommitMetrics
 
     def __post_init__(self) -> None:
@@ -91,9 +90,7 @@ class Unsettled:
             return
         losses, site = self.losses, self.runtime.settings.site
         options = RequestOptions(ordered=True, site=site, early=on_wire(seen))
-        result = await self.reads.look(
-            Operation.QUERY, "", EMPTY_PAYLOAD, options, waits=True
-        )
+        result = await self.ask(options)
         self.learn(result, losses)
         if isinstance(result, Rejected):
             raise result.error

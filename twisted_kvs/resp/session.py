@@ -30,6 +30,7 @@ from twisted_kvs.core.messages.requests import (
 from twisted_kvs.core.messages.results import Changed, Listed, Rejected, Replied, Result
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.replica.outcomes import Frontier
+from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Version, visible
 from twisted_kvs.requests.api import NodeApi
@@ -105,6 +106,10 @@ class RedisSession:
                 return False
             self._unsettled.add(early)
         return True
+
+    def takes_sets(self) -> bool:
+        """``answers_alone`` for SETs, whose executor checks the unsettled writes."""
+        return self.has_past() if self._is_early else self.answers_alone()
 
     def has_past(self) -> bool:
         """Return whether this node has caught up, and has all writes of ``past``."""
@@ -184,11 +189,15 @@ class RedisSession:
 
     def set(self, sets: SharedRequests[None, Write], part: Part[Write]) -> None:
         """Execute one client's single SET, with those of others if there are many."""
-        if not sets.skips(None):
-            sets.add(None, part)
+        if not sets.skips(None) and sets.share(None, part):
             return
         try:
-            writing = self._write(None, part.items, part.has_left)
+            if sets is self.sets and part.size <= LARGE_BYTES:
+                writing = self._node.writes.set_here(
+                    part.items[0], self.past, self._options(), part.has_left
+                ).addCallback(self._written, self._unsettled.losses, 1)
+            else:
+                writing = self._write(None, part.items, part.has_left)
         except KVSError:
             writing = fail()
         writing.addBoth(part.done)
@@ -274,16 +283,15 @@ class RedisSession:
         """Make one request of SETs, all or none; the last one of each key counts."""
         last = tuple({write.key: write for write in writes}.values())
         operation = _BATCH if len(last) > 1 else _PUT
-        sites, losses = self._node.members.sites, self._unsettled.losses
-        options = RequestOptions(
-            ordered=not sites.is_solitary,
-            site=sites.own,
-            early=self._unsettled.option(),
-        )
+        options, losses = self._options(), self._unsettled.losses
         writing = self._node.writes.change(
             operation, last, self.past, options, waits=True, client_left=client_left
         )
         return writing.addCallback(self._written, losses, len(writes))
+
+    def _options(self) -> RequestOptions:
+        sites, seen = self._node.members.sites, self._unsettled.option()
+        return RequestOptions(ordered=not sites.is_solitary, site=sites.own, early=seen)
 
     def write_and_read(
         self,
@@ -315,9 +323,9 @@ class RedisSession:
 
     def _written(self, result: Result, losses: int, count: int = 0) -> list[Reply]:
         self._unsettled.learn(result, losses)
-        if not self._owed:
+        if not (isinstance(result, Changed) and result.early and self._owed):
             self.has_past()
-        self._take(result)
+            self._take(result)
         return [OK] * count
 
     async def page(self, selection: Selection, routing: Routing) -> Listed:

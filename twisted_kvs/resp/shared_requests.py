@@ -86,20 +86,25 @@ class SharedRequests(Generic[_Route, _Item]):
 
     def add(self, route: _Route, part: Part[_Item]) -> None:
         """Send a part with the others of this turn; it may be done at once."""
+        if not self.share(route, part):
+            self._leave(route, [part])
+
+    def share(self, route: _Route, part: Part[_Item]) -> bool:
+        """``add``; False, and nothing is sent, if no others are worth waiting for."""
         request = self.open.get(route)
         if request is not None:
             keys, size = request.keys + part.keys, request.size + part.size
             if keys <= WRITES_MAX and size <= SHARED_BYTES_MAX:
                 request.parts.append(part)
                 request.keys, request.size = keys, size
-                return
+                return True
         elif not self._postpone(lambda: self._end_turn(route)):
-            self._leave(route, [part])
-            return
+            return False
         self.open[route] = _Request(self._now(), [part], part.keys, part.size)
         if request is not None:
             # The budget of this turn must see how long many commands take.
             self._leave(route, request.parts)
+        return True
 
     def _end_turn(self, route: _Route) -> None:
         request = self.open.pop(route)

@@ -182,16 +182,21 @@ class BatchWriter:
             self._confirm(batch, done, written[-1])
             return
         for accepted, executed in zip(batch.accepted, done, strict=True):
-            self.answer_early(accepted, executed, early)
+            self.answer_early(accepted, executed, early, fresh=batch.was_fresh)
 
     def answer_early(
-        self, accepted: Accepted, executed: Executed | None, early: WireVector
+        self,
+        accepted: Accepted,
+        executed: Executed | None,
+        early: WireVector,
+        *,
+        fresh: bool,
     ) -> None:
         """Answer a request before the commit of the state that it has used (R55)."""
         changed = Changed(
             executed=executed,
             payload=accepted.request.payload,
-            fresh=self.standing.is_fresh,
+            fresh=fresh,
             replies=accepted.replies or [],
             list_reads=accepted.list_reads,
             early=early,

@@ -78,7 +78,7 @@ class WriteCoalescer:
                 self.flush()
         # Flush a full batch now, so that the turn budget sees how long it takes.  Redis
         # commands were already batched by their session.
-        if self._writes >= WRITES_MAX or request.options.steps:
+        if self._arrived and (self._writes >= WRITES_MAX or request.options.steps):
             self.flush()
         return result
 

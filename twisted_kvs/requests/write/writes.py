@@ -54,6 +54,7 @@ from .long_writes import LongWrites
 
 LOCKED_S = 0.02
 """The pause before a write is tried again whose key a long step has locked (R52)."""
+_PUT = Operation.PUT  # Attributes of an enum are slow before Python 3.12.
 
 
 class WriteRequests:
@@ -158,6 +159,26 @@ class WriteRequests:
             executing = self.coalescer.execute(request)
             return executing.addErrback(self._reroute, request, now)
         return self.route(request)
+
+    def set_here(
+        self,
+        write: Write,
+        payload: Payload,
+        options: RequestOptions,
+        client_left: Callable[[], bool] | None,
+    ) -> Deferred[Result]:
+        """``change`` for a small SET that the fast path has checked in this turn."""
+        now, settings = self._runtime.now(), self._runtime.settings
+        request = KeyRequest(
+            operation=_PUT,
+            writes=(write,),
+            options=options,
+            payload=payload,
+            deadline=now + settings.request_s,
+            waits_until=now + settings.redis_wait_s,
+            client_left=client_left,
+        )
+        return self.coalescer.execute(request).addErrback(self._reroute, request, now)
 
     def route(self, request: KeyRequest) -> Deferred[Result]:
         """Let the routing policy find the node that executes a write request."""
