@@ -24,7 +24,8 @@ class SettingsTests(SynchronousTestCase):
             if isinstance(getattr(Settings(), field.name), bool | tuple):
                 continue
             for bad in (0, -1, float("nan"), float("inf")):
-                self.assertIn(field.name, self.refused(**{field.name: bad}))
+                if (field.name, bad) != ("redis_commit_ms", 0):  # That turns it off.
+                    self.assertIn(field.name, self.refused(**{field.name: bad}))
 
     def test_settings_make_sense_together(self) -> None:
         """Limits that contradict each other stop the start in one line."""

@@ -53,6 +53,12 @@ class ScriptLimitTests(OneNodeCase):
         script = "for _ = 1, 5e7 do end return #(('x'):rep(2^10):rep(2^16))"
         self.assertEqual(self.connect().ask("EVAL", script, 0, limit_s=60), 2**26)
 
+    def test_many_scripts(self) -> None:
+        """Those that were compiled before leave a script its memory."""
+        self.patch(process, "LONG_MEMORY_BYTES", 2**20)
+        for length in range(2**16, 2**16 + 300):
+            self.assertEqual(self.ask("EVAL", f"return #'{'x' * length}'", 0), length)
+
     def test_slow_functions(self) -> None:
         """The limit holds inside the functions of Lua, too."""
         self.assert_ended(

@@ -1,4 +1,4 @@
-"""Ways to break the rule for direct reads (R54)."""
+"""Ways to break the rules for direct reads (R54) and forwarded SETs (R30)."""
 
 from __future__ import annotations
 
@@ -34,5 +34,11 @@ DIRECT_READS = (
         " and not self._shared.unusual.has(key):\n                return primary",
         ":\n                return primary",
         "DeclineTests.test_majority_keys",
+    ),
+    Mutation(
+        "R30",
+        "a locked key holds up the forwarded SETs of other clients",
+        (("if not request.is_forwarded_set:", "if True:"),),
+        test="tests.resp.test_forwarded_sets.ForwardedSetTests.test_locked_key",
     ),
 )

@@ -1,0 +1,35 @@
+"""A plain SET at another node travels to the primary as a write, not a step (R30)."""
+
+from __future__ import annotations
+
+from twisted_kvs.requests.write import executor
+from twisted_kvs.resp.shared_requests import UNSHARED_MAX
+
+from .test_long_steps import LongStepCase
+
+
+class ForwardedSetTests(LongStepCase):
+    """It has the effect that its step would have."""
+
+    def test_no_step(self) -> None:
+        """From replicas and from a proxy."""
+        self.patch(executor, "run_steps", lambda *_, **__: self.fail("a step ran"))
+        for at, line in enumerate(self.lines):
+            self.assertEqual(line.ask("SET", "k", at), "OK")
+            self.assertEqual(self.lines[0].ask("GET", "k"), b"%d" % at)
+
+    def test_locked_key(self) -> None:
+        """It holds up no other SET of a shared request."""
+        *others, locked = lines = [self.connect(1) for _ in range(UNSHARED_MAX + 9)]
+        for line in lines:
+            line.ask("GET", "k")
+        self.start_long("SET k new", "SLEEP 3")
+        for number, line in enumerate(others):
+            line.send("SET", f"other{number}", "v")
+        locked.send("SET", "k", "last")
+        self.cluster.advance(0.5)
+        self.assertEqual([line.received() for line in others], [["OK"]] * len(others))
+        self.assertEqual(locked.received(), [])
+        self.cluster.advance(4)
+        self.assertEqual(locked.received(), ["OK"])
+        self.assert_everywhere("GET k", b"last")
