@@ -16,10 +16,10 @@ class FullDiskTests(EarlyCase):
         self.injector.full(0, True)
 
     def test_reads_that_settle(self) -> None:
-        """Listings and reads after READONLY are refused until there is room."""
+        """Listings, payloads and READONLY reads are refused until there is room."""
         [line] = self.lines
         line.ask("READONLY")
-        for command in "MGET k", "DBSIZE", "KEYS *", "SCAN 0":
+        for command in "MGET k", "DBSIZE", "KEYS *", "SCAN 0", "KVS.SESSION":
             self.assert_refused(line.ask(*command.split()), "MISCONF")
         self.injector.full(0, False)
         self.cluster.advance(2)

@@ -25,6 +25,9 @@ class Client:
     def asker_left(self) -> bool:
         return self.left
 
+    def offer_frames(self, request: object, answer: object) -> None:
+        raise AssertionError("a client is no node")
+
 
 class LateRequestTests(SynchronousTestCase):
     """Requests whose clients have given up."""
