@@ -141,6 +141,27 @@ class FramedConnectionTests(PeerCase):
         held.callback(ANSWER)
         self.assertEqual(self.peer.api.answering, 0)
 
+    def test_counts_as_in_flight(self) -> None:
+        """As an HTTP request of a peer does."""
+        held, in_flight = self.hold(), self.peer.site.state.peers.requests
+        self.ask(WRITE)
+        self.assertEqual(in_flight.used, 1)
+        held.callback(ANSWER)
+        self.net.flush()
+        self.assertEqual(in_flight.used, 0)
+
+    def test_slow_first_frame(self) -> None:
+        """A peer that has answered frames is not taken for a proxy when it is slow."""
+        answer = self.peer.node.answer
+        for _ in range(2):
+            self.hold()
+            asked = self.ask(PUSH, total_s=0.1)
+            self.net.advance(0.2)
+            self.failureResultOf(asked, PeerTimedOut)
+            self.peer.node.answer = answer
+            self.assertFalse(self.is_framed(PUSH))
+        self.assertTrue(self.is_framed(PUSH))
+
     def test_cancelling_reaches_the_peer(self) -> None:
         """The peer sees that the asker has given up."""
         self.hold()

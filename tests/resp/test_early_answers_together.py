@@ -335,3 +335,33 @@ class DiskTests(TogetherCase):
         self.injector.full(0, False)
         self.cluster.advance(8)
         self.assertEqual(self.reply(0, "LLEN q"), 0)
+
+
+class CapTests(TogetherCase):
+    """The room of a deleted list is free before the commit of its delete."""
+
+    def fill(self, policy: str, elements: int) -> None:
+        self.begin(1, data_bytes_max=100_000, eviction_policy=policy)
+        self.reply(0, "RPUSH q" + f" {'v' * 50}" * elements)
+        self.cluster.advance(1)
+        for number in range(100):
+            self.reply(0, f"SET k{number} {'v' * 500} EX 999")
+        self.cluster.advance(3)
+
+    def replace_list(self) -> object:
+        self.hold_gossip()
+        self.write_early(0, "DEL q")
+        return self.reply(0, "SET new " + "v" * 30_000)
+
+    def test_no_refusal(self) -> None:
+        """The next write gets no OOM."""
+        self.fill("noeviction", 2000)
+        self.assertEqual(self.replace_list(), "OK")
+
+    def test_no_eviction(self) -> None:
+        """No other key has to go for the next write."""
+        self.fill("volatile-ttl", 750)
+        before = self.node(0).evictor.evicted
+        self.assertEqual(self.replace_list(), "OK")
+        self.cluster.advance(3)
+        self.assertEqual(self.node(0).evictor.evicted, before)

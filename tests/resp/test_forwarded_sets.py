@@ -2,6 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+from twisted.internet.defer import Deferred, fail
+
+from twisted_kvs.core.errors import PeerTimedOut
+from twisted_kvs.core.messages.forwards import Forward
+from twisted_kvs.core.messages.peer import PeerRequest
 from twisted_kvs.requests.write import executor
 from twisted_kvs.resp.shared_requests import UNSHARED_MAX
 
@@ -17,6 +24,33 @@ class ForwardedSetTests(LongStepCase):
         for at, line in enumerate(self.lines):
             self.assertEqual(line.ask("SET", "k", at), "OK")
             self.assertEqual(self.lines[0].ask("GET", "k"), b"%d" % at)
+
+    def test_ttl(self) -> None:
+        """Neither the sender's clock nor the wait for a silent primary shortens it."""
+        ask, injector = self.lines[3].ask, self.simulation.injector
+        injector.skew(3, -3)
+        ask("SET", "a", "v", "EX", 2)
+        self.assertEqual(ask("TTL", "a"), 2)
+        injector.skew(3, 0)
+        injector.pause(0, 5000)
+        ask("SET", "b", "v", "PX", 300)
+        self.assertEqual(ask("GET", "b"), b"v")
+
+    def test_locked_after_a_lost_try(self) -> None:
+        """The repeated request waits for the key."""
+        self.start_long("SET k new", "SLEEP 1")
+        transport = self.node(1).direct.messenger._transport
+        ask, losses = transport.ask, [PeerTimedOut("the connection was lost")]
+
+        def lossy(peer: Any, request: PeerRequest, **limits: Any) -> Deferred[Any]:
+            if isinstance(request, Forward) and losses:
+                return fail(losses.pop())
+            return ask(peer, request, **limits)
+
+        self.patch(transport, "ask", lossy)
+        self.assertEqual(self.lines[1].ask("SET", "k", "last", limit_s=6), "OK")
+        self.assertEqual(losses, [])
+        self.assert_everywhere("GET k", b"last")
 
     def test_locked_key(self) -> None:
         """It holds up no other SET of a shared request."""

@@ -38,7 +38,7 @@ DIRECT_READS = (
     Mutation(
         "R30",
         "a locked key holds up the forwarded SETs of other clients",
-        (("if not request.is_forwarded_set:", "if True:"),),
+        (("is_first_forward and request.is_plain_set", "False"),),
         test="tests.resp.test_forwarded_sets.ForwardedSetTests.test_locked_key",
     ),
 )

@@ -11,6 +11,12 @@ def _broken(says: str, old: str, new: str, test: str) -> Mutation:
 
 
 EARLY_ANSWERS = (
+    Mutation(
+        "R55",
+        "the rows of a deleted list count for the cap until its commit",
+        (("self._evictor.before_early_answer(accepted.values)", "pass"),),
+        test="tests.resp.test_early_answers_together.CapTests",
+    ),
     _broken(
         "a rollback drops promised writes",
         ", self.early.rolled_back)",

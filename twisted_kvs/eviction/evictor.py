@@ -167,6 +167,14 @@ class Evictor:
             raise Overloaded("writes come faster than this node can evict; try again")
         self._debt += size
 
+    def before_early_answer(
+        self, writes: Iterable[tuple[str, bytes | None, int]]
+    ) -> None:
+        """Note the rows that writes may free; their client may use the room at once."""
+        for key, _, _ in writes if self._cap else ():
+            if any(map(_has_rows, self._replica.antichains.applied(key))):
+                self.compactor.rows.changed(key)
+
     def keep_pace(self) -> None:
         """Evict and compact for the writes that this node has just executed."""
         if self._debt and self._chooses:

@@ -366,6 +366,8 @@ class PeerPool:
         self._waiting: dict[Deferred[PeerConnection], None] = {}
         """Requests that wait for a connection, the oldest first."""
         self._making: set[Deferred[PeerConnection]] = set()
+        self.framed_boot_id: int | None = None
+        """The last process of the peer that has answered a frame."""
         self.frames_after = 0.0
         """Until when no connection sends its first frame, because one has failed."""
 

@@ -279,7 +279,8 @@ class Conversation:
         if connection is None:
             return
         wiring.traffic.received += len(body)
-        self._is_first_frame = False
+        if self._is_first_frame:
+            self._is_first_frame, self.pool.framed_boot_id = False, connection.boot_id
         try:
             answer = wiring.codec.decode_answer(body)
         except Exception:
@@ -325,7 +326,11 @@ class Conversation:
         if self._pending is not None:
             self._pending.cancel()
         is_suspect = isinstance(error, PeerError)
-        if is_suspect and self.connected:
+        if is_suspect and self._connection is not None:
+            has_framed = self._connection.boot_id == self.pool.framed_boot_id
+            if self._is_first_frame and has_framed:
+                # Frames have reached that process, so once it may just be slow.
+                self._is_first_frame, self.pool.framed_boot_id = False, None
             # The peer may have moved, and another node may have its old address.
             self._wiring.addresses.failed(split_name(self._question.peer)[0])
         self._hang_up(is_suspect=is_suspect)

@@ -61,7 +61,7 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
     writes."""
     unanswered_at: float | None = None
     """When a replica got this request and did not answer.  Set only if the request must
-    not take effect twice, as an ``INCR``."""
+    not take effect twice, as an ``INCR``, or if it ``is_plain_set``."""
     upto: VersionVector = EMPTY
     """A version vector that covers the forwarding node's versions of the request's
     keys, so that the write replaces them (R13)."""
@@ -158,10 +158,12 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
         return self.asker_left is not None and not self.waits
 
     @property
-    def is_forwarded_set(self) -> bool:
-        """Whether another node has sent plain SETs of its Redis clients as writes."""
-        is_plain = self.options.ordered and not (self.options.steps or self.once)
-        return is_plain and self.asker_left is not None
+    def is_plain_set(self) -> bool:
+        """Whether it has SETs of Redis clients for the primary, as writes (R30)."""
+        options = self.options
+        return options.ordered and not (
+            options.steps or self.once or self.operation.reads
+        )
 
     @property
     def limit(self) -> float:

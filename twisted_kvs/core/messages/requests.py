@@ -363,7 +363,7 @@ class RequestOptions(
     patient: bool = False
     """Whether the sender waits long enough for many megabytes, or for a long step."""
     repeats_after_s: Annotated[float, msgspec.Meta(ge=0)] | None = None
-    """For retried steps: how long ago a replica got them and did not answer; None on
+    """For Redis commands: how long ago a replica got them and did not answer; None on
     the first try.  A retry runs only commands that cannot count twice (R33)."""
     fetch_s: Annotated[float, msgspec.Meta(ge=0)] | None = None
     """For a forwarded step that is close to its one-second deadline: how long the

@@ -398,8 +398,8 @@ class RoutingPolicy:
             if not request.waits:
                 raise silence from None
             request = self._with_time(request)
-            if request.unanswered_at is None:
-                request = replace(request, unanswered_at=route.tried_at)
+        if request.unanswered_at is None and (request.once or request.is_plain_set):
+            request = replace(request, unanswered_at=route.tried_at)
         if name not in request.options.tried:
             request = request.with_options(tried=(*request.options.tried, name))
         route.request = request

@@ -118,6 +118,7 @@ class Connection(Protocol):
     _heard = 0.0
     _frames: Frames | None = None
     _answer_frame: AnswerFrame | None = None
+    _frames_in_flight = 0
     _offer = ""
     """The header line that offers frames in the next answer."""
 
@@ -142,6 +143,7 @@ class Connection(Protocol):
         self._enter(_CLOSING)
         self._ended, self._input = True, b""
         self._answer_frame = None  # It refers to this connection.
+        self._count_frames(0)
         self.outbox.forget()
         self._deliveries.abandon()
         incoming = self.incoming
@@ -270,12 +272,18 @@ class Connection(Protocol):
             assert self._answer_frame is not None
             # Without ``_enter``: the connection limit ignores whether peers are idle.
             self.stage, self._since = _ANSWERING, self.site.reactor.seconds()
+            self._count_frames(1)
             self._answer_frame(body).addBoth(self._say_frame, frames)
         elif self.stage is _IDLE:
             self._received = 0
             self._enter(_RECEIVING)
 
+    def _count_frames(self, in_flight: int) -> None:
+        self.site.state.peers.requests.used += in_flight - self._frames_in_flight
+        self._frames_in_flight = in_flight
+
     def _say_frame(self, answer: PeerAnswer | Failure, frames: Frames) -> None:
+        self._count_frames(0)
         if self._ended:
             return
         site, closes = self.site, self.site.closing or self._outlived_pause
