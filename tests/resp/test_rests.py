@@ -17,6 +17,7 @@ from twisted_kvs.core.errors import CapReached, Overloaded
 from twisted_kvs.core.messages.requests import Step
 from twisted_kvs.core.pages.tree import NotReady
 from twisted_kvs.core.settings import PageSize
+from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
     encode_command,
@@ -134,6 +135,7 @@ class RestTests(FailoverCase):
     def test_a_plain_write_at_the_cap(self) -> None:
         """OOM would say that nothing was written."""
         [line] = self.lose_answer(["SET a 1"])
+        self.patch(Evictor, "refuses", True)
         for node in self.nodes():
             self.patch(node.evictor, "refusal", lambda: CapReached("full"))
         self.assert_refused(line.answer(limit_s=7), "UNKNOWN")

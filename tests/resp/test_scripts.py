@@ -206,6 +206,7 @@ class ClusterScriptTests(OrderCase):
 
     def test_publish(self) -> None:
         """Subscribers get the messages of a script, unless its writes are dropped."""
+        self.begin(script_cpu_s=0.25)
         listener = self.connect(self.other)
         listener.ask("SUBSCRIBE", "news")
         script = "redis.call('publish', 'news', 1) redis.call('publish', 'news', 2) "
