@@ -74,8 +74,9 @@ def config(client: RedisClient, args: Args) -> Reply:
 
 def _options(client: RedisClient) -> dict[bytes, bytes]:
     settings = client.shared.node.settings
-    return _CONFIG | {
+    return {
         b"appendfsync": b"everysec" if settings.redis_commit_ms else b"always",
+        **_CONFIG,
         b"cluster-enabled": b"yes" if client.shared.mode == "cluster" else b"no",
         b"maxclients": b"%d" % settings.connections_max,
         b"maxmemory": b"%d" % (settings.data_bytes_max or 0),
