@@ -58,6 +58,7 @@ class JournalChecks:
         self.lost_at: dict[str, float] = {}
         """When each key last lost such a write."""
         self._closed_at: dict[Process, float] = {}
+        self._settled_at: dict[Process, float] = {}
         if self.window_s:
             facts.cluster.network.sends = self.check_payloads
 
@@ -73,6 +74,9 @@ class JournalChecks:
 
         vars(early)["promise"] = observed
         process.node.unsettled.on_lost.append(lambda: self._closes(process))
+        process.node.unsettled.on_settled.append(
+            lambda _: self._settled_at.update({process: self._timeline.now})
+        )
 
     def _demand(
         self, part: str, holds: bool, what: str, excuse: Cause | None = None
@@ -163,6 +167,14 @@ class JournalChecks:
         since = timeline.awake_since(name, timeline.now - SETTLED_S)
         if not timeline.find(FAILOVER, since=since):
             self._demand("kept", False, f"{name} closes its connections for no fault")
+
+    def had_unsettled(self, process: Process, *, since: float) -> bool:
+        """Return whether the clients of a process have depended on early answers."""
+        return (
+            bool(process.node.unsettled.vector)
+            or self._settled_at.get(process, -math.inf) >= since
+            or self.has_closed(process, since=since)
+        )
 
     def has_closed(self, process: Process, *, since: float) -> bool:
         """Return whether a failover has made a process close its Redis connections."""

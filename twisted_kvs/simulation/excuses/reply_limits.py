@@ -5,6 +5,7 @@ from __future__ import annotations
 from twisted_kvs.core.causality import Name
 
 from .events import Cause, Timeline, Verdicts
+from .promises import NO_ORDER, SILENT_S
 
 REPLY_S = 1.0
 """The limit in a healthy cluster.  Reads and unconditional writes of plain values keep
@@ -31,7 +32,13 @@ _FAILOVER = tuple(
 
 
 def reply_limit_s(
-    timeline: Timeline, node: Name, sent: float, *, plain: bool, ordered: bool = False
+    timeline: Timeline,
+    node: Name,
+    sent: float,
+    *,
+    plain: bool,
+    ordered: bool = False,
+    unsettled: bool = False,
 ) -> float:
     """
     Return the seconds within which a Redis command must get its reply, given the faults
@@ -41,6 +48,8 @@ def reply_limit_s(
     :param plain: whether no command of the request needs a decision by the primary or
         changes a CRDT, and its node is not waiting to catch up.
     :param ordered: whether the command has a key of ``KVS_ORDERED_KEYS``.
+    :param unsettled: whether the node's clients have seen writes that only the primary
+        may have, so that no other node can answer while that is silent (R55).
     """
     if timeline.find(_BUSY, since=sent - REPLY_S):
         return BUSY_S
@@ -56,7 +65,8 @@ def reply_limit_s(
         return FAILOVER_S + travel_s
     # The primary of the node's site and that of the cluster may both change (R48).
     primaries = 2 if ordered and timeline.has_sites and not is_steady else 1
-    return primaries * (REPLY_S + travel_s)
+    is_held = unsettled and timeline.find(NO_ORDER, since=sent - _RECENT_S)
+    return primaries * (REPLY_S + travel_s) + (SILENT_S if is_held else 0)
 
 
 def count_reply(timeline: Timeline, verdicts: Verdicts, sent: float) -> None:

@@ -72,7 +72,11 @@ class ReconnectingClients:
         plain = [words[0] == "SET" or has_all_data(one) for one, _ in lines]
         for (process, line), is_plain in zip(lines, plain, strict=True):
             limit_s = reply_limit_s(
-                self._testbed.timeline, process.name, sent, plain=is_plain
+                self._testbed.timeline,
+                process.name,
+                sent,
+                plain=is_plain,
+                unsettled=self._monitor.journal.had_unsettled(process, since=sent),
             )
             if not line.is_readable():
                 left_s = sent + SLACK_S + limit_s - now()

@@ -315,6 +315,7 @@ class RedisRaces:
                 since,
                 plain=plain,
                 ordered=self._names_ordered(call),
+                unsettled=self._monitor.journal.had_unsettled(process, since=since),
             )
             if waited > limit_s + SLACK_S:
                 late = f"{process.name} took {waited:.3f} s: {call}"
