@@ -470,6 +470,18 @@ class SiteTests(SitesCase):
         self.cluster.advance(20)
         self.assertEqual(self.lines[2].ask("GET", "n"), b"11")
 
+    def test_stage_is_announced(self) -> None:
+        """A worker at the other site does not wait for the next round of gossip."""
+        self.patch(long_writes, "APPLIED_MAX", 10)
+        self.spread("aabb", 20, k=4)
+        for _ in range(5):
+            self.lines[0].send("BLPOP", "q", 0)
+            send_together(self.lines[2], "RPUSH q job", f"MSET {PAIRS}", "SLEEP 0.25")
+            self.cluster.advance(3, until=lambda: bool(outcome(self.lines[2])))
+            self.cluster.advance(0.1)
+            self.assertEqual(self.lines[0].received(), [[b"q", b"job"]])
+            self.cluster.advance(1)
+
     def test_pop_after_losing_the_cluster(self) -> None:
         """The step outlives its node's time as the primary of the cluster."""
         self.spread("aabb", k=4)

@@ -12,6 +12,12 @@ def _broken(says: str, old: str, new: str, test: str = "") -> Mutation:
 
 LONG_STEPS = (
     _broken(
+        "a staged batch waits for the next round of gossip",
+        "ensureDeferred(self._announce(name))",
+        "pass",
+        "SiteTests.test_stage_is_announced",
+    ),
+    _broken(
         "a node reports what its long step has not seen",
         "return reduce(meet, views, self.durable.vv) if views else None",
         "return None",

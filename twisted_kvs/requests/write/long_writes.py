@@ -9,12 +9,13 @@ from functools import partial
 from itertools import filterfalse
 
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.list_reads import made_by
+from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import DiskFull, NotPrimary, StorageFull, TooLarge
 from twisted_kvs.core.messages.results import Changed, Rejected, Result
 from twisted_kvs.core.payload import Payload
@@ -192,11 +193,21 @@ class LongWrites:
         await step.admit([one.key for one in versions.versions])
         return is_staged
 
+    async def _announce(self, peer: Name) -> None:
+        """Tell a replica of a staged batch, which no push brings."""
+        # An exchange that is under way may have begun before the batch.
+        if peer in self.exchanges.under_way and not await self.exchanges.start(peer):
+            return
+        if not self.steps.in_flight.stopping:
+            await self.exchanges.start(peer)
+
     async def _copied(self, answer: Deferred[Result], batch: OpenBatch) -> Result:
         """Wait until a near replica has pulled a staged batch; longer if large."""
         runtime, replica_set, result = self.runtime, self.replica_set, await answer
         if not (batch.accepted and isinstance(result, Changed) and result.executed):
             return result
+        for name in replica_set.serving_peers():
+            ensureDeferred(self._announce(name))
         settings, dot, wait_s = runtime.settings, result.executed.last, LOOK_S
         wanted = max(settings.write_copies, batch.accepted[0].request.options.copies)
         until = runtime.now() + settings.push_ack_s + transfer_s(batch.size)
