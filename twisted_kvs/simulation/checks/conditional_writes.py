@@ -50,4 +50,11 @@ def etags_of(live: Sequence[Write], wall_us: int) -> tuple[str, ...]:
     won = shown_of(live)
     if won is None or 0 < won.expires <= wall_us:
         return ()
-    return (etag(w.dot for w in live if w.ts >= 0),)
+    live = [w for w in live if w.ts >= 0]
+    dots = {w.dot for w in live if not (w.value and w.evicted)}
+    # A freed value stands for its original, unless a sibling has replaced that (R46).
+    for named in [one for w in live if w.value for one in w.evicted]:
+        actor, counter, _ = named
+        if all(w.past.get(actor, 0) < counter for w in live if named not in w.evicted):
+            dots.add((actor, counter))
+    return (etag(dots),)

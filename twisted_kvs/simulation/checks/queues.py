@@ -56,8 +56,9 @@ class QueueChecks:
         log: JobLog,
         evicted_at: Mapping[str, float],
         round_trip_s: float,
+        has_sites: bool = False,
     ) -> None:
-        self._calls, self._verdicts = calls, verdicts
+        self._calls, self._verdicts, self._has_sites = calls, verdicts, has_sites
         self._faults, self._log, self._evicted_at = faults, log, evicted_at
         self._queued_s = QUEUED_S + QUEUED_TRIPS * round_trip_s
         self._served_s = SERVED_S + SERVED_TRIPS * round_trip_s
@@ -290,9 +291,13 @@ class QueueChecks:
         """Check that a client did not stay blocked while its list had an element."""
         excuse = self._disturbed(call.ended, call.ended, call)
         self._verdicts.judges("queues: waiting", excuse)
+        # The commit takes a push from its site to the primary of the cluster (R55).
+        window_s = self._log.journal.window_s if self._has_sites else 0
         for number, (pop, *_) in self._pops.items():
             push = self._pushes[number]
-            start = max(call.sent, push.ended, *self._log.put_back.get(number, ()))
+            start = max(
+                call.sent, push.ended + window_s, *self._log.put_back.get(number, ())
+            )
             end = min(call.ended, pop.ended)
             since = end - self._served_s
             waited = push.answered and push.key == call.key and start < since
