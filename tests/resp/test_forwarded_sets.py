@@ -25,6 +25,19 @@ class ForwardedSetTests(LongStepCase):
             self.assertEqual(line.ask("SET", "k", at), "OK")
             self.assertEqual(self.lines[0].ask("GET", "k"), b"%d" % at)
 
+    def test_many_clients(self) -> None:
+        """Their SETs share a message, also right after those of a lone client."""
+        lines = [self.connect(3) for _ in range(10)]
+        for line in lines:
+            line.ask("GET", "k")
+        lines[0].ask("SET", "k", "alone")
+        forwards = self.cluster.network.forwards
+        before = sum(forwards.values())
+        for line in lines:
+            line.send("SET", "k", "together")
+        self.assertEqual([line.answer() for line in lines], ["OK"] * 10)
+        self.assertEqual(sum(forwards.values()) - before, 2)
+
     def test_ttl(self) -> None:
         """Neither the sender's clock nor the wait for a silent primary shortens it."""
         ask, injector = self.lines[3].ask, self.simulation.injector

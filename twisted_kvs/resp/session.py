@@ -178,7 +178,13 @@ class RedisSession:
         if writes and has_left():
             return fail(ClientLeft())
         is_local_read = not (writes or self._node.steps.travel(routing))
-        if routing.alone or is_local_read or self._steps.skips(routing):
+        # A message costs more than the wait for others, if there are any.
+        shares = self._node.in_flight.count and self._node.steps.travel(routing)
+        if (
+            routing.alone
+            or is_local_read
+            or (not shares and self._steps.skips(routing))
+        ):
             return self._send(routing, batch.plans, has_left if writes else None)
         outcomes: Deferred[list[Reply]] = Deferred()
         # A Deferred takes a failure for a result, too.
@@ -189,7 +195,8 @@ class RedisSession:
 
     def set(self, sets: SharedRequests[None, Write], part: Part[Write]) -> None:
         """Execute one client's single SET, with those of others if there are many."""
-        if not sets.skips(None) and sets.share(None, part):
+        shares = sets is self.forwarded_sets and self._node.in_flight.count
+        if (shares or not sets.skips(None)) and sets.share(None, part):
             return
         try:
             if sets is self.sets and part.size <= LARGE_BYTES:
