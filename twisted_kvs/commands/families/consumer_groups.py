@@ -8,6 +8,7 @@ does it (R43).  A command that finds nothing to do stays in its site.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import chain, islice
 
 from twisted_kvs.commands.args import Args, integer, quoted, wrong_count
@@ -92,19 +93,26 @@ def note_consumer(
         group.put_consumer(found)
 
 
-def xgroup(keyspace: Keyspace, args: Args) -> Reply:
-    """XGROUP: create, move or remove a consumer group, or one of its consumers."""
-    word = args.take()
-    action, words = word.upper(), args.rest()
+def check_xgroup(word: bytes, words: Sequence[bytes]) -> None:
+    """Refuse an unknown subcommand, or a wrong number of its arguments."""
+    action = word.upper()
     if action not in _ARITIES:
         raise RedisError(f"ERR unknown subcommand '{quoted(word)}'. Try XGROUP HELP.")
     arity = _ARITIES[action]
     if len(words) < arity.start or (len(arity) == 1 and len(words) not in arity):
         raise wrong_count(f"xgroup|{action.decode().lower()}")
+
+
+def xgroup(keyspace: Keyspace, args: Args) -> Reply:
+    """XGROUP: create, move or remove a consumer group, or one of its consumers."""
+    word = args.take()
+    action, words = word.upper(), args.rest()
+    check_xgroup(word, words)
     if action == b"HELP":
         return [Status(line) for line in _HELP]
     key, name, *rest = words
-    creates, read = _options(word, rest[1:]) if len(arity) > 1 else (False, None)
+    has_options = len(_ARITIES[action]) > 1
+    creates, read = _options(word, rest[1:]) if has_options else (False, None)
     stream = keyspace.changing(stored_key(args.database, key), STREAM)
     if not (stream.items or creates):
         raise RedisError(

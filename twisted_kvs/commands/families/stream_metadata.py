@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import islice
 
 from twisted_kvs.commands.args import Args, integer, quoted, wrong_count
@@ -32,14 +33,20 @@ _HELP = (
 _NO_KEY = "ERR no such key"
 
 
-def xinfo(keyspace: Keyspace, args: Args) -> Reply:
-    """XINFO: describe a stream, its consumer groups, or the consumers of one."""
-    word = args.take()
-    action, words = word.upper(), args.rest()
+def check_xinfo(word: bytes, words: Sequence[bytes]) -> None:
+    """Refuse an unknown subcommand, or a wrong number of its arguments."""
+    action = word.upper()
     if action not in _ARITIES:
         raise RedisError(f"ERR unknown subcommand '{quoted(word)}'. Try XINFO HELP.")
     if len(words) != _ARITIES[action] and not (action == b"STREAM" and words):
         raise wrong_count(f"xinfo|{action.decode().lower()}")
+
+
+def xinfo(keyspace: Keyspace, args: Args) -> Reply:
+    """XINFO: describe a stream, its consumer groups, or the consumers of one."""
+    word = args.take()
+    action, words = word.upper(), args.rest()
+    check_xinfo(word, words)
     if action == b"HELP":
         return [Status(line) for line in _HELP]
     stream = keyspace.sequence(stored_key(args.database, words[0]), STREAM)

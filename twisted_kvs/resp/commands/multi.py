@@ -10,6 +10,8 @@ from twisted.internet.defer import Deferred, ensureDeferred
 
 from twisted_kvs.commands.args import Args, database_of
 from twisted_kvs.commands.command import RedisCall, Runs
+from twisted_kvs.commands.families.consumer_groups import check_xgroup
+from twisted_kvs.commands.families.stream_metadata import check_xinfo
 from twisted_kvs.commands.meter import check_bytes
 from twisted_kvs.commands.replies import OK, Encoded, NoArray, RedisError, Reply
 from twisted_kvs.core.databases import NAME_BYTES_MAX
@@ -31,6 +33,7 @@ BRACKETS = (b"MULTI", b"DISCARD")
 of being queued, or the reverse."""
 _BEFORE_MULTI = (b"TRACKING", b"CACHING")
 """EXEC would run these subcommands of CLIENT after the reads that they are for."""
+_SUBCOMMAND_CHECKS = {"xgroup": check_xgroup, "xinfo": check_xinfo}
 
 
 def multi(client: RedisClient, args: Args) -> Reply:
@@ -53,6 +56,8 @@ def enqueue(client: RedisClient, call: RedisCall) -> None:
         call.allowed(token)
     if call.command.name == "client" and call.words[0].upper() in _BEFORE_MULTI:
         raise RedisError(f"ERR send CLIENT {call.words[0].decode()} before MULTI")
+    if check := _SUBCOMMAND_CHECKS.get(call.command.name):
+        check(call.words[0], call.words[1:])
     if call.command.run is publish:
         check_message(client, call.words)
     if source := source_of(call):
