@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from msgspec.structs import replace
 
 from twisted_kvs.core.causality import Dot, VersionVector
 from twisted_kvs.core.replica.reader import Change

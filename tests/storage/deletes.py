@@ -93,7 +93,9 @@ class DeletesContract(StorageCase):
         self.finish(self.commits.part(1, [version(B, 1, "b")], [(A, 1)]))
         commit = self.commits.part(1, (), live)
         assert commit.stage is not None
-        self.finish(replace(commit, stage=replace(commit.stage, relists=True)))
+        self.finish(
+            msgspec.structs.replace(commit, stage=replace(commit.stage, relists=True))
+        )
         self.finish(self.commits.validate(1, vv, fence_of(vv, live)))
         for _ in range(2):
             self.assertEqual(dots(self.visible()), live)
@@ -109,7 +111,7 @@ class DeletesContract(StorageCase):
         for n, known in enumerate((b"", b"some", b"some", b"some more"), 1):
             commit = self.commits.of(insert=[version(A, n, f"{n}")])
             state = msgspec.structs.replace(commit.state, retired=known)
-            self.finish(replace(commit, state=state))
+            self.finish(msgspec.structs.replace(commit, state=state))
             self.restart()
             assert self.stored is not None
             self.assertEqual((self.stored.retired, self.stored.vv), (known, state.vv))

@@ -10,12 +10,11 @@ from __future__ import annotations
 
 import shutil
 import tempfile
-from dataclasses import replace
 from pathlib import Path
 
-import msgspec
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.selection import slow
@@ -82,7 +81,7 @@ class _Writer:
         make = tombstone if deleted else version
         minted = make(actor, own.get(actor, 0) + 1, key, past=join(own, past))
         if not deleted and minted.counter % 3 == 0:
-            minted = msgspec.structs.replace(minted, expires=_time(minted.counter // 3))
+            minted = replace(minted, expires=_time(minted.counter // 3))
         self._last[actor] = minted
         self.hear(minted)
         return minted
@@ -344,7 +343,7 @@ class TwoStores:
             self.finish(self.commits.of(forget_pasts=stable))
             for dot in stable:
                 one = self.visible[dot]
-                self.visible[dot] = msgspec.structs.replace(one, past={})
+                self.visible[dot] = replace(one, past={})
 
     def forget(self) -> None:
         """The replica is demoted, when the other one has all (R15)."""

@@ -188,10 +188,10 @@ class Members:
         has no view (R15); then one for each site that has none of these (R39).
         """
         # Nearly every request asks, so this is computed only when an input changes.
-        view, k, alive = self.view, self.k, self.alive()
+        record, alive = self._replica.membership.record, self.alive()
         last = self._replicas_of
-        if not (last and last[0] is view and last[1] == k and last[2] is alive):
-            self._replicas_of = view, k, alive
+        if not (last and last[0] is record and last[1] is alive):
+            self._replicas_of, view, k = (record, alive), self.view, self.k
             self._replicas = view.replicas(k, alive) if view else (self.me,)
             self._replicas += self._site_replicas([n for n in view.order if n in alive])
         return self._replicas

@@ -10,6 +10,7 @@ The caller starts exchanges and does not wait for them.
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
 
 from twisted.internet.defer import Deferred, ensureDeferred, gatherResults
@@ -397,7 +398,9 @@ class Exchanges:
         header, durable = self.messenger.header(), self.replica_set.replica.durable
         return PullAnswer(header, delta, {} if header.whole else dict(durable.dropped))
 
-    async def answer_push(self, peer: Name, request: Push) -> PushAnswer | Refused:
+    async def answer_push(
+        self, peer: Name, request: Push, on_applied: Callable[[], None] = lambda: None
+    ) -> PushAnswer | Refused:
         """
         Apply the fresh writes that a peer has pushed, and acknowledge them when they
         are durable.  Pull from the peer if earlier writes are missing (R8).
@@ -410,8 +413,10 @@ class Exchanges:
         if not is_taken:
             self.pull(peer)
             return PushAnswer({})
+        stored = self.replica_set.committer.durable(replica.last_commit)
+        on_applied()
         try:
-            await self.replica_set.committer.durable(replica.last_commit)
+            await stored
         except DiskFull as error:
             return Refused(error.status, str(error))
         actors = {version.actor for version in request.versions}

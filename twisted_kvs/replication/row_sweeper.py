@@ -51,7 +51,7 @@ from twisted_kvs.core.pages.tree import NotReady, PageTree
 from twisted_kvs.core.replica.eviction import empty_head, seal
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.rows import ROWS, head_of, rows_of
-from twisted_kvs.core.values import DAMAGED, merges
+from twisted_kvs.core.values import CRDT, DAMAGED, merges
 from twisted_kvs.core.versions import Version, has_any_value, visible
 
 from .absences import Absence
@@ -134,12 +134,13 @@ class RowSweeper:
         # A concurrent delete is a new sibling, and removes no version.
         for sign, versions in (-1, commit.removed), (1, commit.insert):
             for version in versions:
-                if version.value and kind_of(version.value).is_sequence:
+                is_crdt = (value := version.value or b"")[:1] == CRDT
+                if is_crdt and kind_of(value).is_sequence:
                     self._note(rows_of(version.key), vv)
                     self.changed(version.key)
                 elif version.value and version.key[0] == ROWS:
                     self._row_changed(version, sign, commit)
-                elif is_paged(version.value) or not (commit.lone or sign < 0):
+                elif (is_crdt and is_paged(value)) or not (commit.lone or sign < 0):
                     self._head_changed(version, vv)
 
     def rolled_back(self) -> None:

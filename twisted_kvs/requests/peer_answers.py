@@ -160,6 +160,11 @@ class PeerAnswers:
     ) -> PeerAnswer:
         assert not isinstance(request, DirectRead)
         match request:
+            case PreloadedPush():
+                return await self.exchanges.answer_preloaded(sender, request)
+            case Push():
+                keep_pace = self.compactor.keep_pace
+                return await self.exchanges.answer_push(sender, request, keep_pace)
             case Hello():
                 return await self._answer_hello(sender, request)
             case Exchange():
@@ -168,12 +173,6 @@ class PeerAnswers:
                 return await self._answer_pull(sender, request)
             case NextPart():
                 return self.sender.next_part(sender, request)
-            case PreloadedPush():
-                return await self.exchanges.answer_preloaded(sender, request)
-            case Push():
-                storing = ensureDeferred(self.exchanges.answer_push(sender, request))
-                self.compactor.keep_pace()
-                return await storing
             case Forward():
                 return await self.in_flight.run(
                     self.forwarded.answer(sender, request, asker_left)

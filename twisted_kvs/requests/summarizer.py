@@ -24,6 +24,7 @@ from twisted_kvs.core.pages.tree import PageTree
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.rows import ROWS, head_of, rows_of
+from twisted_kvs.core.values import CRDT
 from twisted_kvs.core.versions import visible
 from twisted_kvs.replication.primary import PrimaryOrder
 
@@ -75,9 +76,11 @@ class Summarizer:
             self._changed, self._unsearched = {}, ROWS
         for versions in commit.removed, commit.insert:
             for version in versions:
+                if not version.value or version.value[:1] != CRDT:
+                    continue
                 if is_paged(version.value):
                     self._changed[version.key] = None
-                elif version.value and version.value.startswith(_STREAM):
+                elif version.value.startswith(_STREAM):
                     self._backlogs.note(version)
 
     def beat(self) -> None:

@@ -16,6 +16,8 @@ import re
 from collections.abc import Container
 from typing import NamedTuple, Protocol
 
+from msgspec import Struct
+
 from twisted_kvs.core.crdt.contents import plain_of
 from twisted_kvs.core.databases import DATABASES, marked_key
 from twisted_kvs.core.errors import KVSError, TooLarge
@@ -83,7 +85,7 @@ class NeedsSlowPath(Exception):
     """A fast-path batch must run on the slow path instead; nothing was written."""
 
 
-class Answered(NamedTuple):
+class Answered(Struct, frozen=True):
     """The encoded replies to some commands, and their results for the metrics."""
 
     replies: bytes

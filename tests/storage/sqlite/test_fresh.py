@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from contextlib import closing
-from dataclasses import replace
 
 import apsw
-from msgspec import structs
+from msgspec.structs import replace
 
 from tests.storage.commits import A, dots, hash_of, listed, run_of, version
 from twisted_kvs.core.values import DAMAGED
@@ -35,7 +34,7 @@ class FreshTests(test_sqlite.SqliteCase):
         for first, damaged in ((21, False), (41, True)):
             new = run_of(A, range(first, first + 20), keys=20)
             if damaged:
-                old[0] = structs.replace(old[0], value=DAMAGED)
+                old[0] = replace(old[0], value=DAMAGED)
             commit = self.commits.of(insert=new, remove=dots(old))
             self.finish(replace(commit, removed=tuple(old)))
             self.assertEqual(self.storage.result.live_hash, hash_of(new))

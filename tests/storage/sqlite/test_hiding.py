@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 from contextlib import closing
 from itertools import count
 
@@ -128,7 +127,7 @@ class HidingTests(HidingCase):
         self.finish(self.commits.validate(1, {B: 1}))
         delete = tombstone(A, 2, past={A: 1, B: 1})
         commit = self.commits.of(insert=[delete], remove=[(A, 1)])
-        self.finish(dataclasses.replace(commit, lone=True))
+        self.finish(replace(commit, lone=True))
         self.assertEqual(self.shown(10), [])
 
     def test_what_is_not_hidden(self) -> None:
@@ -181,7 +180,7 @@ class HidingTests(HidingCase):
         commit = self.commits.of(insert=[expiring(1, "a", 20)])
         old = replace(commit.state.membership, protocol=PROTOCOL_MIN)
         state = replace(commit.state, membership=old)
-        self.finish(dataclasses.replace(commit, state=state))
+        self.finish(replace(commit, state=state))
         self.storage.rest()
         self.close()
         self.query(f"DROP INDEX version_key; {schema._INDEX_OF_FORMAT_7}")
@@ -233,7 +232,7 @@ class DrawnTests(HidingCase):
                 else:
                     lone = how == "replaces" and len(old) < 2
                     commit = self.commits.of(insert=[new], remove=[v.dot for v in old])
-                    self.finish(dataclasses.replace(commit, removed=old, lone=lone))
+                    self.finish(replace(commit, removed=old, lone=lone))
             elif what == "hide":
                 self.hide(time)
             elif what == "validate":

@@ -9,13 +9,12 @@ import shutil
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import replace
 from itertools import count
 from pathlib import Path
 from typing import Any, TypeVar
 
 import apsw
-from msgspec import structs
+from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.interfaces import IReactorFromThreads
 from twisted.logger import LogEvent, globalLogPublisher
@@ -230,7 +229,7 @@ class ActorTests(SqliteCase):
         self.finish(first := self.commits.of(insert=[version(A, 1)]))
         commit = self.commits.of(insert=[version(B, 1, "other")])
         # A commit with another record of the members would store names anyway.
-        state = structs.replace(commit.state, membership=first.state.membership)
+        state = replace(commit.state, membership=first.state.membership)
         self.finish(replace(commit, state=state))
         self.restart()
         self.assertEqual(self.held("other"), [(B, 1)])

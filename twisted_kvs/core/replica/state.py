@@ -111,8 +111,7 @@ class Pasts:
         )
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Commit:
+class Commit(msgspec.Struct, frozen=True, kw_only=True):
     """One atomic change of the store: applied as a whole or not at all."""
 
     number: int

@@ -92,6 +92,7 @@ class StoreDirectory:
         path = path.absolute()
         self.path = path
         self.database = path / DATABASE_FILE
+        self._files = os.fsencode(self.database), os.fsencode(f"{self.database}-wal")
         self._lock_path = path / LOCK_FILE
         self._identity_path = path / IDENTITY_FILE
         self._name = name
@@ -226,8 +227,7 @@ class StoreDirectory:
         """
         assert self._lock is not None
         try:
-            here = os.stat(self.database)
-            os.stat(f"{self.database}-wal")
+            here, _ = map(os.stat, self._files)
         except FileNotFoundError:
             raise StoreRefused(f"{self.database}: was removed while in use") from None
         except OSError as error:
