@@ -10,6 +10,7 @@ or a better operation.  Some mutations name an ordinary test, which is run inste
 from __future__ import annotations
 
 import argparse
+import compileall
 import json
 import os
 import shutil
@@ -18,7 +19,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
@@ -210,6 +211,8 @@ def main(arguments: Iterable[str]) -> int:
             print(f"{mutation} ({mutation.test})" if mutation.test else mutation)
         return 0
     began = time.monotonic()
+    # Else each copy would compile the modules that this process does not import.
+    compileall.compile_dir(PACKAGE, quiet=1)
     print(
         "| rule | what is broken | caught by | histories |\n| --- | --- | --- | --- |"
     )
@@ -219,7 +222,7 @@ def main(arguments: Iterable[str]) -> int:
             pool.submit(check, m, seed=given.seed, limit=given.limit, drawn=given.drawn)
             for m in chosen(given.only)
         ]
-        for future in running:
+        for future in as_completed(running):
             caught = future.result()
             # A crash says that the patch is faulty, not that a checker works.
             survived += caught.checker in {"", Died.__name__}

@@ -34,22 +34,27 @@ class ConsumerGroupChecks(QueueChecks):
             self._check_deliveries(ids_in(listed), set(ids_in(pending)))
 
     def _holds(
-        self, part: str, holds: object, what: str, excuse: Cause | None = None
+        self,
+        part: str,
+        holds: object,
+        entry: str,
+        what: str,
+        excuse: Cause | None = None,
     ) -> None:
-        if self._calls[-1].key in self._log.journal.lost_at:
-            excuse = Cause.LOST_JOURNAL
-        self._demand(f"groups, {part}", holds, excuse, what, *self._calls)
+        excuse = excuse or self._log.journal.loss(self._calls[-1].key, entry)
+        self._demand(f"groups, {part}", holds, excuse, f"{entry} {what}", *self._calls)
 
     def _check_ids(self, listed: QueueCall) -> None:
         """Check that the stream has each acknowledged entry, under an id of its own."""
         added = Counter([one for call in self._of(Act.PUSH) for one in ids_in(call)])
         stored = Counter(ids_in(listed))
         for entry in added | stored:
-            self._holds("none skipped", stored[entry], f"{entry} is lost")
+            self._holds("none skipped", stored[entry], entry, "is lost")
             is_unique = max(added[entry], stored[entry]) == 1
-            self._holds("ids", is_unique, f"two entries have the id {entry}")
+            self._holds("ids", is_unique, entry, "is the id of two entries")
 
     def _check_deliveries(self, entries: list[str], pending: set[str]) -> None:
+        no_group = self._log.journal.loss(self._calls[-1].key, "CREATE")
         for entry in entries:
             reads, claims, acks = (
                 [call for call in self._of(act) if entry in ids_in(call)]
@@ -57,17 +62,19 @@ class ConsumerGroupChecks(QueueChecks):
             )
             # An entry whose reply was lost is only pending.
             is_given = reads or claims or entry in pending
-            self._holds("none skipped", is_given, f"{entry} was never delivered")
+            self._holds(
+                "none skipped", is_given, entry, "was never delivered", no_group
+            )
             if not acks:
-                what = f"{entry} is neither acknowledged nor pending"
-                self._holds("pending", entry in pending, what)
+                what = "is neither acknowledged nor pending"
+                self._holds("pending", entry in pending, entry, what, no_group)
             if reads:
                 excuse = self._split_near(min(reads, key=lambda one: one.ended))
-                what = f"{entry} was delivered twice"
-                self._holds("once", len(reads) == 1, what, excuse)
+                what = "was delivered twice"
+                self._holds("once", len(reads) == 1, entry, what, excuse)
                 if any(map(_has_ended_all, acks)) and not (claims or self._is_unsure()):
-                    what = f"{entry} was acknowledged, and is pending"
-                    self._holds("once", entry not in pending, what, excuse)
+                    what = "was acknowledged, and is pending"
+                    self._holds("once", entry not in pending, entry, what, excuse)
 
     def _is_unsure(self) -> bool:
         """Return whether a claim may have taken entries that no reply shows."""

@@ -14,6 +14,7 @@ A *promise* is a state that a primary has let Redis clients see before its commi
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
@@ -21,6 +22,7 @@ from twisted_kvs.core.causality import Dot, Name, VersionVector, covers, leq
 from twisted_kvs.core.gc.retired_actors import has_marker
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.metrics import Fallback
+from twisted_kvs.requests.write.batch import OpenBatch
 from twisted_kvs.simulation.excuses.destruction import vv_on
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import FAILOVER, LATE_COMMIT, SETTLED_S
@@ -55,8 +57,9 @@ class JournalChecks:
         """All that was ever on a disk."""
         self.lost: set[Dot] = set()
         """The promised writes that a power cut or a lost disk has taken."""
-        self.lost_at: dict[str, float] = {}
-        """When each key last lost such a write."""
+        self._requests: dict[str, list[tuple[bytes, VersionVector]]] = {}
+        """For each key, the arguments and replies of the commands that have written
+        it, with the state after them."""
         self._closed_at: dict[Process, float] = {}
         self._settled_at: dict[Process, float] = {}
         if self.window_s:
@@ -135,15 +138,32 @@ class JournalChecks:
         promised = self.promised(name)
         self._promises[name] = [p for p in self._owed(name) if p.end <= kept_bytes]
         kept = joined(self._stored, self.promised(name))
-        for dot, write in self._oracle.writes.items():
+        for dot in self._oracle.writes:
             if covers(promised, dot) and not covers(kept, dot):
                 self.lost.add(dot)
-                self.lost_at[write.key] = self._timeline.now
                 self._events["promised write lost"] += 1
 
     def has_lost(self, vv: VersionVector) -> bool:
         """Return whether a state has a write that is now lost."""
         return any(covers(vv, dot) for dot in self.lost)
+
+    def minted(self, process: Process, batch: OpenBatch) -> None:
+        """Record the commands of a new batch, for ``loss``."""
+        for one in batch.accepted if self.window_s else ():
+            commands = [c for step in one.request.options.steps for c in step.commands]
+            words = [word for _, words, _ in commands for word in words]
+            made = (
+                b" ".join(words + (one.replies or [])),
+                process.node.replica.applied.vv,
+            )
+            for key, _, _ in one.values:
+                self._requests.setdefault(key, []).append(made)
+
+    def loss(self, key: str, word: str) -> Cause | None:
+        """Return an excuse if a lost write of a key had a word as argument or reply."""
+        names = re.compile(rb"\b%b\b" % re.escape(word.encode())).search
+        states = [vv for text, vv in self._requests.get(key, ()) if names(text)]
+        return Cause.LOST_JOURNAL if any(map(self.has_lost, states)) else None
 
     def _note_disks(self) -> None:
         for disk in self._cluster.disks.values() if self.window_s else ():

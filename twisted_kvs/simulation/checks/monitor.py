@@ -201,6 +201,7 @@ class Monitor:
         if made.long and process in self.cluster.processes:
             self._long_batch_made(made)
         if self.is_strict:
+            self.journal.minted(process, batch)
             self.jobs.minted(process, batch, before, self.timeline.now)
             self._executions.minted(made)
             self.trims.minted(made)

@@ -56,9 +56,9 @@ class QueueChecks:
         log: JobLog,
         evicted_at: Mapping[str, float],
         round_trip_s: float,
-        has_sites: bool = False,
+        sites: Mapping[Name, str] | None = None,
     ) -> None:
-        self._calls, self._verdicts, self._has_sites = calls, verdicts, has_sites
+        self._calls, self._verdicts, self._sites = calls, verdicts, sites or {}
         self._faults, self._log, self._evicted_at = faults, log, evicted_at
         self._queued_s = QUEUED_S + QUEUED_TRIPS * round_trip_s
         self._served_s = SERVED_S + SERVED_TRIPS * round_trip_s
@@ -291,10 +291,12 @@ class QueueChecks:
         """Check that a client did not stay blocked while its list had an element."""
         excuse = self._disturbed(call.ended, call.ended, call)
         self._verdicts.judges("queues: waiting", excuse)
-        # The commit takes a push from its site to the primary of the cluster (R55).
-        window_s = self._log.journal.window_s if self._has_sites else 0
         for number, (pop, *_) in self._pops.items():
             push = self._pushes[number]
+            # The commit takes a push from its site to the primary of the cluster (R55).
+            nodes = filter(None, [push.node, *self._log.primaries.get(number, ())])
+            travels = len(set(map(self._sites.get, nodes))) > 1
+            window_s = self._log.journal.window_s if travels else 0
             start = max(
                 call.sent, push.ended + window_s, *self._log.put_back.get(number, ())
             )

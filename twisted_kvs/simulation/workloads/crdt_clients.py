@@ -402,8 +402,9 @@ class CrdtClients:
         oracle, count = self._monitor.oracle, self.ask(0, "PFCOUNT key", DISTINCT)
         writes = oracle.by_key.get(DISTINCT, ())
         was_evicted = any(write.dot in oracle.evictions for write in writes)
-        is_lost = DISTINCT in self._monitor.journal.lost_at
-        least = 0 if was_evicted or is_lost else sum(self._distinct.values())
+        counted = [name for name, has_counted in self._distinct.items() if has_counted]
+        kept = [n for n in counted if not self._monitor.journal.loss(DISTINCT, n)]
+        least = 0 if was_evicted else len(kept)
         allowed = range(least, len(self._distinct) + 1)
         assert count in allowed, f"PFCOUNT gives {count!r} after {self._distinct}"
 

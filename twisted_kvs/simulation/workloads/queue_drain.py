@@ -62,7 +62,7 @@ class QueueDrain:
                 log=monitor.jobs,
                 evicted_at=monitor.evictions.last_at,
                 round_trip_s=trip_s,
-                has_sites=self.testbed.timeline.has_sites,
+                sites=self.cluster.sites,
             ).check()
         monitor.verdicts.count("queues: nothing left")
         self._await(lambda: self._left(ROWS + RECEIPTS, seals=True))
