@@ -1,11 +1,14 @@
-"""Backups of nodes that are older than the client."""
+"""Backups of nodes that are older than the client, or answer early."""
 
 from __future__ import annotations
+
+from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.client import backup
 from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 from twisted_kvs.web import client_api
 from twisted_kvs.web.listings import parse_watch_options
 
@@ -32,3 +35,41 @@ class OlderNodeTests(SynchronousTestCase):
             self.assertIn(b'"kept"', b"".join(backup.export(kvs, warn=said.append)))
         [warning] = said
         self.assertIn("lacks concurrent versions", warning)
+
+
+class EarlyAnswerTests(SynchronousTestCase):
+    """Redis writes that are acknowledged, but only in the journal (R55)."""
+
+    def begin(self, nodes: int) -> None:
+        self.world = World()
+        cluster = self.world.cluster
+        cluster.settings = replace(cluster.settings, redis_commit_ms=500)
+        self.world.start(nodes)
+        self.primary = next(iter(cluster.processes))
+        self.line = SimulatedRedisClient(cluster, self.primary.ports.redis)
+        self.line.ask("RPUSH", "q", *[f"job{n}" for n in range(100)])
+        cluster.advance(3)
+
+    def export(self, name: str) -> tuple[bytes, list[str]]:
+        said = list[str]()
+        self.assertTrue(self.primary.node.early.owed)
+        with MemoryClient(self.world, [name]) as kvs:
+            return b"".join(backup.export(kvs, warn=said.append)), said
+
+    def test_moved_job(self) -> None:
+        """At any node, a backup has both halves of a move out of a long list."""
+        self.begin(4)
+        for number, name in enumerate(self.world.names):
+            self.line.ask("LMOVE", "q", f"active{number}", "LEFT", "LEFT")
+            text, said = self.export(name)
+            self.assertIn(b'"active%d"' % number, text)
+            self.assertEqual((text.count(b'"job%d"' % number), said), (1, []))
+
+    def test_full_disk(self) -> None:
+        """An export warns if the writes cannot be committed."""
+        self.begin(1)
+        self.line.ask("SET", "k", "v")
+        self.primary.disk.full = True
+        text, said = self.export(self.primary.name)
+        self.assertIn(b'"stale":true', text)
+        self.assertIn("may lack acknowledged writes", "".join(said))

@@ -83,4 +83,16 @@ EARLY_ANSWERS = (
         "False for",
         "HealthyTests.test_worker_at_another_site",
     ),
+    Mutation(
+        "R55",
+        "an export begins before the commit of early writes",
+        (("        catch_up(client, prefix)", "        pass"),),
+        test="tests.client.test_backup.EarlyAnswerTests.test_moved_job",
+    ),
+    Mutation(
+        "R55",
+        "the feed hides that early writes cannot be committed",
+        (("committer.full and committer.early.owed", "False"),),
+        test="tests.client.test_backup.EarlyAnswerTests.test_full_disk",
+    ),
 )

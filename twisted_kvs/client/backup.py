@@ -11,6 +11,7 @@ from typing import NamedTuple, cast
 from twisted_kvs.core.errors import BadRequest, KVSError, Unanswered
 
 from .blocking import BlockingConnection, Client, WatchStream
+from .copying import catch_up
 from .http1 import BadResponse
 from .pool import reason
 from .results import (
@@ -75,9 +76,13 @@ def export(
     :param since: a checkpoint: only what has changed after it.
     :param everything: False: only what reads show, without concurrent versions.  Nodes
         of 0.2.0 can load only such a backup.
-    :param warn: called with a sentence if the backup lacks concurrent versions.
+    :param warn: called with a sentence if the backup lacks concurrent versions, or
+        writes that its node knows of.
     :raises NoNodeReached: if no node answers at the beginning.
     """
+    # The feed lacks early answers (R55), but the reads of large values would show them.
+    with suppress(BadRequest):  # The feed reports a wrong prefix.
+        catch_up(client, prefix)
     more = {"all": "true", "hidden": "" if everything else "false"}
     pages = _Pages(client, prefix, warn)
     feed = pages.feed(since, more)
@@ -101,6 +106,11 @@ def export(
                     )
             since, live = changes.checkpoint, changes.live
             yield from pages.pieces(changes)
+    if changes.stale:
+        warn(
+            "the backup may lack acknowledged writes, which its node could not fetch "
+            "or commit; see kvs status, and export again"
+        )
 
 
 def follow(

@@ -75,16 +75,19 @@ def has_groups(client: Client) -> bool:
     return "kvs-groups" in client._run(client._session.request(call)).headers
 
 
-def catch_up(client: Client) -> bool:
+def catch_up(client: Client, prefix: str = "") -> bool:
     """
     Add to the session all writes that any member has acknowledged.
 
+    :param prefix: one that the session may list.
     :returns: False if a member does not answer.
     """
-    path, now = "/v1/keys?values=false&limit=1", ("KVS-Max-Staleness: 0",)
+    listed = quote(client._session.prefix(prefix))
+    path = f"/v1/keys?values=false&limit=1&prefix={listed}"
+    call = Call("GET", path, headers=("KVS-Max-Staleness: 0",), prefix=prefix)
     # In a session of its own, so that a stale answer does not mark the client's.
     other = client.session(client.payload)
-    answer = other._run(other._session.request(Call("GET", path, headers=now)))
+    answer = other._run(other._session.request(call))
     client._session.learn(answer.payload, instead_of=answer.covers, stale=False)
     return not answer.stale
 

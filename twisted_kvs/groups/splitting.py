@@ -120,7 +120,8 @@ def _unfinished(root: Path, groups: int) -> Path:
 
 
 def _remove_data(directory: Path) -> None:
-    for file in (*database_files(directory / DATABASE_FILE), directory / OPEN_FILE):
+    others = directory / JOURNAL_FILE, directory / OPEN_FILE
+    for file in (*database_files(directory / DATABASE_FILE), *others):
         file.unlink(missing_ok=True)
 
 

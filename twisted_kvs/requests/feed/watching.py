@@ -186,9 +186,19 @@ class Watches:
         return True
 
     def read(self, feed: Feed, payload: Payload, options: WatchOptions) -> Watched:
-        """Return a reader's next page; readers at the same position share one."""
+        """Return a reader's next page."""
         if options.events is not None:
             return self._read_events(feed, options.events, all_changes=options.all)
+        page = self._read_keys(feed, payload, options)
+        committer = self.replica_set.committer
+        # Acknowledged writes are then only in the journal, for any time (R55).
+        is_stale = committer.full and committer.early.owed
+        return msgspec.structs.replace(page, fresh=False) if is_stale else page
+
+    def _read_keys(
+        self, feed: Feed, payload: Payload, options: WatchOptions
+    ) -> Watched:
+        """Readers at the same position share a page."""
         now, begin, hidden = self.runtime.now(), feed.place, options.hidden
         key = feed.prefix, options.values, options.all, hidden, _identity(begin)
         replica, shared = self.replica_set.replica, self._pages.get(key)
