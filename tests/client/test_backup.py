@@ -68,6 +68,8 @@ class EarlyAnswerTests(SynchronousTestCase):
     def test_full_disk(self) -> None:
         """An export warns if the writes cannot be committed."""
         self.begin(1)
+        self.line.ask("DEL", "q")  # A stale page of it would end the export.
+        self.world.cluster.advance(1)
         self.line.ask("SET", "k", "v")
         self.primary.disk.full = True
         text, said = self.export(self.primary.name)
