@@ -13,7 +13,7 @@
 set -euo pipefail
 
 machine=192.168.240.1 pods=192.168.241.0/24 services=192.168.242.0/24
-volumes=40
+volumes=100
 
 # Outside: prepares a directory, and shows the logs in it if the command fails.
 if [ $$ -ne 1 ]; then
