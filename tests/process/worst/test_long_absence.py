@@ -4,10 +4,11 @@ Two sites with a cap work through a long partition; it costs them only disk spac
 East has two replicas and west has one.  ``KVS_ABSENCE_JOBS`` says how many jobs both
 run together; the cap grows with it, and each site writes five times the cap.
 
-The *cost* of a kind of command is the CPU time that it takes at a site's primary.  Its
-two measurements must differ only in the length of the partition.  So east's first
-primary is killed before the first, returns as a replica, and is killed again halfway;
-west restarts after the second.
+The *cost* of a kind of command is the CPU time that it takes at a site's primary,
+relative to that of the client, whose work stays the same: the speed of the machine may
+change.  Its two measurements must differ only in the length of the partition.  So
+east's first primary is killed before the first, returns as a replica, and is killed
+again halfway; west restarts after the second.
 
 The application of each site checks every reply.  A *step* is a command with the check
 of its reply.  A *turn* is one pipeline with some work of every kind.
@@ -26,6 +27,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import count, cycle, islice
 from pathlib import Path
+from statistics import geometric_mean
 from typing import Any, TypeAlias
 
 from twisted.trial.unittest import FailTest
@@ -75,7 +77,7 @@ Until then it costs CPU time, however short the partition is."""
 HEAL_S = 240.0
 
 Costs: TypeAlias = dict[tuple[str, str], float]
-"""Seconds for a round, by site and kind of command."""
+"""For a round, by site and kind of command."""
 
 
 def scattered(name: str) -> str:
@@ -571,18 +573,23 @@ class LongAbsenceTests(CuttableCase, WorstCase):
     def measure(self) -> Costs:
         """Return the costs; the kinds take turns, so that noise spares some rounds."""
         costs: Costs = {}
+        own: Costs = {}
         for kinds in level_kinds, adding_kinds:
             for _ in range(ROUNDS):
                 for app, node in self.primaries.items():
                     after = cpu_s(node)
                     for kind, run in kinds(app).items():
+                        began = time.thread_time()
                         run()
+                        own_s = time.thread_time() - began
                         before, after, name = after, cpu_s(node), (app.site, kind)
                         costs[name] = min(after - before, costs.get(name, math.inf))
+                        own[name] = min(own_s, own.get(name, math.inf))
                     # LRU must see that the keys of the application are still in use.
                     app.line.run(app.turn(0, jobs=1))
                     app.end_turn()
-        return costs
+        unit_s = geometric_mean(own.values())
+        return {name: seconds / unit_s for name, seconds in costs.items()}
 
     def measure_growth(self, start: Costs, keys: list[int]) -> Costs:
         """Return the costs now, each divided by that at the start."""
@@ -597,8 +604,9 @@ class LongAbsenceTests(CuttableCase, WorstCase):
             if max(growth.values()) <= GROWTH_MAX:
                 break
         for (site, kind), factor in sorted(growth.items()):
-            start_ms = start[site, kind] * 1000
-            print(f"{site} {kind}: {start_ms:.1f} ms at the start, times {factor:.2f}")
+            print(
+                f"{site} {kind}: {start[site, kind]:.1f} at first, times {factor:.2f}"
+            )
         return growth
 
     def heal(self) -> None:
