@@ -81,9 +81,15 @@ class NodeKillTests(WorstCase):
             self.kill_in_a_delta,
         )
         with self.load.running():
-            for turn in range(NODE_KILLS):
+            for turn in range(2 * NODE_KILLS):
                 victim = self.nodes[turn % 2]
-                kinds[turn // 2 % len(kinds)](victim)
+                if turn < NODE_KILLS:
+                    kinds[turn // 2 % len(kinds)](victim)
+                elif self.seen["receiving"] or KILLS < ENOUGH:
+                    break
+                else:
+                    # The time until the first part is stored depends on the machine.
+                    self.kill_in_a_delta(victim, within_s=(turn % 8) * DELTA_S)
                 self.check(victim)
                 start_all([victim])
         self.check_answers()
@@ -119,7 +125,7 @@ class NodeKillTests(WorstCase):
         victim.settings = settings
         self.seen[kill.moment()] += 1
 
-    def kill_in_a_delta(self, victim: NodeProcess) -> None:
+    def kill_in_a_delta(self, victim: NodeProcess, within_s: float = DELTA_S) -> None:
         """Let it miss so much that it comes in parts; kill it while it does."""
         victim.kill()
         written = self.written()
@@ -133,7 +139,7 @@ class NodeKillTests(WorstCase):
             lambda: victim.log_text.count(RECEIVING) > told_before,
             PATIENCE_S,
         )
-        time.sleep(self.chance.random() * DELTA_S)
+        time.sleep(self.chance.random() * within_s)
         self.seen["a delta"] += 1
         victim.kill()
 
