@@ -228,6 +228,23 @@ class NoLossTests(TogetherCase):
         self.reply(3, "SET k new")
         self.assertEqual(self.reply(3, "WAITAOF 1 2 0"), [1, 2])
 
+    @slow
+    def test_direct_reads_with_retired_actors(self) -> None:
+        """The primary answers them, and their node can take over."""
+        self.begin(3)
+        self.client().put(self.names[2], "a", "v")
+        self.injector.restart(2)
+        self.cluster.advance(20)
+        self.assertTrue(self.node(1).replica.durable.retired.head)
+        self.hold_gossip()
+        self.write_early(0)
+        routed = self.patch(self.node(1).steps, "request", None)
+        for _ in range(2):
+            self.assertEqual(self.reply(1, "GET k"), b"new")
+        routed.restore()
+        self.assertEqual(self.node(1).unsettled.vector, self.node(0).early.promised)
+        self.count_during(lambda: self.injector.view(1, 0), 1)
+
 
 class DiskTests(TogetherCase):
     """The commit of an early write is slow, or fails."""

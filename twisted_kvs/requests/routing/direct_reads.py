@@ -16,7 +16,7 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.meter import RunLater, RunLong
-from twisted_kvs.core.causality import Name, join, leq
+from twisted_kvs.core.causality import Name, VersionVector, join, leq
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.forwards import GETS_BYTES_MAX, DirectAnswer, DirectRead
 from twisted_kvs.core.messages.requests import Operation, RequestOptions, Step, Write
@@ -96,7 +96,7 @@ class DirectReads:
             answer = None if isinstance(reply, Failure) else reply.answer
             if isinstance(answer, DirectAnswer):
                 self._replica.hear_lamport(answer.lamport)
-                self.unsettled.add(answer.early)
+                self.unsettled.add(self._expanded(answer.early))
                 done(answer)
             else:
                 self._paused_until = self.runtime.now() + PAUSE_S
@@ -118,9 +118,9 @@ class DirectReads:
             and self.runtime.turn.has_time()
         ):
             return DECLINED
-        early = None
-        if not self.early.is_durable(read.early):
-            if read.early is not None and self.early.has(read.early, read.site):
+        early, seen = None, self._expanded(read.early)
+        if not self.early.is_durable(seen):
+            if seen is not None and self.early.has(seen, read.site):
                 early = self.early.for_read(read.site)
             if early is None:
                 return DECLINED
@@ -128,6 +128,10 @@ class DirectReads:
             return (self._run if read.steps else self._get)(read, past, early)
         except (RunLater, RunLong, KVSError):
             return DECLINED
+
+    def _expanded(self, vector: VersionVector | None) -> VersionVector | None:
+        """Expand markers (R20): these messages skip ``Messenger.read``."""
+        return vector and self._replica.durable.retired.unpack(vector)
 
     def _run(
         self, read: DirectRead, past: Payload, early: WireVector | None
