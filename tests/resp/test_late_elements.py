@@ -7,7 +7,9 @@ from msgspec.structs import replace
 from tests.resp.test_sites import SitesCase
 from tests.selection import slow
 from twisted_kvs.commands.sequences import sequence
-from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
+from twisted_kvs.simulation.world.redis_client import (
+    SimulatedRedisClient,
+)
 
 
 class LateCase(SitesCase):
@@ -159,6 +161,37 @@ class TrimTests(LateCase):
 
 
 @slow
+class FailedTrimTests(LateCase):
+    """A trim that has written nothing does not use up the record of its read."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.assertEqual(self.read(self.lines[0]), "abc")
+        self.heal()
+
+    def test_full_disks(self) -> None:
+        """The client repeats it when there is room again."""
+        for disk in self.cluster.disks.values():
+            disk.full = True
+        refusal = self.lines[0].ask("LTRIM", "jobs", 3, -1, limit_s=9)
+        self.assertIn("MISCONF", str(refusal))
+        for disk in self.cluster.disks.values():
+            disk.full = False
+        self.cluster.advance(8)
+        self.trim(self.lines[0], 3)
+        self.assertEqual(self.read(self.lines[0]), "ABcC")
+
+    def test_slow_disk(self) -> None:
+        """The node repeats it when fewer writes wait."""
+        committer = self.node(0).committer
+        committer.waiting_bytes = committer.settings.commit_bytes_max
+        self.lines[0].send("LTRIM", "jobs", 3, -1)
+        self.cluster.advance(0.05)
+        committer.waiting_bytes = 0
+        self.assertEqual(self.lines[0].answer(), "OK")
+        self.assertEqual(self.read(self.lines[0]), "ABcC")
+
+
 class RowTests(TrimTests):
     """The same for elements in rows."""
 

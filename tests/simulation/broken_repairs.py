@@ -329,6 +329,28 @@ REPAIRS = (
         ".test_a_replica_that_lacks_what_was_read",
     ),
     _undone(
+        "R49",
+        "a trim whose commit has failed uses up the record of its read",
+        "self.result.addErrback(undo).chainDeferred(result)",
+        "self.result.chainDeferred(result)",
+        test="resp.test_late_elements.FailedTrimTests.test_full_disks",
+    ),
+    _undone(
+        "R49",
+        "a trim that has found no room uses up the record of its read",
+        "store_view.list_reads.undo()",
+        "pass",
+        test="resp.test_late_elements.FailedTrimTests.test_slow_disk",
+    ),
+    _undone(
+        "R55",
+        "a direct read leaves a marker among the unsettled writes",
+        "self._expanded(answer.early)",
+        "answer.early",
+        test="resp.test_early_answers_together.NoLossTests"
+        ".test_direct_reads_with_retired_actors",
+    ),
+    _undone(
         "R50",
         "a node that has removed all others gives the ids of a stream no offset",
         "if len(view.entries) > 1 else None",

@@ -61,6 +61,7 @@ class RequestReads(Struct, gc=False):
     _sent: Mapping[str, ListRead] = {}
     _running: dict[str, ListRead] = {}
     _counts: dict[str, int] = {}
+    _replaced: dict[str, ListRead | None] = {}
 
     @property
     def me(self) -> Name:
@@ -74,8 +75,19 @@ class RequestReads(Struct, gc=False):
 
     def end_step(self) -> None:
         if self._running:
+            for key in self._running:
+                self._replaced.setdefault(key, self._kept.get(key))
             self._kept.keep(self._running)
             self.made |= self._running
+
+    def undo(self) -> None:
+        """Restore the records that a failed request has used: it may run again."""
+        for key, old in self._replaced.items():
+            # Several trims of one list may fail together, in any order.
+            if old and (now := self._kept.get(key)):
+                is_used = now.is_trimmed and now.count < old.count
+                if is_used or now is self.made[key]:
+                    self._kept.keep({key: old})
 
     def find(self, key: str) -> list[ListRead]:
         """Return the records of a list that have not ended, the client's one last."""

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from twisted_kvs.commands.list_reads import RequestReads
 from twisted_kvs.core.causality import EMPTY, VersionVector, join, leq
 from twisted_kvs.core.messages.requests import (
     CREATED,
@@ -66,6 +67,19 @@ class Accepted(Struct):
     list_reads: dict[str, ListRead] | None = None
     needs_commit: bool = False
     """Whether its commands rule out an early answer (R55)."""
+
+    def keep_reads(self, reads: RequestReads | None) -> None:
+        """Take the records of its steps for the result; undo them if it fails (R49)."""
+        if reads is None or not reads.made:
+            return
+
+        def undo(failure: Failure) -> Failure:
+            reads.undo()
+            return failure
+
+        # A Deferred of its own, as the errbacks of the other one run the steps again.
+        self.list_reads, result, self.result = reads.made, self.result, Deferred()
+        self.result.addErrback(undo).chainDeferred(result)
 
 
 class OpenBatch:

@@ -14,7 +14,6 @@ from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.commands.list_reads import made_by
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import DiskFull, NotPrimary, StorageFull, TooLarge
 from twisted_kvs.core.messages.results import Changed, Rejected, Result
@@ -111,7 +110,7 @@ class LongWrites:
                 accepted.replies, accepted.values = replies, values
                 if store_view.list_reads is not None:
                     store_view.list_reads.end_step()
-                accepted.list_reads = made_by(store_view.list_reads)
+                accepted.keep_reads(store_view.list_reads)
                 if values:
                     batch.accepted, batch.values = [accepted], values
                     self.batch_writer.apply_long(batch, versions)
