@@ -136,6 +136,8 @@ class Plan:
             # A restart of a site has many races, whose replies need not be local.
             races = 2 + 6 * sum(op[0] == "restart_site" for op in self.history)
             again += [("race", self.seed + n, 0, False) for n in range(races)]
+        if any(op[0] == "publish" for op in self.history):
+            again.append(("publish", self.seed))
         if any(op[0] == "work_queue" for op in self.history) and self.seed % 2:
             again += [(n, self.seed) for n in ("work_queue", "work_off", "line_up")]
         if any(str(op[0]).startswith("work_stream") for op in self.history):
