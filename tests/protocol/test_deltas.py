@@ -121,7 +121,7 @@ class DeltaTests(ReplicaCase):
         a.put("k1")
         delta = a.delta(b.replica.durable.vv)
         again = b.restart(9, disk=False)
-        self.assertIsNone(again.take(delta))
+        self.assertIsNone(again.replica.apply_delta(delta))
         again.pull(a)
         self.assertEqual([again.value("k0"), again.value("k1")], [b'"v"'] * 2)
 

@@ -11,12 +11,13 @@ from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Name, covers
 from twisted_kvs.core.keys import NO_KEY
-from twisted_kvs.core.payload import Checkpoint
+from twisted_kvs.core.payload import Checkpoint, Payload
 from twisted_kvs.core.queries.feed import Feed
 from twisted_kvs.core.versions import Version
 from twisted_kvs.simulation.world.cluster import Client
 from twisted_kvs.simulation.world.disk import SimulatedDisk
 from twisted_kvs.simulation.world.inspection import still_kept
+from twisted_kvs.web.answers import Answers
 
 AFTER_S = 5.0
 HEALED_S = 15.0
@@ -262,6 +263,22 @@ class ReturnTests(LostWriteCase):
         client.put(self.names[0], "mail", "sent")
         self.remove(self.names[2])
         self.assertEqual(self.cluster.disks[self.names[2]].versions("gone"), ())
+        self.come_back(*self.names)
+        self.assertEqual(self.shown("gone"), {None})
+
+    def test_h23_also_if_its_seal_was_given_up(self) -> None:
+        """The others then cover its floor, so that alone causes no full join."""
+        client = self.lose()
+        client.delete(self.names[2], "gone")
+        for name in self.names[:2]:
+            self.cluster.wait(self.node(2).update_view("remove", name))
+        self.remove(self.names[2])
+        self.assertEqual(self.cluster.disks[self.names[2]].versions("gone"), ())
+        # A client's payload would by now have a marker that the others do not know.
+        seen = Payload(self.node(2).replica.durable.vv, 0)
+        self.cluster.wait(Answers(self.node(0)).put("mail", b"1", seen))
+        self.cluster.advance(HEALED_S)
+        self.assertTrue(self.node(0).replica.cuts.known)
         self.come_back(*self.names)
         self.assertEqual(self.shown("gone"), {None})
 

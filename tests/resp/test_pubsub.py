@@ -6,6 +6,8 @@ from itertools import pairwise
 
 from tests.resp.redis_case import RedisCase
 from tests.selection import slow
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.messages.peer import Publish
 from twisted_kvs.requests import pubsub
 from twisted_kvs.resp import channels
 from twisted_kvs.simulation.world.redis_client import (
@@ -53,6 +55,19 @@ class DeliveryTests(PublishCase):
             message = [b"pmessage", b"n?w*", b"news", text]
             self.assertEqual(matching.received(), [message])
         self.assertEqual(self.connect(1).ask("PUBLISH", "other", "x"), 0)
+
+    def test_a_duplicate(self) -> None:
+        """A batch that arrives again is not delivered again."""
+        line, receiver = self.subscribed(1, "c"), self.node(1).pubsub
+        answer = receiver.answer
+
+        async def twice(sender: Name, boot_id: int, batch: Publish) -> object:
+            await answer(sender, boot_id, batch)
+            return await answer(sender, boot_id, batch)
+
+        self.patch(receiver, "answer", twice)
+        self.connect(0).ask("PUBLISH", "c", "once")
+        self.assertEqual(texts(line), [b"once"])
 
     def test_a_pipeline(self) -> None:
         """Its messages share their trips, and keep their place among the commands."""

@@ -57,6 +57,21 @@ class RenewalTests(RedisCase):
             found = self.after(f"{one} EXPIRE k 330", f"{other} EXPIRE k 1")
             self.assertEqual(found, (b"old", 5))
 
+    def test_a_shortened_counter(self) -> None:
+        """An increment on the other side does not bring back the earlier TTL."""
+        self.start(2, k=2)
+        self.cluster.advance(1)
+        one, other = self.connect(0), self.connect(1)
+        one.ask("INCR", "k")
+        one.ask("EXPIRE", "k", 9000)
+        self.simulation.injector.partition(0b01)
+        self.cluster.advance(4)
+        one.ask("EXPIRE", "k", 100)
+        other.ask("INCR", "k")
+        self.simulation.injector.heal()
+        self.cluster.advance(10)
+        self.assertEqual([other.ask("GET", "k"), other.ask("TTL", "k")], [b"2", 90])
+
     def test_expired_on_one_side(self) -> None:
         """A renewal outlives the expiry on the other side, but not a delete there."""
         self.assertEqual(self.after("B EXPIRE k 400", "60"), (b"old", 5))

@@ -54,6 +54,7 @@ MERGES = (
         "the join keeps a time to live that a sibling has changed",
         "if not any(_supersedes(other, s) for other in alive)]",
         "if alive]",
+        test="tests.resp.test_renewals.RenewalTests.test_a_shortened_counter",
     ),
     _broken(
         "R32",

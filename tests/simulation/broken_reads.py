@@ -242,6 +242,8 @@ READS = (
         "R28",
         "what such writes had deleted is not removed elsewhere",
         (("copied.returned.end()", "assert copied"),),
+        test="tests.protocol.test_lost_writes.ReturnTests"
+        ".test_h23_also_if_its_seal_was_given_up",
     ),
     Mutation(
         "R28",

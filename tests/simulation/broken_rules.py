@@ -128,6 +128,7 @@ RULES = (
         "R7",
         "the base of a delta is not checked (H5)",
         ((_CHECKS_BASE, "if not self._holds_all:"),),
+        test="tests.protocol.test_deltas.DeltaTests",
     ),
     Mutation(
         "R7",
@@ -190,10 +191,7 @@ RULES = (
     Mutation(
         "R9",
         "a tombstone is dropped by range, as a seal is",
-        (
-            ("if one.is_seal or loses(one)]", "if not one.value or loses(one)]"),
-            ("for one in found if one.is_seal]", "for one in found if not one.value]"),
-        ),
+        (("(length(value) = 0 AND ts = {SEAL_TS})", "(length(value) = 0)"),),
     ),
     Mutation(
         "R9",

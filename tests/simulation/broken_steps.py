@@ -58,6 +58,7 @@ STEPS = (
         "R31",
         "a renewal has no effect on a version that it cannot replace",
         (("version := shown_among(version, staying)", "version"),),
+        test="tests.resp.test_renewals.RenewalTests.test_a_session_from_the_other_side",
     ),
     Mutation(
         "R31",
@@ -105,6 +106,7 @@ STEPS = (
         "R36",
         "a late batch of messages, or a copy, is delivered",
         (("if is_late or boot_id in", "if boot_id in"),),
+        test="tests.resp.test_pubsub.DeliveryTests.test_a_duplicate",
     ),
     Mutation(
         "R36",
@@ -286,5 +288,6 @@ STEPS = (
         "R38",
         "the old primary hands over before its last decision is on disk",
         (("return replica.durable_commit < min(", "return False and min("),),
+        test="tests.requests.routing.test_policy.RaceTests.test_a_slow_disk",
     ),
 )

@@ -25,7 +25,6 @@ SCENARIOS = {
     "restore_deleted_key": "join does not raise the horizon",
     "update_all_but_one": "all live members",
     "suspend_vm": "virtual machine",
-    "give_up_on_both_sides": "had deleted",
     "lose_only_copy": "(H26)",
     "renew_deleted_value": "exceeds VV",
     "renew_compacted_value": "any node may renew",

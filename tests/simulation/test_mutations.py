@@ -24,7 +24,6 @@ CHECKERS = {
     "R37": "membership",
     "count_at_isolated_proxy": "merging",
     "empty_with_dead_member": "convergence",
-    "give_up_on_both_sides": "invariants",
     "lose_only_copy": "feed",
 }
 RULES = {f"R{number}" for number in range(1, 57)} | {"G2", "G5", "G8"}
