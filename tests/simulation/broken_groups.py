@@ -17,8 +17,8 @@ _MOVES = "tests.simulation.test_groups.MoveTests"
 _HAS_CAUGHT_UP = "return not (has_all and peer in self._members.replicas())"
 
 
-def _broken(rule: str, says: str, old: str, new: str) -> Mutation:
-    return Mutation(rule, says, ((old, new),), groups=True)
+def _broken(rule: str, says: str, old: str, new: str, test: str = "") -> Mutation:
+    return Mutation(rule, says, ((old, new),), test, groups=True)
 
 
 def _without(says: str, change: str, *, test: str = "") -> Mutation:
@@ -42,6 +42,7 @@ GROUPS = (
         "        if label >= 2 * groups:\n"
         "            return list(range(groups))\n"
         "        if not groups:\n",
+        test="tests.groups.test_parts.CheckpointTests.test_split",
     ),
     _broken(
         "G5",
@@ -90,12 +91,16 @@ GROUPS = (
         "a member is moved while another one is silent",
         "sorted(members.peers):\n            if peer not in theirs:",
         "sorted(theirs):\n            if peer not in theirs:",
+        test="tests.simulation.test_views.ViewTests"
+        ".test_a_move_does_not_undo_a_removal_that_its_node_has_missed",
     ),
     _broken(
         "R16",
         "a member is moved while another one has a different view",
         "if theirs[peer] != mine:",
         "if not theirs[peer]:",
+        test="tests.simulation.test_views.ViewTests"
+        ".test_a_move_does_not_undo_a_removal_that_its_node_has_missed",
     ),
     Mutation(
         "R16",
