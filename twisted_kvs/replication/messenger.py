@@ -148,9 +148,9 @@ class Messenger:
 
     def written_for(self, peer: Name, message: _Message) -> _Message:
         """Shorten the vectors of a message by a marker, if the peer knows that."""
-        if isinstance(message, _WITHOUT_MARKERS):
-            return message
         retired = self._replica_set.replica.durable.retired
+        if not retired.head or isinstance(message, _WITHOUT_MARKERS):
+            return message
         known = self._replica_set.of(peer).retired == retired.head
         return shrink(message, retired, retired.head if known else NOTHING)
 

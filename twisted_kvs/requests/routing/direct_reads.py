@@ -96,7 +96,8 @@ class DirectReads:
             answer = None if isinstance(reply, Failure) else reply.answer
             if isinstance(answer, DirectAnswer):
                 self._replica.hear_lamport(answer.lamport)
-                self.unsettled.add(self._expanded(answer.early))
+                if answer.early:
+                    self.unsettled.add(self._expanded(answer.early))
                 done(answer)
             else:
                 self._paused_until = self.runtime.now() + PAUSE_S
@@ -118,7 +119,7 @@ class DirectReads:
             and self.runtime.turn.has_time()
         ):
             return DECLINED
-        early, seen = None, self._expanded(read.early)
+        early, seen = None, read.early and self._expanded(read.early)
         if not self.early.is_durable(seen):
             if seen is not None and self.early.has(seen, read.site):
                 early = self.early.for_read(read.site)
@@ -129,9 +130,9 @@ class DirectReads:
         except (RunLater, RunLong, KVSError):
             return DECLINED
 
-    def _expanded(self, vector: VersionVector | None) -> VersionVector | None:
+    def _expanded(self, vector: VersionVector) -> VersionVector:
         """Expand markers (R20): these messages skip ``Messenger.read``."""
-        return vector and self._replica.durable.retired.unpack(vector)
+        return self._replica.durable.retired.unpack(vector)
 
     def _run(
         self, read: DirectRead, past: Payload, early: WireVector | None
