@@ -322,6 +322,18 @@ class VersionHashTests(SynchronousTestCase):
         self.assertEqual(version_hash(one), 4736802118594597026)
 
 
+class EvictionTests(SynchronousTestCase):
+    """An eviction against concurrent writes (R45)."""
+
+    def test_it_ranks_like_its_newest_version(self) -> None:
+        """A write that would have lost against an evicted value does not appear."""
+        tombstone = version(NODE_A, 99, {NODE_A: 1, NODE_B: 1}, counter=2, value=None)
+        evicted = (NODE_A, 1, 10), (NODE_B, 1, 30)
+        eviction = msgspec.structs.replace(tombstone, evicted=evicted)
+        self.assertIs(winner((eviction, version(NODE_C, 20))), eviction)
+        self.assertIs(winner((eviction, later := version(NODE_C, 40))), later)
+
+
 class KeyHashTests(SynchronousTestCase):
     """``key_hash``."""
 

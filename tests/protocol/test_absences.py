@@ -171,11 +171,16 @@ class HealTests(CappedCase):
         self.start_capped("noeviction", 2, compact_versions=5, compact_pause_s=0.1)
         self.cut_off(1)
         for number in range(200):
-            self.ask("SET", number, 1, "EX", 1)
+            self.ask("SET", number, 1)
+            self.ask("DEL", number)
         self.cluster.advance(16)
         late = self.patch(self.node(0).compactor, "beat", lambda: None)
         self.cluster.network.heal()
         self.cluster.advance(12)
+        self.ask("SET", "k", 1)  # The first pass has dropped their pasts.
+        self.cluster.advance(12)
+        ends_in_s = self.node(1).compactor._backoff_ends - self.node(1).runtime.now()
+        self.assertGreater(ends_in_s, 22)
         late.restore()
         self.cluster.advance(22)
         self.assertEqual(self.figures(1)["tombstone_bytes"], 0)

@@ -16,6 +16,7 @@ from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.messages.peer import Refused
 from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.requests.routing.forwarding import Forwarder
 from twisted_kvs.simulation.world.redis_client import RefusedCommand
 from twisted_kvs.simulation.world.sites import Sites
 
@@ -68,10 +69,12 @@ class ReplyTimeTests(FailoverCase):
 
         late: Deferred[None] = deferLater(clock, 0.8)
         self.patch(self.node(3).forwarder, "ready", lambda: late)
+        self.patch(Forwarder, "is_ready", False)
         self.patch(self.node(self.first).writes, "execute", execute)
         began = clock.seconds()
-        self.lines[3].send("SET", "k", "v")
+        self.lines[3].send("SET", "k", "v", "EX", 9)  # A plain SET would be no step.
         self.assertTrue(self.cluster.advance(1, until=lambda: bool(deadlines)))
+        self.assertTrue(late.called)
         self.assertLess(deadlines[0] - began, 1)
 
 

@@ -357,5 +357,6 @@ EVICTIONS = (
             ),
         ),
         evictions=True,
+        test="tests.core.test_versions.EvictionTests",
     ),
 )

@@ -92,11 +92,17 @@ QUEUES = (
         (("receipt.repeatable and now - since < REPEATED_S", "False"),),
         test="tests.web.test_sequences.LostAnswerTests.test_an_idempotency_key",
     ),
-    _broken(
+    Mutation(
         "R43",
         "a node stops without confirming its last pops",
-        "await self.steps.confirmations.finish()",
-        "self.steps.confirmations.stop()",
+        (
+            (
+                "await self.steps.confirmations.finish()",
+                "self.steps.confirmations.stop()",
+            ),
+        ),
+        test="tests.resp.test_queues.ReceiptTests"
+        ".test_a_stop_behind_a_slow_confirmation",
     ),
     Mutation(
         "R43",

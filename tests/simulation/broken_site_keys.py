@@ -97,8 +97,12 @@ SITE_KEYS = (
         "context.has_seen(make_tag(first - 1, name))",
         "False",
     ),
-    _trims(
-        "no insertion is late", "context.has_seen(make_tag(first - 1, name))", "True"
+    _tested(
+        "R49",
+        "no insertion is late",
+        "context.has_seen(make_tag(first - 1, name))",
+        "True",
+        "tests.resp.test_late_elements.TrimTests.test_insertions",
     ),
     _tested(
         "R49",

@@ -125,6 +125,7 @@ SITES = (
         "time limits ignore the round trip",
         "min(self.round_trip_s(peer), ROUND_TRIP_MAX_S)",
         "0.0",
+        test="test_time_limits.RefusalTests.test_second_try_at_a_distant_primary",
     ),
     _broken(
         "R40",

@@ -175,7 +175,6 @@ WRITTEN = {
     "spares no element in a row": _TRIMS,
     "does not send its record": _TRIMS,
     "keeps no record": _TRIMS,
-    "no insertion is late": _TRIMS,
     "every unseen insertion": "; ".join(f"edit_list {n} {n}" for n in range(6)),
     "lacks what was read": "; heal; advance 2500; ".join(
         f"trim_in_partition 2 {draw}" for draw in range(4)
