@@ -41,7 +41,9 @@ def _celery(address: str, on_job: Call) -> Call:
 
 
 def _bullmq(address: str, on_job: Call) -> Call:
-    bullmq, options = import_module("bullmq"), {"connection": f"redis://{address}"}
+    # With redis-py's 5 s, a worker times out between rounds, and pauses for seconds.
+    options = {"connection": f"redis://{address}?socket_timeout=30"}
+    bullmq = import_module("bullmq")
 
     async def job(*_: object) -> None:
         on_job()
