@@ -34,6 +34,7 @@ from twisted_kvs.core.errors import (
 from twisted_kvs.core.messages.peer import REPLY_BYTES_MAX
 from twisted_kvs.core.settings import Settings
 
+from .affinity import sharing_core
 from .worker import HEADER, MEMORY_BYTES, OUT_OF_MEMORY
 
 SHORT_CPU_S, WAIT_S = 0.1, 2
@@ -89,6 +90,7 @@ class _Child:
                 env={},  # The node's environment has its secrets.
                 start_new_session=True,  # Ctrl-C is for the node, which then drains.
             )
+        self.pid = self._process.pid
         ends = self._sending, self._receiving
         self.end = weakref.finalize(self, self._end, self._process, *ends)
         """Kills the Lua process, and returns its exit status."""
@@ -215,7 +217,10 @@ class LuaProcess:
         """
         self._is_running = True
         try:
-            return self._talk(["run", *script], call, since_s)
+            if self.pause or self._child is None or self._child.has_ended:
+                return self._talk(["run", *script], call, since_s)
+            with sharing_core(self._child.pid):
+                return self._talk(["run", *script], call, since_s)
         finally:
             self._is_running = False
 
