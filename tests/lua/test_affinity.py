@@ -1,0 +1,48 @@
+"""A node shares a core with its Lua process only while a script runs."""
+
+from __future__ import annotations
+
+import os
+import sys
+from unittest import skipUnless
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_kvs.core.errors import BadRequest
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.lua.process import LuaProcess
+
+
+@skipUnless(sys.platform == "linux", "needs Linux")
+class AffinityTests(SynchronousTestCase):
+    """A script with one command."""
+
+    def setUp(self) -> None:
+        self.lua = LuaProcess(Settings())
+        self.addCleanup(self.lua.close)
+        self.lua.compile(b"return 1")
+        self.cores = os.sched_getaffinity(0)
+        self.script = b"return redis.call('PING')", b"name", [], []
+
+    def count_cores(self, *_: object) -> int:
+        return len(os.sched_getaffinity(0))
+
+    def test_restored(self) -> None:
+        """The node gets its cores back, also if the script is aborted."""
+
+        def refuse(*_: object) -> None:
+            raise BadRequest("no")
+
+        self.assertEqual(self.lua.run(self.script, self.count_cores, since_s=9), 1)
+        self.assertRaises(BadRequest, self.lua.run, self.script, refuse, since_s=9)
+        self.assertEqual(os.sched_getaffinity(0), self.cores)
+
+    def test_forbidden(self) -> None:
+        """Scripts also run in a sandbox that forbids the system call."""
+
+        def forbid(*_: object) -> None:
+            raise PermissionError
+
+        self.patch(os, "sched_setaffinity", forbid)
+        counted = self.lua.run(self.script, self.count_cores, since_s=9)
+        self.assertEqual(counted, len(self.cores))
