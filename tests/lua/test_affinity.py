@@ -22,7 +22,7 @@ class AffinityTests(SynchronousTestCase):
         self.addCleanup(self.lua.close)
         self.lua.compile(b"return 1")
         self.cores = os.sched_getaffinity(0)
-        self.script = b"return redis.call('PING')", b"name", [], []
+        self.script = b"return redis.call('PING')", b"name", (), ()
 
     def count_cores(self, *_: object) -> int:
         return len(os.sched_getaffinity(0))
