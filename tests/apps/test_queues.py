@@ -218,7 +218,8 @@ class FaultTests(QueueCase):
         """The primary is killed; then the next one is cut off, with its own workers."""
         # arq increments a counter before each job, and exits if that gets UNKNOWN.
         libraries = without("arq", ONLY_AT_SITES)
-        primary, second, third = self.begin()
+        # As the manual says: else both sides give BullMQ's jobs the same ids.
+        primary, second, third = self.begin(KVS_ID_KEYS="bull:*:id")
         self.connect(third, libraries)
         with self.flowing("kill"):
             self.kill(primary)
