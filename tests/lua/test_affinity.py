@@ -13,7 +13,7 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.lua.process import LuaProcess
 
 
-@skipUnless(sys.platform == "linux", "needs Linux")
+@skipUnless(sys.platform == "linux", "only on Linux does a node bind itself to a core")
 class AffinityTests(SynchronousTestCase):
     """A script with one command."""
 
@@ -38,11 +38,14 @@ class AffinityTests(SynchronousTestCase):
         self.assertEqual(os.sched_getaffinity(0), self.cores)
 
     def test_forbidden(self) -> None:
-        """Scripts also run in a sandbox that forbids the system call."""
+        """Scripts also run in a sandbox that forbids the system calls."""
 
         def forbid(*_: object) -> None:
             raise PermissionError
 
+        unreadable = self.patch(os, "sched_getaffinity", forbid)
+        self.assertEqual(self.lua.run(self.script, lambda *_: 7, since_s=9), 7)
+        unreadable.restore()
         self.patch(os, "sched_setaffinity", forbid)
         counted = self.lua.run(self.script, self.count_cores, since_s=9)
         self.assertEqual(counted, len(self.cores))

@@ -137,7 +137,7 @@ Antichain: TypeAlias = tuple[Version, ...]
 
 def dominates(later: Version, earlier: Version) -> bool:
     """Return whether ``later`` was written with knowledge of ``earlier``."""
-    return later.past.get(earlier.actor, 0) >= earlier.counter
+    return covers(later.past, (earlier.actor, earlier.counter))
 
 
 def insert(siblings: Antichain, version: Version) -> Antichain:
@@ -147,10 +147,9 @@ def insert(siblings: Antichain, version: Version) -> Antichain:
     :returns: ``siblings`` itself if the version is already there or is dominated; else
         a new antichain with it and without the versions that it dominates.
     """
-    actor, counter = version.actor, version.counter
+    dot = version.dot
     for present in siblings:
-        is_same = present.counter == counter and present.actor == actor
-        if is_same or present.past.get(actor, 0) >= counter:
+        if present.dot == dot or covers(present.past, dot):
             return siblings
     return (*[x for x in siblings if not dominates(version, x)], version)
 

@@ -26,9 +26,10 @@ def sharing_core(pid: int) -> Iterator[None]:
     """
     with ExitStack() as undo:
         if sys.platform == "linux" and (core := _libc.sched_getcpu()) >= 0:
-            undo.callback(_bind, 0, os.sched_getaffinity(0))
-            _bind(pid, {core})
-            _bind(0, {core})
+            with suppress(OSError):
+                undo.callback(_bind, 0, os.sched_getaffinity(0))
+                _bind(pid, {core})
+                _bind(0, {core})
         yield
 
 

@@ -21,7 +21,7 @@ from twisted_kvs.core.errors import DiskFull, Overloaded, StoreLocked
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.core.versions import SEAL_TS, Version
+from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import CommitMetrics
 
 from .api import Storage
@@ -362,4 +362,4 @@ class Committer:
 
 def _counted(versions: Sequence[Version]) -> list[int]:
     """Return the sizes of all versions but seals, which compaction makes uncounted."""
-    return [len(one.value or b"") for one in versions if one.ts != SEAL_TS]
+    return [len(one.value or b"") for one in versions if not one.is_seal]
