@@ -7,9 +7,7 @@ from msgspec.structs import replace
 from tests.resp.test_sites import SitesCase
 from tests.selection import slow
 from twisted_kvs.commands.sequences import sequence
-from twisted_kvs.simulation.world.redis_client import (
-    SimulatedRedisClient,
-)
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 
 class LateCase(SitesCase):
@@ -171,12 +169,30 @@ class FailedTrimTests(LateCase):
 
     def test_full_disks(self) -> None:
         """The client repeats it when there is room again."""
-        for disk in self.cluster.disks.values():
+        self.fail_and_repeat("PING")
+
+    def test_read_meanwhile(self) -> None:
+        """Another client reads while the trim waits for its commit."""
+        self.fail_and_repeat("LINDEX", "jobs", 0)
+
+    def test_script_meanwhile(self) -> None:
+        """A script reads and trims, and fails along with the trim."""
+        script = "redis.call('lindex', KEYS[1], 0) redis.call('ltrim', KEYS[1], 1, -1)"
+        self.fail_and_repeat("EVAL", script, 1, "jobs")
+
+    def fail_and_repeat(self, *meanwhile: str | int) -> None:
+        disks = self.cluster.disks.values()
+        delays = [self.patch(disk, "delay_s", (0.2, 0.2)) for disk in disks]
+        for disk in disks:
             disk.full = True
-        refusal = self.lines[0].ask("LTRIM", "jobs", 3, -1, limit_s=9)
-        self.assertIn("MISCONF", str(refusal))
-        for disk in self.cluster.disks.values():
+        self.lines[0].send("LTRIM", "jobs", 3, -1)
+        self.cluster.advance(0.05)
+        self.lines[1].send(*meanwhile)
+        self.cluster.advance(9)
+        self.assertIn("MISCONF", str(self.lines[0].answer()))
+        for disk, delay in zip(disks, delays, strict=True):
             disk.full = False
+            delay.restore()
         self.cluster.advance(8)
         self.trim(self.lines[0], 3)
         self.assertEqual(self.read(self.lines[0]), "ABcC")
@@ -192,6 +208,7 @@ class FailedTrimTests(LateCase):
         self.assertEqual(self.read(self.lines[0]), "ABcC")
 
 
+@slow
 class RowTests(TrimTests):
     """The same for elements in rows."""
 

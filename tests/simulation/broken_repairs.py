@@ -343,6 +343,13 @@ REPAIRS = (
         test="resp.test_late_elements.FailedTrimTests.test_slow_disk",
     ),
     _undone(
+        "R49",
+        "a read during a trim that fails begins the next round",
+        "key in self._trimmed or ",
+        "",
+        test="resp.test_late_elements.FailedTrimTests.test_read_meanwhile",
+    ),
+    _undone(
         "R55",
         "a direct read leaves a marker among the unsettled writes",
         "self._expanded(answer.early)",

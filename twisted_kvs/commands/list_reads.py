@@ -10,6 +10,7 @@ the client's change to another node.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from itertools import count
 
 from msgspec import Struct
 
@@ -21,7 +22,14 @@ BYTES_MAX = 32 * 2**20
 """Limit for the records of a node: those of the last 10,000 lists or more."""
 
 
-def _size(key: str, read: ListRead) -> int:
+class _Kept(Struct, gc=False):
+    read: ListRead
+    serial: int
+    """Higher for a record that was kept later."""
+
+
+def _size(key: str, kept: _Kept) -> int:
+    read = kept.read
     entries = len(read.earliest) + len(read.latest) + len(read.late_until or ())
     return 400 + len(key) + 100 * (entries + len(read.dots or ()))
 
@@ -31,14 +39,17 @@ class ListReads:
 
     def __init__(self, me: Name) -> None:
         self.me = me
-        self._records: LruCache[str, ListRead] = LruCache(BYTES_MAX, size=_size)
-        self.get = self._records.get
+        self.records: LruCache[str, _Kept] = LruCache(BYTES_MAX, size=_size)
         self.is_used = False
+        self._serials = count()
+
+    def get(self, key: str) -> ListRead | None:
+        return kept.read if (kept := self.records.get(key)) else None
 
     def keep(self, records: Mapping[str, ListRead]) -> None:
         self.is_used = True
         for key, record in records.items():
-            self._records.put(key, record)
+            self.records.put(key, _Kept(record, next(self._serials)))
 
     def learn(self, records: Mapping[str, ListRead]) -> None:
         """Keep the records in a result, unless this node has made them itself."""
@@ -61,7 +72,8 @@ class RequestReads(Struct, gc=False):
     _sent: Mapping[str, ListRead] = {}
     _running: dict[str, ListRead] = {}
     _counts: dict[str, int] = {}
-    _replaced: dict[str, ListRead | None] = {}
+    _replaced: dict[str, _Kept | None] = {}
+    _trimmed: set[str] = set()
 
     @property
     def me(self) -> Name:
@@ -76,18 +88,20 @@ class RequestReads(Struct, gc=False):
     def end_step(self) -> None:
         if self._running:
             for key in self._running:
-                self._replaced.setdefault(key, self._kept.get(key))
+                self._replaced.setdefault(key, self._kept.records.get(key))
             self._kept.keep(self._running)
             self.made |= self._running
 
     def undo(self) -> None:
         """Restore the records that a failed request has used: it may run again."""
+        records = self._kept.records
         for key, old in self._replaced.items():
-            # Several trims of one list may fail together, in any order.
-            if old and (now := self._kept.get(key)):
-                is_used = now.is_trimmed and now.count < old.count
-                if is_used or now is self.made[key]:
-                    self._kept.keep({key: old})
+            if old and (now := records.get(key)):
+                # All later records rest on the trim, also those of other requests.
+                is_void = key in self._trimmed or now.read is self.made[key]
+                # Several requests may fail together, in any order.
+                if is_void and old.serial < now.serial:
+                    records.put(key, old)
 
     def find(self, key: str) -> list[ListRead]:
         """Return the records of a list that have not ended, the client's one last."""
@@ -101,6 +115,8 @@ class RequestReads(Struct, gc=False):
     def put(self, key: str, record: ListRead, *, read: int = 0) -> None:
         """:param read: how many elements the command has read."""
         self._running[key] = record
+        if record.is_trimmed:
+            self._trimmed.add(key)
         self._counts[key] = self.read_in_step(key) + read
 
     def read_in_step(self, key: str) -> int:
