@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.client import backup
+from twisted_kvs.client import Unanswered, backup
 from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 from twisted_kvs.web import client_api
@@ -75,3 +75,20 @@ class EarlyAnswerTests(SynchronousTestCase):
         text, said = self.export(self.primary.name)
         self.assertIn(b'"stale":true', text)
         self.assertIn("may lack acknowledged writes", "".join(said))
+
+    def test_full_disk_elsewhere(self) -> None:
+        """So does an export at a node that knows nothing of the writes."""
+        self.begin(3)
+        self.line.ask("SET", "k", "v")
+        self.primary.disk.full = True
+        self.world.cluster.advance(5)
+        _, said = self.export(self.world.names[1])
+        self.assertIn("may lack acknowledged writes", "".join(said))
+
+    def test_full_disk_and_long_list(self) -> None:
+        """The error names the cause."""
+        self.begin(1)
+        self.line.ask("SET", "k", "v")
+        self.primary.disk.full = True
+        error = self.assertRaises(Unanswered, self.export, self.primary.name)
+        self.assertIn("cannot commit", str(error))

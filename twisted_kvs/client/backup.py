@@ -77,12 +77,13 @@ def export(
     :param everything: False: only what reads show, without concurrent versions.  Nodes
         of 0.2.0 can load only such a backup.
     :param warn: called with a sentence if the backup lacks concurrent versions, or
-        writes that its node knows of.
+        may lack acknowledged writes.
     :raises NoNodeReached: if no node answers at the beginning.
     """
     # The feed lacks early answers (R55), but the reads of large values would show them.
+    is_current = True
     with suppress(BadRequest):  # The feed reports a wrong prefix.
-        catch_up(client, prefix)
+        is_current = catch_up(client, prefix)
     more = {"all": "true", "hidden": "" if everything else "false"}
     pages = _Pages(client, prefix, warn)
     feed = pages.feed(since, more)
@@ -106,10 +107,10 @@ def export(
                     )
             since, live = changes.checkpoint, changes.live
             yield from pages.pieces(changes)
-    if changes.stale:
+    if changes.stale or not is_current:
         warn(
-            "the backup may lack acknowledged writes, which its node could not fetch "
-            "or commit; see kvs status, and export again"
+            "the backup may lack acknowledged writes: a member does not answer, or "
+            "cannot commit; see kvs status, and export again"
         )
 
 
@@ -260,8 +261,8 @@ class _Pages:
             page = self._client._run(pages.next(PAGE_S))
             if pages.stale:
                 raise Unanswered(
-                    f"the nodes that were asked still lack elements of {key!r}; export "
-                    "again when they have caught up"
+                    f"the nodes that were asked still lack elements of {key!r}, or "
+                    "cannot commit; see kvs status, and export again"
                 )
             yield page, pages.has_ended
 
