@@ -204,29 +204,34 @@ def main() -> int:
             except (RunFailed, BrokenAnswer, OSError) as error:
                 print(f"bench: {name}: {error}", file=sys.stderr)
                 failed = True
+            run = ("quick run, " if options.quick else "") + _run_line(began, busy)
+            # After each measurement, so that an interrupted run keeps its figures.
+            if options.json:
+                found = {
+                    "date": time.strftime("%Y-%m-%d"),
+                    "machine": machine,
+                    "system": system,
+                    "run": run,
+                    "quick": options.quick,
+                    "measurements": finished,
+                    "rows": as_json(rows),
+                }
+                options.json.write_text(json.dumps(found, indent=2) + "\n")
     except KeyboardInterrupt:
         print("bench: interrupted, everything is stopped", file=sys.stderr)
         return 130
-    seconds = time.monotonic() - began
-    others = (machine_cpu_s() - busy - _own_cpu_s()) / seconds
-    run = (
-        f"{'quick run, ' if options.quick else ''}{seconds:.0f} s; what else ran took "
-        f"{max(others, 0):.2f} of the machine's {os.cpu_count()} cores"
-    )
     print(table(rows))
     print(f"\n{machine}\n{system}\n{run}")
-    if options.json:
-        found = {
-            "date": time.strftime("%Y-%m-%d"),
-            "machine": machine,
-            "system": system,
-            "run": run,
-            "quick": options.quick,
-            "measurements": finished,
-            "rows": as_json(rows),
-        }
-        options.json.write_text(json.dumps(found, indent=2) + "\n")
     return int(failed)
+
+
+def _run_line(began: float, busy: float) -> str:
+    seconds = time.monotonic() - began
+    others = (machine_cpu_s() - busy - _own_cpu_s()) / seconds
+    return (
+        f"{seconds:.0f} s; what else ran took {max(others, 0):.2f} of the machine's "
+        f"{os.cpu_count()} cores"
+    )
 
 
 def _own_cpu_s() -> float:
