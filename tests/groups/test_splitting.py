@@ -29,7 +29,7 @@ from twisted_kvs.groups.splitting import directory_of, prepare
 from twisted_kvs.service.open_cluster import OPEN_FILE
 from twisted_kvs.service.options import directory_name
 from twisted_kvs.slots import SlotRange
-from twisted_kvs.storage.journal import JournalRecord
+from twisted_kvs.storage.journal import JOURNAL_FILE, JournalRecord
 from twisted_kvs.storage.sqlite import narrowing
 from twisted_kvs.storage.sqlite.schema import FORMAT_KEPT
 
@@ -101,6 +101,13 @@ class SplitTests(SplitCase):
         [state] = self.machine.held(2).states
         self.assertEqual(state and state.vv.get(B), len(early))
         self.assert_holds(self.machine, 2, Held([state], self.whole.versions + early))
+
+    def test_old_journal(self) -> None:
+        """A journal that a power cut brings back after the split is removed."""
+        self.machine.prepare(2)
+        (self.root / JOURNAL_FILE).touch()
+        self.machine.prepare(2)
+        self.assert_holds(self.machine, 2, self.whole)
 
     def test_other_files_stay(self) -> None:
         """Copies of an operator are neither removed nor counted as data to split."""

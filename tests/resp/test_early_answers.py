@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from twisted.logger import capturedLogs, formatEvent
+
 from twisted_kvs.core.causality import leq
 from twisted_kvs.core.errors import SlowDisk
 from twisted_kvs.core.messages.requests import RequestOptions
@@ -327,6 +329,15 @@ class FaultTests(EarlyCase):
         self.injector.full(0, False)
         self.assert_everywhere(b"new")
         self.assertFalse(self.node(0).early.owed)
+
+    def test_stop_with_a_full_disk(self) -> None:
+        """The log says that the journal must be kept."""
+        self.begin(1)
+        self.write_early(0)
+        self.injector.full(0, True)
+        with capturedLogs() as events:
+            self.injector.stop(0)
+        self.assertIn("only in the journal", "".join(map(formatEvent, events)))
 
     def test_http_write_in_the_journal(self) -> None:
         """Its client is not told that nothing was written."""
