@@ -39,6 +39,12 @@ HIDING = (
         "expired_winner_hides_the_loser",
     ),
     _broken(
+        "a renewal of the marks drops those made meanwhile",
+        "(self.table, self._next))",
+        "(self.table,))",
+        "sibling_between_slices",
+    ),
+    _broken(
         "of values that expire together, some stay hidden",
         "{IS_HIDDEN} AND NOT {_IS_PASSED}",
         "{IS_HIDDEN} AND expires > ?2",

@@ -97,6 +97,7 @@ KNOBS: Mapping[str, tuple[float, ...]] = {
     "storage.sqlite.listed.DROPPED_AT_ONCE": (1, 2),
     "storage.sqlite.marks.DEAD_ROWS_MAX": _FEW,
     "storage.sqlite.marks.MARKED_MAX": _FEW,
+    "storage.sqlite.marks.SLICE_ROWS": _FEW,
     "storage.sqlite.narrowing.SLICE_ROWS": _FEW,
     "storage.sqlite.pieces.PIECE_BYTES": (4000,),
     "storage.sqlite.pieces.SPARE_BYTES": (1,),

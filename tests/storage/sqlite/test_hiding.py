@@ -39,6 +39,7 @@ class HidingCase(test_store.SqliteCase):
     def setUp(self) -> None:
         self.patch(hiding, "SLICE_ROWS", 2)
         self.patch(marks, "MARKED_MAX", 0)
+        self.patch(marks, "SLICE_ROWS", 1)
         self.patch(listing, "DELETED_MAX", 1)
         super().setUp()
         self.put(tombstone(C, 1, "0"))
@@ -87,6 +88,32 @@ class HidingTests(HidingCase):
             self.assertEqual([one.key for one in self.storage.by_key("")], ["z"])
             taken.append(next(steps))
         self.assertEqual(taken[0], taken[1])
+
+    def test_marks_in_slices(self) -> None:
+        """A renewal ends without more commits, and no slice grows with the store."""
+        taken, table = [], self.storage._marks
+        for numbers in range(1, 9), range(9, 400):
+            self.put(*[tombstone(A, n, f"k{n}") for n in numbers])
+            self.put(version(B, numbers[0], f"k{numbers[0]}"))
+            self.storage.rest()
+            self.assertEqual(sum(table.table), len(taken) + 1)
+            table.renew()
+            steps = count()
+            table._connection.set_progress_handler(lambda s=steps: next(s) < 0, 1)  # type: ignore[misc] # the default
+            table.renew_slice()
+            taken.append(next(steps))
+        self.assertLess(taken[1], 2 * taken[0])
+
+    def test_sibling_between_slices(self) -> None:
+        """A key keeps the mark that it gets after a renewal has passed it."""
+        self.put(*[tombstone(A, n, key) for n, key in enumerate("abcde", 5)])
+        self.storage.rest()
+        self.storage._marks.renew()
+        for _ in "abc":
+            self.storage._marks.renew_slice()
+        self.put(version(B, 1, "b"))
+        self.assertFalse(self.storage._marks.is_renewing)
+        self.assertEqual(self.shown(10), [])
 
     def test_clock_is_set_back(self) -> None:
         """The values are listed at once, also after a crash and on a full disk."""

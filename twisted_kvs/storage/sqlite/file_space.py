@@ -67,6 +67,8 @@ class Due(enum.IntEnum):
     """Move the rows of small commits from the write buffer to the main table."""
     PIECES = 8
     """Delete the pieces of large values that no row refers to."""
+    MARKS = 9
+    """Continue to renew the marks of keys that have a dead sibling."""
 
 
 class FileSpace:

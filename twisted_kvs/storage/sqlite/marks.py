@@ -24,16 +24,24 @@ PLACES = 2**16
 MARKED_MAX = PLACES // 8
 """After so many new marks, the table is made anew from the store."""
 DEAD_ROWS_MAX = 250_000
-"""With more dead rows than this, the table is not made anew: commits wait for that,
-here for about 0.3 s."""
+"""With more dead rows than this, the table is not made anew: it takes too long."""
+SLICE_ROWS = 2000
+"""How many dead rows one slice of that work examines; commits wait for it."""
 SKIPPED_CALLS = 100
 IS_MARKED = f"substr(?2, key_hash % {PLACES} + 1, 1) = x'01'"
 """The SQL condition for a marked row; its parameter is ``KeyMarks.table``."""
 _HAS_LIVE = select_stored("1", f"{IS_LIVE} AND key = own.key")
 _DEAD_ROW = f"SELECT 1 FROM version WHERE {IS_DEAD} = 1 LIMIT 1 OFFSET ?"  # noqa: S608  # constant
+# The bounds are bytes, so that one can lie beyond all keys.
+_BEYOND = b"\xff"
+_SLICE_END = (
+    f"SELECT CAST(key AS BLOB) FROM version WHERE {IS_DEAD} = 1"  # noqa: S608  # constant
+    " AND key > CAST(? AS TEXT) ORDER BY key LIMIT 1 OFFSET ?"
+)
+_IN_SLICE = f"{IS_DEAD} = 1 AND key BETWEEN CAST(?1 AS TEXT) AND CAST(?2 AS TEXT)"
 _MIXED = (
     f"SELECT json_group_array({KEY_HASH} % {PLACES})"  # noqa: S608  # constant
-    f" FROM ({select_stored('key, key_hash', f'{IS_DEAD} = 1')}) AS own"
+    f" FROM ({select_stored('key, key_hash', _IN_SLICE)}) AS own"
     f" WHERE EXISTS ({_HAS_LIVE})"
 )
 
@@ -46,19 +54,29 @@ class KeyMarks:
         self._connection = connection
         self.table = bytearray(b"\1" * PLACES)
         self._marked, self._skipped = MARKED_MAX, 0
+        self._next: bytearray | None = None
+        """The table that is being made; it is complete up to the key ``_reached``."""
+        self._reached = b""
+
+    @property
+    def is_renewing(self) -> bool:
+        return self._next is not None
 
     def mark(self, key_hashes: Sequence[int]) -> None:
         """Mark keys that may have siblings."""
         self._marked += len(key_hashes)
-        for one in key_hashes:
-            self.table[one % PLACES] = 1
+        for table in filter(None, (self.table, self._next)):
+            for one in key_hashes:
+                table[one % PLACES] = 1
 
     def renew(self) -> None:
         """
-        Remove the wrong marks if there may be many.
+        Begin to remove the wrong marks if there may be many.
 
         Call it only while no stage is filling, and no transaction has changed a row.
         """
+        if self.is_renewing:
+            return
         # In the old index the search is cheap: it has the rows of a key side by side.
         if self._marked < MARKED_MAX or not is_indexed_by_liveness(self._connection):
             return
@@ -68,8 +86,18 @@ class KeyMarks:
             # To count them takes some milliseconds, too many for each call.
             self._skipped = SKIPPED_CALLS
         else:
-            table = bytearray(PLACES)
-            [(places,)] = self._connection.execute(_MIXED)
-            for place in msgspec.json.decode(places, type=list[int]):
-                table[place] = 1
-            self.table, self._marked = table, 0
+            self._next, self._reached, self._marked = bytearray(PLACES), b"", 0
+            self.renew_slice()
+
+    def renew_slice(self) -> None:
+        """Continue a renewal, while no transaction has changed a row."""
+        if (table := self._next) is None:
+            return
+        execute, first = self._connection.execute, self._reached
+        [(last,)] = list(execute(_SLICE_END, (first, SLICE_ROWS - 1))) or [(_BEYOND,)]
+        [(places,)] = execute(_MIXED, (first, last))
+        for place in msgspec.json.decode(places, type=list[int]):
+            table[place] = 1
+        self._reached = last
+        if last == _BEYOND:
+            self.table, self._next = table, None

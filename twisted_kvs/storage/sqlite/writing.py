@@ -172,7 +172,9 @@ class CommitWriter:
             return Due.SWEEP
         if is_move_due(self._fresh):
             return Due.MOVE
-        return Due.PIECES if self.pieces.has_excess else due
+        if self.pieces.has_excess:
+            return Due.PIECES
+        return Due.MARKS if self.marks.is_renewing else due
 
     def maintain(self, due: Due) -> None:
         """
@@ -194,6 +196,8 @@ class CommitWriter:
                 self.space.cut()
             case Due.MOVE:
                 self._in_transaction(self._move_some, begun=False)
+            case Due.MARKS:
+                self.marks.renew_slice()
             case Due.PIECES:
                 self._in_transaction(self.pieces.sweep)
             case Due.REST:
