@@ -91,7 +91,7 @@ class HidingTests(HidingCase):
 
     def test_marks_in_slices(self) -> None:
         """A renewal ends without more commits, and no slice grows with the store."""
-        taken, table = [], self.storage._marks
+        taken, table = list[int](), self.storage._marks
         for numbers in range(1, 9), range(9, 400):
             self.put(*[tombstone(A, n, f"k{n}") for n in numbers])
             self.put(version(B, numbers[0], f"k{numbers[0]}"))
@@ -114,6 +114,15 @@ class HidingTests(HidingCase):
         self.put(version(B, 1, "b"))
         self.assertFalse(self.storage._marks.is_renewing)
         self.assertEqual(self.shown(10), [])
+
+    def test_forgetting_between_slices(self) -> None:
+        """The marks stay, as readers may still see the forgotten rows."""
+        self.put(*[tombstone(A, n, key) for n, key in enumerate("abcde", 5)])
+        self.put(version(B, 1, "e"))
+        self.storage.rest()
+        self.storage._marks.renew()
+        self.finish(self.commits.of(forget_all=True))
+        self.assertEqual(sum(self.storage._marks.table), 1)
 
     def test_clock_is_set_back(self) -> None:
         """The values are listed at once, also after a crash and on a full disk."""

@@ -89,6 +89,10 @@ class KeyMarks:
             self._next, self._reached, self._marked = bytearray(PLACES), b"", 0
             self.renew_slice()
 
+    def postpone(self) -> None:
+        """Keep the present table until the next ``renew``."""
+        self._next, self._marked = None, MARKED_MAX
+
     def renew_slice(self) -> None:
         """Continue a renewal, while no transaction has changed a row."""
         if (table := self._next) is None:

@@ -174,7 +174,7 @@ class CommitWriter:
             return Due.MOVE
         if self.pieces.has_excess:
             return Due.PIECES
-        return Due.MARKS if self.marks.is_renewing else due
+        return Due.MARKS if self.marks.is_renewing and not due else due
 
     def maintain(self, due: Due) -> None:
         """
@@ -585,6 +585,8 @@ class CommitWriter:
         )
 
     def _forget_all(self) -> None:
+        # Readers see the old rows until this commit is published.
+        self.marks.postpone()
         self.pieces.delete_all_rows()
         self._connection.execute("DELETE FROM listed")
         self._connection.execute("DELETE FROM gone")
