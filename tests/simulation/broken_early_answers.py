@@ -86,7 +86,7 @@ EARLY_ANSWERS = (
     Mutation(
         "R55",
         "an export begins before the commit of early writes",
-        (("is_current = catch_up(client, prefix)", "pass"),),
+        (("any(catch_up(client, prefix) for", "any(True for"),),
         test="tests.client.test_backup.EarlyAnswerTests.test_moved_job",
     ),
     Mutation(

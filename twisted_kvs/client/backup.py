@@ -35,6 +35,8 @@ retry one batch for 30 s."""
 GROUP_S, GROUPS_S_MAX = 0.5, 240.0
 """The additional timeout for each line with a consumer group, and for all.  Such a line
 is short for its work, so the buffers of a socket may hold 100,000 pending entries."""
+CATCH_UP_TRIES = 3
+"""Each ends within a second, which may not be enough for a busy or distant member."""
 PAGE_S = 15.0
 """The additional timeout for a page of a large value, which may have 8 MiB."""
 RETRY_S = 1.0
@@ -83,7 +85,7 @@ def export(
     # The feed lacks early answers (R55), but the reads of large values would show them.
     is_current = True
     with suppress(BadRequest):  # The feed reports a wrong prefix.
-        is_current = catch_up(client, prefix)
+        is_current = any(catch_up(client, prefix) for _ in range(CATCH_UP_TRIES))
     more = {"all": "true", "hidden": "" if everything else "false"}
     pages = _Pages(client, prefix, warn)
     feed = pages.feed(since, more)
@@ -109,8 +111,8 @@ def export(
             yield from pages.pieces(changes)
     if changes.stale or not is_current:
         warn(
-            "the backup may lack acknowledged writes: a member does not answer, or "
-            "cannot commit; see kvs status, and export again"
+            "the backup may lack acknowledged writes: a member does not answer in "
+            "time, or cannot commit; see kvs status, and export again"
         )
 
 
