@@ -180,22 +180,36 @@ class FailedTrimTests(LateCase):
         script = "redis.call('lindex', KEYS[1], 0) redis.call('ltrim', KEYS[1], 1, -1)"
         self.fail_and_repeat("EVAL", script, 1, "jobs")
 
+    def test_later_read_stays(self) -> None:
+        """The failure does not discard the record of a read that has seen more."""
+        LateCase.setUp(self)
+        self.read(self.lines[0])
+        self.lines[0].ask("RPUSH", "jobs", *"def")
+        self.fail_trim(other := self.connect(0), "LRANGE", "jobs", 0, -1)
+        self.assertEqual(other.answer(), b"a b c d e f".split())
+        self.heal()
+        self.trim(other, 6)
+        self.assertEqual(self.read(other), "ABCdef")
+
     def fail_and_repeat(self, *meanwhile: str | int) -> None:
+        self.fail_trim(self.lines[1], *meanwhile)
+        self.trim(self.lines[0], 3)
+        self.assertEqual(self.read(self.lines[0]), "ABcC")
+
+    def fail_trim(self, other: SimulatedRedisClient, *meanwhile: str | int) -> None:
         disks = self.cluster.disks.values()
         delays = [self.patch(disk, "delay_s", (0.2, 0.2)) for disk in disks]
         for disk in disks:
             disk.full = True
         self.lines[0].send("LTRIM", "jobs", 3, -1)
         self.cluster.advance(0.05)
-        self.lines[1].send(*meanwhile)
+        other.send(*meanwhile)
         self.cluster.advance(9)
         self.assertIn("MISCONF", str(self.lines[0].answer()))
         for disk, delay in zip(disks, delays, strict=True):
             disk.full = False
             delay.restore()
         self.cluster.advance(8)
-        self.trim(self.lines[0], 3)
-        self.assertEqual(self.read(self.lines[0]), "ABcC")
 
     def test_slow_disk(self) -> None:
         """The node repeats it when fewer writes wait."""

@@ -345,8 +345,8 @@ REPAIRS = (
     _undone(
         "R49",
         "a read during a trim that fails begins the next round",
-        "key in self._trimmed or ",
-        "",
+        "[carried(trim), carried(later)]",
+        "[carried(later)]",
         test="resp.test_late_elements.FailedTrimTests.test_read_meanwhile",
     ),
     _undone(

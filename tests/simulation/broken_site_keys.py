@@ -88,8 +88,8 @@ SITE_KEYS = (
     _tested(
         "R49",
         "the read of another client replaces the record",
-        "_carrying(record, _united(late))",
-        "_carrying(record, {})",
+        "carrying(record, united(late))",
+        "carrying(record, {})",
         f"{_LATE}.TrimTests.test_another_reader",
     ),
     _trims(

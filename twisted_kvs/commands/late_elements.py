@@ -8,8 +8,6 @@ the list which that read has seen.  So without concurrent writes there are none.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 from msgspec.structs import replace
 
 from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES, is_process, make_tag
@@ -19,8 +17,8 @@ from twisted_kvs.core.crdt.state import History
 from twisted_kvs.core.messages.requests import Horizons, ListRead
 
 from .keyspace import Keyspace
-from .list_reads import RequestReads
-from .sequences.sequence import Ranges, SequenceDraft, SequenceView
+from .list_reads import Ranges, RequestReads, carried, carrying, united
+from .sequences.sequence import SequenceDraft, SequenceView
 from .sequences.tracks import Element
 
 _WRITER_BYTES = TAG_BYTES - STAMP_BYTES
@@ -39,7 +37,7 @@ def note_read(keyspace: Keyspace, sequence: SequenceView, count: int) -> None:
     for known in reads.find(key):
         # The first read after a trim begins the consumer's next round.
         if not known.is_trimmed:
-            late.append(_carried(known))
+            late.append(carried(known))
             if known.latest != horizons:
                 late.append(_late(reads, sequence, history, known))
             total = min(known.count + total, len(sequence))
@@ -48,7 +46,7 @@ def note_read(keyspace: Keyspace, sequence: SequenceView, count: int) -> None:
         reads.me, horizons, horizons, reach, total, late_until={}, dots=dots
     )
     if any(late):
-        record = _carrying(record, _united(late))
+        record = carrying(record, united(late))
     reads.put(key, record, read=count)
 
 
@@ -63,15 +61,15 @@ def late_for_trim(
     if reads.read_in_step(sequence.key) >= count:
         reads.put(sequence.key, replace(record, count=0, is_trimmed=True))
         return {}
-    late = _united(
+    late = united(
         ranges
         for known in found
         if known is record or not known.is_trimmed
-        for ranges in (_carried(known), _late(reads, sequence, history, known))
+        for ranges in (carried(known), _late(reads, sequence, history, known))
     )
     is_behind = _is_behind(reads, history, record)
     record = replace(
-        _carrying(record, late),
+        carrying(record, late),
         replica=record.replica if is_behind else reads.me,
         count=max(record.count - count, 0),
         is_trimmed=True,
@@ -118,7 +116,7 @@ def _late(
         reach = outermost(ends)
         late, _ = sequence.unseen(horizons, reach)
         inline = [one for one in inline if _was_concurrent(one, horizons, reach)]
-    return _united([late, *[{w: (at, at + 1)} for at, w in map(tag_of, inline)]])
+    return united([late, *[{w: (at, at + 1)} for at, w in map(tag_of, inline)]])
 
 
 def _was_concurrent(position: bytes, horizons: Horizons, reach: int) -> bool:
@@ -144,29 +142,3 @@ def _is_behind(reads: RequestReads, history: History, record: ListRead) -> bool:
         else first <= history.unseen(name)
         for name, first in record.latest.items()
     )
-
-
-def _carried(record: ListRead) -> Ranges:
-    """Return the elements that earlier commands have found to be late."""
-    stops = record.latest if record.late_until is None else record.late_until
-    return {
-        name: (start, stop)
-        for name, stop in stops.items()
-        if (start := record.earliest.get(name, 0)) < stop
-    }
-
-
-def _carrying(record: ListRead, late: Ranges) -> ListRead:
-    starts = {name: start for name, (start, _) in late.items()}
-    stops = {name: stop for name, (_, stop) in late.items()}
-    return replace(record, earliest=record.latest | starts, late_until=stops)
-
-
-def _united(several: Iterable[Ranges]) -> Ranges:
-    """Return the least ranges that include all the given ones."""
-    united: Ranges = {}
-    for ranges in several:
-        for name, (start, stop) in ranges.items():
-            low, high = united.get(name, (start, stop))
-            united[name] = min(low, start), max(high, stop)
-    return united

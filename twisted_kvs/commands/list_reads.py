@@ -10,26 +10,23 @@ the client's change to another node.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from itertools import count
+from typing import TypeAlias
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from twisted_kvs.core.causality import Dot, Name
 from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.messages.requests import ListRead
 
+Ranges: TypeAlias = dict[bytes, tuple[int, int]]
+"""Some elements: a range of numbers for each lane, and of stamps for each writer of
+elements in the head."""
 BYTES_MAX = 32 * 2**20
 """Limit for the records of a node: those of the last 10,000 lists or more."""
 
 
-class _Kept(Struct, gc=False):
-    read: ListRead
-    serial: int
-    """Higher for a record that was kept later."""
-
-
-def _size(key: str, kept: _Kept) -> int:
-    read = kept.read
+def _size(key: str, read: ListRead) -> int:
     entries = len(read.earliest) + len(read.latest) + len(read.late_until or ())
     return 400 + len(key) + 100 * (entries + len(read.dots or ()))
 
@@ -39,17 +36,14 @@ class ListReads:
 
     def __init__(self, me: Name) -> None:
         self.me = me
-        self.records: LruCache[str, _Kept] = LruCache(BYTES_MAX, size=_size)
+        self._records: LruCache[str, ListRead] = LruCache(BYTES_MAX, size=_size)
+        self.get = self._records.get
         self.is_used = False
-        self._serials = count()
-
-    def get(self, key: str) -> ListRead | None:
-        return kept.read if (kept := self.records.get(key)) else None
 
     def keep(self, records: Mapping[str, ListRead]) -> None:
         self.is_used = True
         for key, record in records.items():
-            self.records.put(key, _Kept(record, next(self._serials)))
+            self._records.put(key, record)
 
     def learn(self, records: Mapping[str, ListRead]) -> None:
         """Keep the records in a result, unless this node has made them itself."""
@@ -72,8 +66,8 @@ class RequestReads(Struct, gc=False):
     _sent: Mapping[str, ListRead] = {}
     _running: dict[str, ListRead] = {}
     _counts: dict[str, int] = {}
-    _replaced: dict[str, _Kept | None] = {}
-    _trimmed: set[str] = set()
+    _replaced: dict[str, ListRead | None] = {}
+    _trims: dict[str, ListRead] = {}
 
     @property
     def me(self) -> Name:
@@ -88,20 +82,21 @@ class RequestReads(Struct, gc=False):
     def end_step(self) -> None:
         if self._running:
             for key in self._running:
-                self._replaced.setdefault(key, self._kept.records.get(key))
+                self._replaced.setdefault(key, self._kept.get(key))
             self._kept.keep(self._running)
             self.made |= self._running
 
     def undo(self) -> None:
         """Restore the records that a failed request has used: it may run again."""
-        records = self._kept.records
         for key, old in self._replaced.items():
-            if old and (now := records.get(key)):
-                # All later records rest on the trim, also those of other requests.
-                is_void = key in self._trimmed or now.read is self.made[key]
-                # Several requests may fail together, in any order.
-                if is_void and old.serial < now.serial:
-                    records.put(key, old)
+            if old and (now := self._kept.get(key)):
+                if now is self.made[key]:
+                    self._kept.keep({key: old})
+                elif trim := self._trims.get(key):
+                    # A read that has seen the failed trim has failed, too.
+                    if now.dots and not self.has_received(now.dots):
+                        now = old
+                    self._kept.keep({key: _without_trim(old, trim, now)})
 
     def find(self, key: str) -> list[ListRead]:
         """Return the records of a list that have not ended, the client's one last."""
@@ -116,7 +111,7 @@ class RequestReads(Struct, gc=False):
         """:param read: how many elements the command has read."""
         self._running[key] = record
         if record.is_trimmed:
-            self._trimmed.add(key)
+            self._trims.setdefault(key, record)
         self._counts[key] = self.read_in_step(key) + read
 
     def read_in_step(self, key: str) -> int:
@@ -127,3 +122,40 @@ class RequestReads(Struct, gc=False):
 def made_by(reads: RequestReads | None) -> dict[str, ListRead] | None:
     """Return the records for the result of a request, if it has made any."""
     return (reads and reads.made) or None
+
+
+def _without_trim(before: ListRead, trim: ListRead, later: ListRead) -> ListRead:
+    """Give a later record what a failed trim has taken; trims fail in any order."""
+    return replace(
+        carrying(later, united([carried(trim), carried(later)])),
+        reach=max(trim.reach, later.reach),
+        count=max(before.count, later.count),
+        is_trimmed=before.is_trimmed and later.is_trimmed,
+    )
+
+
+def carried(record: ListRead) -> Ranges:
+    """Return the elements that earlier commands have found to be late."""
+    stops = record.latest if record.late_until is None else record.late_until
+    return {
+        name: (start, stop)
+        for name, stop in stops.items()
+        if (start := record.earliest.get(name, 0)) < stop
+    }
+
+
+def carrying(record: ListRead, late: Ranges) -> ListRead:
+    """Return a record that knows just these elements to be late."""
+    starts = {name: start for name, (start, _) in late.items()}
+    stops = {name: stop for name, (_, stop) in late.items()}
+    return replace(record, earliest=record.latest | starts, late_until=stops)
+
+
+def united(several: Iterable[Ranges]) -> Ranges:
+    """Return the least ranges that include all the given ones."""
+    united: Ranges = {}
+    for ranges in several:
+        for name, (start, stop) in ranges.items():
+            low, high = united.get(name, (start, stop))
+            united[name] = min(low, start), max(high, stop)
+    return united

@@ -11,8 +11,9 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import groupby, islice, zip_longest
-from typing import TypeAlias, TypeVar
+from typing import TypeVar
 
+from twisted_kvs.commands.list_reads import Ranges
 from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES
 from twisted_kvs.core.crdt.contents import Items
 from twisted_kvs.core.crdt.draft import Draft
@@ -72,9 +73,6 @@ finds lanes whose rows are gone, as when an old disk has brought back a deleted 
 _PUSH_US, _CUT_US = 6, 15
 
 _T = TypeVar("_T")
-Ranges: TypeAlias = dict[bytes, tuple[int, int]]
-"""Some elements: a range of numbers for each lane, and of stamps for each writer of
-elements in the head."""
 
 
 class SequenceView:
