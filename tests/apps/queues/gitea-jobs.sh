@@ -52,13 +52,13 @@ post /repos/migrate -H 'Content-Type: application/json' \
     -d "{\"clone_addr\": \"$PWD/origin\", \"repo_name\": \"$NAME\", \"mirror\": true}"
 # Git runs this for each update, with the environment of the server that has the item.
 git -C "../repositories/ada/$NAME.git" config remote.origin.uploadpack \
-    "cat '$PWD/job' >>\"\$JOBS_LOG\"; touch '$PWD/ran'; git-upload-pack"
+    "tee -a '$PWD/ran' <'$PWD/job' >>\"\$JOBS_LOG\"; git-upload-pack"
 
 while read -r name _; do
     echo "$name" >next
-    rm -f ran
     mv next job
     post "/repos/ada/$NAME/mirror-sync"
-    # The queue would drop the next job as a copy of this one.
-    until [ -e ran ]; do sleep 0.2; done
+    # The queue would drop the next job as a copy of this one.  An earlier job may run
+    # again meanwhile.
+    until grep -qsxF "$name" ran; do sleep 0.2; done
 done
