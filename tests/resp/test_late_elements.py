@@ -182,28 +182,46 @@ class FailedTrimTests(LateCase):
 
     def test_later_read_stays(self) -> None:
         """The failure does not discard the record of a read that has seen more."""
+        self.read_among()
+
+    @slow
+    def test_read_among_scripts(self) -> None:
+        """Nor does that of scripts before and after the read, which use the list."""
+        read = "redis.call('lindex', KEYS[1], 0)"
+        trim = "redis.call('ltrim', KEYS[1], 1, -1)"
+        scripts = [read + "redis.call('incr', 'n')", read + trim, trim + read]
+        for script in scripts:
+            for before, after in (0, 1), (0, 2), (1, 0), (1, 1):
+                self.read_among([script] * before, [script] * after)
+
+    def read_among(self, before=(), after=()) -> None:
+        def calls(scripts):
+            return [(self.connect(0), "EVAL", one, 1, "jobs") for one in scripts]
+
         LateCase.setUp(self)
         self.read(self.lines[0])
         self.lines[0].ask("RPUSH", "jobs", *"def")
-        self.fail_trim(other := self.connect(0), "LRANGE", "jobs", 0, -1)
+        other = self.connect(0)
+        self.fail_trim(*calls(before), (other, "LRANGE", "jobs", 0, -1), *calls(after))
         self.assertEqual(other.answer(), b"a b c d e f".split())
         self.heal()
         self.trim(other, 6)
-        self.assertEqual(self.read(other), "ABCdef")
+        self.assertEqual(self.read(other), "ABCdef", (before, after))
 
     def fail_and_repeat(self, *meanwhile: str | int) -> None:
-        self.fail_trim(self.lines[1], *meanwhile)
+        self.fail_trim((self.lines[1], *meanwhile))
         self.trim(self.lines[0], 3)
         self.assertEqual(self.read(self.lines[0]), "ABcC")
 
-    def fail_trim(self, other: SimulatedRedisClient, *meanwhile: str | int) -> None:
+    def fail_trim(self, *meanwhile) -> None:
         disks = self.cluster.disks.values()
         delays = [self.patch(disk, "delay_s", (0.2, 0.2)) for disk in disks]
         for disk in disks:
             disk.full = True
         self.lines[0].send("LTRIM", "jobs", 3, -1)
-        self.cluster.advance(0.05)
-        other.send(*meanwhile)
+        for line, *command in meanwhile:
+            self.cluster.advance(0.03)
+            line.send(*command)
         self.cluster.advance(9)
         self.assertIn("MISCONF", str(self.lines[0].answer()))
         for disk, delay in zip(disks, delays, strict=True):

@@ -350,6 +350,13 @@ REPAIRS = (
         test="resp.test_late_elements.FailedTrimTests.test_read_meanwhile",
     ),
     _undone(
+        "R49",
+        "a failed request restores the record of another failed one",
+        "earlier.next = change",
+        "pass",
+        test="resp.test_late_elements.FailedTrimTests.test_read_among_scripts",
+    ),
+    _undone(
         "R55",
         "a direct read leaves a marker among the unsettled writes",
         "self._expanded(answer.early)",

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import TypeAlias
+from weakref import WeakValueDictionary
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -31,6 +32,36 @@ def _size(key: str, read: ListRead) -> int:
     return 400 + len(key) + 100 * (entries + len(read.dots or ()))
 
 
+class _Change(Struct, weakref=True):
+    """What one request has done to the record of one list."""
+
+    before: ListRead | None
+    after: ListRead
+    next: _Change | None = None
+    """That of the next write.  Reads, which cannot fail, may lie in between."""
+
+    def undo(self, now: ListRead, trim: ListRead | None) -> ListRead:
+        """
+        Return the current record without this change.  Take it out of the later changes
+        too, so that requests can fail in any order.
+        """
+        before = self.before or replace(self.after, count=0)
+        # By identity: an equal record may be that of a read that has succeeded.
+        restored = {id(self.after): before}
+
+        def restore(record: ListRead) -> ListRead:
+            if trim and id(record) not in restored:
+                restored[id(record)] = _without_trim(before, trim, record)
+            return restored.get(id(record), record)
+
+        later = self.next
+        while later:
+            later.before = later.before and restore(later.before)
+            later.after = restore(later.after)
+            later = later.next
+        return restore(now)
+
+
 class ListReads:
     """The latest record of each list that was read at this node or by its clients."""
 
@@ -39,6 +70,8 @@ class ListReads:
         self._records: LruCache[str, ListRead] = LruCache(BYTES_MAX, size=_size)
         self.get = self._records.get
         self.is_used = False
+        self.uncommitted: WeakValueDictionary[str, _Change] = WeakValueDictionary()
+        """The last change of each record by a write, while a request can undo any."""
 
     def keep(self, records: Mapping[str, ListRead]) -> None:
         self.is_used = True
@@ -66,7 +99,7 @@ class RequestReads(Struct, gc=False):
     _sent: Mapping[str, ListRead] = {}
     _running: dict[str, ListRead] = {}
     _counts: dict[str, int] = {}
-    _replaced: dict[str, ListRead | None] = {}
+    _changes: dict[str, _Change] = {}
     _trims: dict[str, ListRead] = {}
 
     @property
@@ -81,22 +114,28 @@ class RequestReads(Struct, gc=False):
 
     def end_step(self) -> None:
         if self._running:
-            for key in self._running:
-                self._replaced.setdefault(key, self._kept.get(key))
+            for key, record in self._running.items():
+                if change := self._changes.get(key):
+                    change.after = record
+                else:
+                    before = self._kept.get(key) or self._sent.get(key)
+                    self._changes[key] = _Change(before, record)
             self._kept.keep(self._running)
             self.made |= self._running
 
+    def await_commit(self) -> None:
+        """Join the requests that may still fail, so that each can undo its part."""
+        for key, change in self._changes.items():
+            if earlier := self._kept.uncommitted.get(key):
+                earlier.next = change
+            self._kept.uncommitted[key] = change
+
     def undo(self) -> None:
         """Restore the records that a failed request has used: it may run again."""
-        for key, old in self._replaced.items():
-            if old and (now := self._kept.get(key)):
-                if now is self.made[key]:
-                    self._kept.keep({key: old})
-                elif trim := self._trims.get(key):
-                    # A read that has seen the failed trim has failed, too.
-                    if now.dots and not self.has_received(now.dots):
-                        now = old
-                    self._kept.keep({key: _without_trim(old, trim, now)})
+        changes, self._changes = self._changes, {}
+        for key, change in changes.items():
+            if now := self._kept.get(key):
+                self._kept.keep({key: change.undo(now, self._trims.get(key))})
 
     def find(self, key: str) -> list[ListRead]:
         """Return the records of a list that have not ended, the client's one last."""
@@ -125,7 +164,7 @@ def made_by(reads: RequestReads | None) -> dict[str, ListRead] | None:
 
 
 def _without_trim(before: ListRead, trim: ListRead, later: ListRead) -> ListRead:
-    """Give a later record what a failed trim has taken; trims fail in any order."""
+    """Give a later record what a failed trim has taken."""
     return replace(
         carrying(later, united([carried(trim), carried(later)])),
         reach=max(trim.reach, later.reach),

@@ -77,6 +77,7 @@ class Accepted(Struct):
             reads.undo()
             return failure
 
+        reads.await_commit()
         # A Deferred of its own, as the errbacks of the other one run the steps again.
         self.list_reads, result, self.result = reads.made, self.result, Deferred()
         self.result.addErrback(undo).chainDeferred(result)
