@@ -158,6 +158,9 @@ class TrimTests(LateCase):
         self.assertEqual(self.read(line), "yAbxcC")
 
 
+Sent = tuple[SimulatedRedisClient, *tuple[str | int, ...]]
+
+
 @slow
 class FailedTrimTests(LateCase):
     """A trim that has written nothing does not use up the record of its read."""
@@ -180,11 +183,22 @@ class FailedTrimTests(LateCase):
         script = "redis.call('lindex', KEYS[1], 0) redis.call('ltrim', KEYS[1], 1, -1)"
         self.fail_and_repeat("EVAL", script, 1, "jobs")
 
+    def test_between_pages(self) -> None:
+        """The elements that were read before and during the trim add up."""
+        LateCase.setUp(self)
+        other = self.connect(0)
+        self.read(other, 0, 1)
+        self.fail_trim((other, "LINDEX", "jobs", 2))
+        self.assertEqual(other.answer(), b"c")
+        self.heal()
+        for _ in range(3):
+            self.trim(other, 1)
+        self.assertEqual(self.read(other), "AbBcC")
+
     def test_later_read_stays(self) -> None:
         """The failure does not discard the record of a read that has seen more."""
-        self.read_among()
+        self.read_among([], [])
 
-    @slow
     def test_read_among_scripts(self) -> None:
         """Nor does that of scripts before and after the read, which use the list."""
         read = "redis.call('lindex', KEYS[1], 0)"
@@ -194,8 +208,8 @@ class FailedTrimTests(LateCase):
             for before, after in (0, 1), (0, 2), (1, 0), (1, 1):
                 self.read_among([script] * before, [script] * after)
 
-    def read_among(self, before=(), after=()) -> None:
-        def calls(scripts):
+    def read_among(self, before: list[str], after: list[str]) -> None:
+        def calls(scripts: list[str]) -> list[Sent]:
             return [(self.connect(0), "EVAL", one, 1, "jobs") for one in scripts]
 
         LateCase.setUp(self)
@@ -213,7 +227,7 @@ class FailedTrimTests(LateCase):
         self.trim(self.lines[0], 3)
         self.assertEqual(self.read(self.lines[0]), "ABcC")
 
-    def fail_trim(self, *meanwhile) -> None:
+    def fail_trim(self, *meanwhile: Sent) -> None:
         disks = self.cluster.disks.values()
         delays = [self.patch(disk, "delay_s", (0.2, 0.2)) for disk in disks]
         for disk in disks:

@@ -345,8 +345,8 @@ REPAIRS = (
     _undone(
         "R49",
         "a read during a trim that fails begins the next round",
-        "[carried(trim), carried(later)]",
-        "[carried(later)]",
+        "[carried(trim), carried(record)]",
+        "[carried(record)]",
         test="resp.test_late_elements.FailedTrimTests.test_read_meanwhile",
     ),
     _undone(

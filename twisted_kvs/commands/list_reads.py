@@ -37,6 +37,8 @@ class _Change(Struct, weakref=True):
 
     before: ListRead | None
     after: ListRead
+    count: int
+    """How many elements were read in the round that a trim of this request ends."""
     next: _Change | None = None
     """That of the next write.  Reads, which cannot fail, may lie in between."""
 
@@ -44,6 +46,9 @@ class _Change(Struct, weakref=True):
         """
         Return the current record without this change.  Take it out of the later changes
         too, so that requests can fail in any order.
+
+        :param trim: the record of the request's first trim.  Later reads have begun a
+            new round because of it, and now continue the old one.
         """
         before = self.before or replace(self.after, count=0)
         # By identity: an equal record may be that of a read that has succeeded.
@@ -51,7 +56,12 @@ class _Change(Struct, weakref=True):
 
         def restore(record: ListRead) -> ListRead:
             if trim and id(record) not in restored:
-                restored[id(record)] = _without_trim(before, trim, record)
+                restored[id(record)] = replace(
+                    carrying(record, united([carried(trim), carried(record)])),
+                    reach=max(trim.reach, record.reach),
+                    count=max(before.count, self.count + record.count),
+                    is_trimmed=before.is_trimmed and record.is_trimmed,
+                )
             return restored.get(id(record), record)
 
         later = self.next
@@ -119,7 +129,8 @@ class RequestReads(Struct, gc=False):
                     change.after = record
                 else:
                     before = self._kept.get(key) or self._sent.get(key)
-                    self._changes[key] = _Change(before, record)
+                    count = before.count if before and not before.is_trimmed else 0
+                    self._changes[key] = _Change(before, record, count)
             self._kept.keep(self._running)
             self.made |= self._running
 
@@ -161,16 +172,6 @@ class RequestReads(Struct, gc=False):
 def made_by(reads: RequestReads | None) -> dict[str, ListRead] | None:
     """Return the records for the result of a request, if it has made any."""
     return (reads and reads.made) or None
-
-
-def _without_trim(before: ListRead, trim: ListRead, later: ListRead) -> ListRead:
-    """Give a later record what a failed trim has taken."""
-    return replace(
-        carrying(later, united([carried(trim), carried(later)])),
-        reach=max(trim.reach, later.reach),
-        count=max(before.count, later.count),
-        is_trimmed=before.is_trimmed and later.is_trimmed,
-    )
 
 
 def carried(record: ListRead) -> Ranges:
