@@ -65,6 +65,14 @@ class EarlyAnswerTests(SynchronousTestCase):
             self.assertIn(b'"active%d"' % number, text)
             self.assertEqual((text.count(b'"job%d"' % number), said), (1, []))
 
+    def test_slow_disk(self) -> None:
+        """An export elsewhere waits for a commit that outlasts its first try."""
+        self.begin(3)
+        self.primary.disk.delay_s = (1.5, 1.5)
+        self.line.ask("SET", "k", "slow")
+        text, said = self.export(self.world.names[1])
+        self.assertEqual((text.count(b'"slow"'), said), (1, []))
+
     def test_full_disk(self) -> None:
         """An export warns if the writes cannot be committed."""
         self.begin(1)
