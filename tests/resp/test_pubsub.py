@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import pairwise
 
 from tests.resp.redis_case import RedisCase
+from tests.resp.test_sites import SitesCase
 from tests.selection import slow
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.peer import Publish
@@ -246,3 +247,19 @@ class FaultTests(PublishCase):
             self.simulation.injector.restart(1)
             self.cluster.advance(2)
         self.assertEqual(texts(line), [b"a", b"b"])
+
+
+@slow
+class FarTests(SitesCase):
+    """Nodes are far apart, and have no ``KVS_SITE``."""
+
+    def test_burst(self) -> None:
+        """PUBLISH counts a far subscriber, although other messages wait before it."""
+        self.spread("ab", 300, named=False)
+        self.lines[1].ask("SUBSCRIBE", "c")
+        senders = [self.connect(0) for _ in range(12)]
+        for line in senders:
+            line.send("PUBLISH", "c", b"x" * 200_000)
+        self.cluster.advance(2)
+        self.assertEqual([line.answer() for line in senders], [1] * 12)
+        self.assertEqual(len(texts(self.lines[1])), 12)

@@ -357,6 +357,13 @@ REPAIRS = (
         test="resp.test_late_elements.FailedTrimTests.test_read_among_scripts",
     ),
     _undone(
+        "R36",
+        "a burst of messages takes many round trips to a far member",
+        "FAR_BATCH_BYTES_MAX if is_far else BATCH_BYTES_MAX",
+        "BATCH_BYTES_MAX",
+        test="resp.test_pubsub.FarTests.test_burst",
+    ),
+    _undone(
         "R55",
         "a direct read leaves a marker among the unsettled writes",
         "self._expanded(answer.early)",

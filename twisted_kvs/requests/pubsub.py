@@ -47,6 +47,9 @@ QUEUE_BYTES_MAX = 16 * 2**20
 queues is in memory only once."""
 BATCH_BYTES_MAX = 256 * 1024
 """Limit for a batch of messages; a larger message is sent alone."""
+FAR_BATCH_BYTES_MAX = 4 * 2**20
+"""The same for a far member for which publishers wait: they have time for only a few
+round trips.  It is half of what a subscriber may leave unread."""
 MESSAGE_BYTES = 512
 """About how much memory a queued pub/sub message takes beside its channel and text."""
 SENDERS_MAX = 4096
@@ -106,10 +109,10 @@ class _Backlog:
             self.size_bytes + message.size_bytes <= QUEUE_BYTES_MAX
         )
 
-    def take_batch(self) -> list[_Message]:
+    def take_batch(self, bytes_max: int) -> list[_Message]:
         batch = [self.messages.popleft()]
         size = batch[0].size_bytes
-        while self.messages and size + self.messages[0].size_bytes <= BATCH_BYTES_MAX:
+        while self.messages and size + self.messages[0].size_bytes <= bytes_max:
             batch.append(self.messages.popleft())
             size += batch[-1].size_bytes
         self.size_bytes -= size
@@ -214,8 +217,11 @@ class PubSub:
 
     async def _send(self, member: Name, queue: _Backlog) -> None:
         queue.flying, now = True, self._runtime.now
+        sites = self._members.sites
         while queue.messages:
-            batch, began = queue.take_batch(), now()
+            is_far = sites.is_far(member) and member in queue.messages[0].awaited
+            batch = queue.take_batch(FAR_BATCH_BYTES_MAX if is_far else BATCH_BYTES_MAX)
+            began = now()
             counts: Sequence[int] = ()
             try:
                 counts = await self._hand_over(member, batch)
