@@ -85,14 +85,15 @@ class SitesCase(QueueCase):
                 client.put("joined")
         self.wait_for(self.missing)
 
-    def get_busy(self) -> None:
+    def get_busy(self, *, idle: str = "") -> None:
         """Let each producer queue two jobs; wait until the first ones have run."""
         # A steady flow would load the nodes so much that RQ hardly gets its turn.
         before = self.runs().total()
-        for client in self.clients:
+        busy = [client for client in self.clients if client.library != idle]
+        for client in busy:
             client.put("fault", 2)
             client.put("fault")
-        self.wait_for(lambda: self.runs().total() - before < len(self.clients) / 2)
+        self.wait_for(lambda: self.runs().total() - before < len(busy) / 2)
 
     def go_on(self) -> None:
         """Wait until a new job of each producer has run."""
@@ -242,7 +243,8 @@ class MajorityTests(SitesCase):
         self.turn_cache_over(near)
         self.wait_for(self.missing)
 
-        self.get_busy()
+        # A push that is under way may get UNKNOWN, and Gitea then drops its job.
+        self.get_busy(idle="gitea")
         self.kill(primary)
         self.go_on()
         self.bring_back(primary)
