@@ -3,10 +3,14 @@
 from typing import Any, cast
 
 from msgspec.structs import replace
+from twisted.trial.unittest import SynchronousTestCase
 
 from tests.resp.test_sites import SitesCase
 from tests.selection import slow
+from twisted_kvs.commands.list_reads import ListReads, RequestReads, carried, carrying
 from twisted_kvs.commands.sequences import sequence
+from twisted_kvs.core.causality import Name
+from twisted_kvs.core.messages.requests import ListRead
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 
@@ -450,3 +454,21 @@ class StreamTests(SitesCase):
         for command in "XTRIM s MAXLEN 0", "XSETID s 1", "XADD s 3 f v", "XADD s 6 f v":
             self.ask(*command.split())
         self.assertEqual(self.deliver(), [b"6-0"])
+
+
+class UndoTests(SynchronousTestCase):
+    """The records of one replica, without the copies that other nodes have."""
+
+    def test_late_elements_return(self) -> None:
+        """A read during a trim that fails gets what that trim has found to be late."""
+        kept, lane = ListReads(Name("a:1")), {b"lane": 3}
+        read = ListRead(kept.me, lane, lane, 3, 3, late_until={})
+        kept.keep({"jobs": read})
+        late = {b"other": (0, 2)}
+        trim = RequestReads(kept, lambda _: True)
+        trim.put("jobs", replace(carrying(read, late), count=0, is_trimmed=True))
+        trim.end_step()
+        kept.keep({"jobs": replace(read, count=1)})
+        trim.undo()
+        now = kept.of(["jobs"])["jobs"]
+        self.assertEqual((carried(now), now.count), (late, 4))

@@ -347,7 +347,7 @@ REPAIRS = (
         "a read during a trim that fails begins the next round",
         "[carried(trim), carried(record)]",
         "[carried(record)]",
-        test="resp.test_late_elements.FailedTrimTests.test_read_meanwhile",
+        test="resp.test_late_elements.UndoTests.test_late_elements_return",
     ),
     _undone(
         "R49",

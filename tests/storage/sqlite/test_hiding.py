@@ -158,6 +158,8 @@ class HidingTests(HidingCase):
 
     def test_dominated_row_of_a_stage(self) -> None:
         """It stays invisible when its key is deleted before the stage is folded."""
+        # A renewal that goes on after the delete would mark the key in any case.
+        self.patch(marks, "SLICE_ROWS", 100)
         self.put(version(A, 1, past={B: 1}))
         self.stage(1, version(B, 1))
         self.finish(self.commits.validate(1, {B: 1}))
