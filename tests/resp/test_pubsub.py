@@ -253,13 +253,25 @@ class FaultTests(PublishCase):
 class FarTests(SitesCase):
     """Nodes are far apart, and have no ``KVS_SITE``."""
 
-    def test_burst(self) -> None:
-        """PUBLISH counts a far subscriber, although other messages wait before it."""
+    def burst(self) -> list[SimulatedRedisClient]:
         self.spread("ab", 300, named=False)
         self.lines[1].ask("SUBSCRIBE", "c")
-        senders = [self.connect(0) for _ in range(12)]
+        senders = [self.connect(0) for _ in range(60)]
         for line in senders:
             line.send("PUBLISH", "c", b"x" * 200_000)
+        return senders
+
+    def test_burst(self) -> None:
+        """PUBLISH counts a far subscriber, although other messages wait before it."""
+        senders = self.burst()
+        self.cluster.advance(25)
+        self.assertEqual([line.answer() for line in senders], [1] * 60)
+        self.assertEqual(len(texts(self.lines[1])), 60)
+
+    def test_cut_in_burst(self) -> None:
+        """All publishers stop waiting when the member stops answering."""
+        senders = self.burst()
+        self.cluster.advance(3)
+        self.simulation.injector.partition(1)
         self.cluster.advance(2)
-        self.assertEqual([line.answer() for line in senders], [1] * 12)
-        self.assertEqual(len(texts(self.lines[1])), 12)
+        self.assertEqual([line.received() for line in senders[20:]], [[0]] * 40)

@@ -47,9 +47,6 @@ QUEUE_BYTES_MAX = 16 * 2**20
 queues is in memory only once."""
 BATCH_BYTES_MAX = 256 * 1024
 """Limit for a batch of messages; a larger message is sent alone."""
-FAR_BATCH_BYTES_MAX = 4 * 2**20
-"""The same for a far member for which publishers wait: they have time for only a few
-round trips.  It is half of what a subscriber may leave unread."""
 MESSAGE_BYTES = 512
 """About how much memory a queued pub/sub message takes beside its channel and text."""
 SENDERS_MAX = 4096
@@ -100,6 +97,8 @@ class _Backlog:
     messages: deque[_Message] = field(default_factory=deque)
     size_bytes: int = 0
     flying: bool = False
+    answered_at: float = 0.0
+    """When the member has last confirmed a batch in time."""
     late_until: float = 0.0
     """Backoff for a slow member: publishers do not wait for it until this time, or
     until it answers in time."""
@@ -109,10 +108,10 @@ class _Backlog:
             self.size_bytes + message.size_bytes <= QUEUE_BYTES_MAX
         )
 
-    def take_batch(self, bytes_max: int) -> list[_Message]:
+    def take_batch(self) -> list[_Message]:
         batch = [self.messages.popleft()]
         size = batch[0].size_bytes
-        while self.messages and size + self.messages[0].size_bytes <= bytes_max:
+        while self.messages and size + self.messages[0].size_bytes <= BATCH_BYTES_MAX:
             batch.append(self.messages.popleft())
             size += batch[-1].size_bytes
         self.size_bytes -= size
@@ -162,7 +161,8 @@ class PubSub:
 
         :param past: a causal payload with the writes that subscribers must be able to
             read.
-        :returns: how many subscriptions have got the message within ``read_try_s``.
+        :returns: how many subscriptions have got the message at the members that answer
+            in time.
         :raises KVSError: at once, if the message was sent to no node.
         """
         self.check()
@@ -184,11 +184,18 @@ class PubSub:
         return self._wait(message, queues)
 
     async def _wait(self, message: _Message, queues: dict[Name, _Backlog]) -> int:
-        if not message.done.called:
-            limit_s = max(map(self._limit_s, message.awaited))
-            await message.done.addTimeout(limit_s, self._runtime.clock, lambda *_: None)
-            for member in message.awaited:
-                self._give_up(queues[member])
+        """Wait for the members; each batch that they confirm restarts the limit."""
+        runtime, since = self._runtime, self._runtime.now()
+        while message.awaited:
+            until = since + max(map(self._limit_s, message.awaited))
+            message.done, left_s = Deferred(), max(until - runtime.now(), 0)
+            await message.done.addTimeout(left_s, runtime.clock, lambda *_: None)
+            latest = max([queues[m].answered_at for m in message.awaited], default=0)
+            if latest <= since:
+                break
+            since = latest
+        for member in message.awaited:
+            self._give_up(queues[member])
         return message.heard
 
     def _limit_s(self, member: Name) -> float:
@@ -217,11 +224,8 @@ class PubSub:
 
     async def _send(self, member: Name, queue: _Backlog) -> None:
         queue.flying, now = True, self._runtime.now
-        sites = self._members.sites
         while queue.messages:
-            is_far = sites.is_far(member) and member in queue.messages[0].awaited
-            batch = queue.take_batch(FAR_BATCH_BYTES_MAX if is_far else BATCH_BYTES_MAX)
-            began = now()
+            batch, began = queue.take_batch(), now()
             counts: Sequence[int] = ()
             try:
                 counts = await self._hand_over(member, batch)
@@ -234,7 +238,7 @@ class PubSub:
             if now() - began > self._limit_s(member):
                 self._give_up(queue)
             elif counts:
-                queue.late_until = 0.0
+                queue.late_until, queue.answered_at = 0.0, now()
             if not self._members.sites.is_local(member):
                 counts = ()  # Else the count would depend on who answers first.
             for message, heard in zip_longest(batch, counts[: len(batch)]):
