@@ -358,10 +358,24 @@ REPAIRS = (
     ),
     _undone(
         "R36",
-        "a burst of messages takes many round trips to a far member",
-        "FAR_BATCH_BYTES_MAX if is_far else BATCH_BYTES_MAX",
-        "BATCH_BYTES_MAX",
+        "the time limit of PUBLISH includes the wait for earlier batches",
+        "if latest <= since:",
+        "if True:",
         test="resp.test_pubsub.FarTests.test_burst",
+    ),
+    _undone(
+        "R49",
+        "a read is forgotten when the commit of its request is slow",
+        "reads.undo(may_commit=failure.check(SlowDisk) is not None)",
+        "reads.undo()",
+        test="web.test_commands.CommandTests.test_repeated_read_of_list",
+    ),
+    _undone(
+        "R49",
+        "the answer to a retry has no records of reads",
+        "accepted.list_reads = self._site_rules.list_reads.of_request(options.id)",
+        "pass",
+        test="web.test_commands.CommandTests.test_repeated_read_of_list",
     ),
     _undone(
         "R55",

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+from itertools import product
 
 from twisted.internet.defer import ensureDeferred
 
+from tests.selection import slow
 from tests.web import test_kinds
 from tests.web.fakes import Received
 from tests.web.test_backups import JSON, PROXY, REPLICA
@@ -27,6 +29,34 @@ class CommandTests(test_kinds.KindCase):
         fields = {"commands": body} if isinstance(body, list) else body
         text = json.dumps(fields).encode()
         return self.http(at, "POST", "/v1/commands", text, content_type=JSON, **headers)
+
+    @slow
+    def test_repeated_read_of_list(self) -> None:
+        """A trim spares merged elements after a read that only a retry has returned."""
+        read, injector = ["LRANGE", "jobs", 0, -1], self.simulation.injector
+        for at, write in product((1, 2), (INCR, ["LTRIM", "jobs", 1, -1])):
+            self.post([["DEL", "jobs"]])
+            injector.partition(1)
+            self.cluster.advance(5)
+            for place, job in enumerate("aAbBcC"):
+                self.post([["RPUSH", "jobs", job]], place % 2)
+                self.cluster.advance(0.01)
+            self.post([["LINDEX", "jobs", 0]], at)
+            disks, key = self.cluster.disks.values(), f"{at}-{write[0]}"
+            delays = [self.patch(disk, "delay_s", (1.2, 1.2)) for disk in disks]
+            self.assertEqual(
+                self.post([write, read], at, idempotency_key=key).status, 504
+            )
+            for delay in delays:
+                delay.restore()
+            self.cluster.advance(3)
+            _, jobs = self.post([write, read], at, idempotency_key=key).json["results"]
+            injector.heal()
+            self.cluster.advance(5)
+            self.post([["LTRIM", "jobs", len(jobs), -1]], at)
+            [left] = self.post([read], at).json["results"]
+            self.assertEqual([job for job in left if job.islower()], [*"abc"], key)
+            self.post([["LTRIM", "jobs", len(left), -1]], at)
 
     def test_results(self) -> None:
         """Arguments and results are texts, numbers, lists, null, or base64."""

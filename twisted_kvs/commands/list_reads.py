@@ -25,6 +25,8 @@ Ranges: TypeAlias = dict[bytes, tuple[int, int]]
 elements in the head."""
 BYTES_MAX = 32 * 2**20
 """Limit for the records of a node: those of the last 10,000 lists or more."""
+ID_BYTES_MAX = 4 * 2**20
+"""Limit for the keys that a node keeps for retries: those of about 10,000 requests."""
 
 
 def _size(key: str, read: ListRead) -> int:
@@ -42,17 +44,20 @@ class _Change(Struct, weakref=True):
     next: _Change | None = None
     """That of the next write.  Reads, which cannot fail, may lie in between."""
 
-    def undo(self, now: ListRead, trim: ListRead | None) -> ListRead:
+    def undo(
+        self, now: ListRead, trim: ListRead | None, *, keeps_reads: bool
+    ) -> ListRead:
         """
         Return the current record without this change.  Take it out of the later changes
         too, so that requests can fail in any order.
 
         :param trim: the record of the request's first trim.  Later reads have begun a
             new round because of it, and now continue the old one.
+        :param keeps_reads: whether the request's own reads count as later ones.
         """
         before = self.before or replace(self.after, count=0)
         # By identity: an equal record may be that of a read that has succeeded.
-        restored = {id(self.after): before}
+        restored = {} if keeps_reads else {id(self.after): before}
 
         def restore(record: ListRead) -> ListRead:
             if trim and id(record) not in restored:
@@ -82,6 +87,10 @@ class ListReads:
         self.is_used = False
         self.uncommitted: WeakValueDictionary[str, _Change] = WeakValueDictionary()
         """The last change of each record by a write, while a request can undo any."""
+        self.keys_by_id: LruCache[str, list[str]] = LruCache(
+            ID_BYTES_MAX, size=lambda _, keys: sum([300 + len(key) for key in keys])
+        )
+        """The lists of which the latest requests with an id have made records."""
 
     def keep(self, records: Mapping[str, ListRead]) -> None:
         self.is_used = True
@@ -95,6 +104,11 @@ class ListReads:
     def of(self, keys: Iterable[str]) -> dict[str, ListRead]:
         """Return the records to send along with a step."""
         return {key: one for key in keys if (one := self.get(key)) and one.count}
+
+    def of_request(self, request_id: str) -> dict[str, ListRead] | None:
+        """Return the records for the answer to a retry, whose steps do not run."""
+        keys = self.keys_by_id.get(request_id) or ()
+        return {key: one for key in keys if (one := self.get(key))} or None
 
 
 class RequestReads(Struct, gc=False):
@@ -134,19 +148,27 @@ class RequestReads(Struct, gc=False):
             self._kept.keep(self._running)
             self.made |= self._running
 
-    def await_commit(self) -> None:
+    def await_commit(self, request_id: str) -> None:
         """Join the requests that may still fail, so that each can undo its part."""
+        if request_id:
+            self._kept.keys_by_id.put(request_id, list(self.made))
         for key, change in self._changes.items():
             if earlier := self._kept.uncommitted.get(key):
                 earlier.next = change
             self._kept.uncommitted[key] = change
 
-    def undo(self) -> None:
-        """Restore the records that a failed request has used: it may run again."""
+    def undo(self, *, may_commit: bool = False) -> None:
+        """
+        Restore the records that a failed request has used: it may run again.
+
+        :param may_commit: whether a retry may instead get the replies of this run.
+            Only its trims are then undone.
+        """
         changes, self._changes = self._changes, {}
         for key, change in changes.items():
             if now := self._kept.get(key):
-                self._kept.keep({key: change.undo(now, self._trims.get(key))})
+                trim = self._trims.get(key)
+                self._kept.keep({key: change.undo(now, trim, keeps_reads=may_commit)})
 
     def find(self, key: str) -> list[ListRead]:
         """Return the records of a list that have not ended, the client's one last."""

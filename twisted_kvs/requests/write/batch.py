@@ -21,6 +21,7 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.commands.list_reads import RequestReads
 from twisted_kvs.core.causality import EMPTY, VersionVector, join, leq
+from twisted_kvs.core.errors import SlowDisk
 from twisted_kvs.core.messages.requests import (
     CREATED,
     DONE,
@@ -74,10 +75,10 @@ class Accepted(Struct):
             return
 
         def undo(failure: Failure) -> Failure:
-            reads.undo()
+            reads.undo(may_commit=failure.check(SlowDisk) is not None)
             return failure
 
-        reads.await_commit()
+        reads.await_commit(self.request.options.id)
         # A Deferred of its own, as the errbacks of the other one run the steps again.
         self.list_reads, result, self.result = reads.made, self.result, Deferred()
         self.result.addErrback(undo).chainDeferred(result)
