@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from itertools import combinations
+from typing import Any
+
+from twisted.internet.task import deferLater
 
 from twisted_kvs.groups.links import CALL_S
 from twisted_kvs.requests import pubsub
 from twisted_kvs.resp import channels
 from twisted_kvs.resp.master import PROBE_KEPT_S
+from twisted_kvs.simulation.world.redis_client import encode_command
 
 from .machines import Machine, key_in
 from .redis_clients import GroupClient, GroupClientsCase
@@ -198,3 +202,26 @@ class MessageTests(GroupClientsCase):
         key = key_in(0, 2)
         self.client.ask("SET", key, 1)
         self.assertEqual(self.heard(), [[key.encode()], []] * 2)
+
+
+class BurstTests(GroupClientsCase):
+    """Messages wait for each other on their way to another machine."""
+
+    def test_count(self) -> None:
+        """PUBLISH waits for a group that keeps answering."""
+        hand_over = pubsub.PubSub._hand_over
+
+        async def slowly(sender: pubsub.PubSub, *arguments: Any) -> object:
+            await deferLater(sender._runtime.clock, 0.1)
+            return await hand_over(sender, *arguments)
+
+        self.patch(pubsub.PubSub, "_hand_over", slowly)
+        self.patch(pubsub, "BATCH_BYTES_MAX", 1)
+        first, second = self.cluster(2, 2, k=2)
+        GroupClient(second, 1).ask("SUBSCRIBE", "c")
+        senders = [GroupClient(first) for _ in range(12)]
+        for sender in senders:
+            sender._end.transport.write(encode_command("PUBLISH", "c", "m"))
+        for _ in range(200):
+            self.network.advance(0.01)
+        self.assertEqual([sender.received() for sender in senders], [[1]] * 12)

@@ -13,6 +13,7 @@ from functools import partial
 from typing import TypeVar
 
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import TooLarge, Unanswered
@@ -33,7 +34,7 @@ SUBSCRIBERS: Procedure[CountSubscribers, dict[bytes, int]] = Procedure(
     "subscribers", CountSubscribers, dict[bytes, int]
 )
 MARGIN_S = 0.2
-"""How much longer a process waits for another group than that waits for its peers."""
+"""How much longer a process waits for another group than that for a silent peer."""
 ADDRESSES_MAX = 16
 """Cache size for the shard list that Redis Cluster clients get: it is kept for each
 local address at which clients connect, up to this many."""
@@ -53,6 +54,7 @@ class LinkedShards(Shards):
         self._skipped_until = dict.fromkeys(links.by_group, 0.0)
         """For each silent group, until when no client waits for it, unless it
         answers."""
+        self._answered_at = dict.fromkeys(links.by_group, 0.0)
         self._described: LruCache[Address, tuple[float, list[Shard]]] = LruCache(
             ADDRESSES_MAX, size=lambda *_: 1
         )
@@ -136,15 +138,27 @@ class LinkedShards(Shards):
     def _wait(
         self, group: int, call: Deferred[_R], wait_s: float
     ) -> Deferred[_R | None]:
-        runtime = self._node.runtime
+        """Wait for a call while the group answers others, which may be ahead of it."""
+        runtime, limit_s = self._node.runtime, wait_s + MARGIN_S
         waiting: Deferred[_R | None] = Deferred()
+        timer: IDelayedCall | None = None
 
-        def skip(*_: object) -> None:
-            self._skipped_until[group] = runtime.now() + runtime.settings.dead_after_s
+        def expire(since: float) -> None:
+            nonlocal timer
+            latest, now = self._answered_at[group], runtime.now()
+            if latest > since:
+                left_s = max(latest + limit_s - now, 0)
+                timer = runtime.clock.callLater(left_s, expire, latest)
+            else:
+                self._skipped_until[group] = now + runtime.settings.dead_after_s
+                waiting.callback(None)
 
         def ended(result: _R | Failure) -> None:
             if not (isinstance(result, Failure) and result.check(Unanswered)):
                 self._skipped_until[group] = 0.0
+                self._answered_at[group] = runtime.now()
+            if timer and timer.active():
+                timer.cancel()
             if waiting.called:
                 return
             if not isinstance(result, Failure):
@@ -157,7 +171,7 @@ class LinkedShards(Shards):
         if runtime.now() < self._skipped_until[group]:
             waiting.callback(None)
         else:
-            waiting.addTimeout(wait_s + MARGIN_S, runtime.clock, skip)
+            timer = runtime.clock.callLater(limit_s, expire, runtime.now())
         call.addBoth(ended)
         return waiting
 
