@@ -23,7 +23,7 @@ class CuttableCase(RedisServersCase):
     def start_prepared(self) -> None:
         """Start the nodes that were prepared with the command ``CUTTABLE``."""
         self._orders: dict[NodeProcess, int] = {}
-        self._alone: NodeProcess | None = None
+        self._alone: tuple[NodeProcess | None, ...] = ()
         self.addCleanup(self._kill_all)
         for node in self.nodes:
             self.start(node)
@@ -36,7 +36,7 @@ class CuttableCase(RedisServersCase):
         reading, self._orders[node] = os.pipe()
         node.start(stdin=reading)
         os.close(reading)
-        self.cut_off(self._alone)
+        self.cut_off(*self._alone)
 
     def kill(self, node: NodeProcess) -> None:
         """End a node as kill -9 does."""
@@ -52,9 +52,9 @@ class CuttableCase(RedisServersCase):
         for node in list(self._orders):
             self.kill(node)
 
-    def cut_off(self, alone: NodeProcess | None) -> None:
-        """Cut the links between one node and the others; None heals them."""
+    def cut_off(self, *alone: NodeProcess | None) -> None:
+        """Cut the links between some nodes and the others; None heals them."""
         self._alone = alone
         for node, end in self._orders.items():
-            lost = [n.name for n in self.nodes if (n is alone) != (node is alone)]
+            lost = [n.name for n in self.nodes if (n in alone) != (node in alone)]
             os.write(end, f"{' '.join(lost)}\n".encode())
