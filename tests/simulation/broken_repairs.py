@@ -366,14 +366,7 @@ REPAIRS = (
     _undone(
         "R49",
         "a read is forgotten when the commit of its request is slow",
-        "reads.undo(may_commit=failure.check(SlowDisk) is not None)",
-        "reads.undo()",
-        test="web.test_commands.CommandTests.test_repeated_read_of_list",
-    ),
-    _undone(
-        "R49",
-        "the answer to a retry has no records of reads",
-        "accepted.list_reads = self._site_rules.list_reads.of_request(options.id)",
+        "self._site_rules.list_reads.redo(found.id)",
         "pass",
         test="web.test_commands.CommandTests.test_repeated_read_of_list",
     ),

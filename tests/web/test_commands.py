@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import json
-from itertools import product
 
 from twisted.internet.defer import ensureDeferred
 
-from tests.selection import slow
 from tests.web import test_kinds
 from tests.web.fakes import Received
 from tests.web.test_backups import JSON, PROXY, REPLICA
@@ -19,6 +17,7 @@ from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.web.commands import COMMANDS_MAX, WORDS_MAX
 
 INCR = ["INCR", "n"]
+READ = ["LRANGE", "jobs", 0, -1]
 
 
 class CommandTests(test_kinds.KindCase):
@@ -30,33 +29,43 @@ class CommandTests(test_kinds.KindCase):
         text = json.dumps(fields).encode()
         return self.http(at, "POST", "/v1/commands", text, content_type=JSON, **headers)
 
-    @slow
+    def push_on_both_sides(self) -> None:
+        """Push ``abc`` at node 0 and ``ABC`` at node 1, the primaries of two sides."""
+        self.simulation.injector.partition(1)
+        self.cluster.advance(5)
+        for place, job in enumerate("aAbBcC"):
+            self.post([["RPUSH", "jobs", job]], place % 2)
+            self.cluster.advance(0.01)
+
+    def time_out(self, commands: object, at: int) -> None:
+        """Send commands with the idempotency key ``k``, whose commit ends too late."""
+        disks = self.cluster.disks.values()
+        delays = [self.patch(disk, "delay_s", (1.2, 1.2)) for disk in disks]
+        self.assertEqual(self.post(commands, at, idempotency_key="k").status, 504)
+        for delay in delays:
+            delay.restore()
+        self.cluster.advance(3)
+
     def test_repeated_read_of_list(self) -> None:
         """A trim spares merged elements after a read that only a retry has returned."""
-        read, injector = ["LRANGE", "jobs", 0, -1], self.simulation.injector
-        for at, write in product((1, 2), (INCR, ["LTRIM", "jobs", 1, -1])):
-            self.post([["DEL", "jobs"]])
-            injector.partition(1)
-            self.cluster.advance(5)
-            for place, job in enumerate("aAbBcC"):
-                self.post([["RPUSH", "jobs", job]], place % 2)
-                self.cluster.advance(0.01)
-            self.post([["LINDEX", "jobs", 0]], at)
-            disks, key = self.cluster.disks.values(), f"{at}-{write[0]}"
-            delays = [self.patch(disk, "delay_s", (1.2, 1.2)) for disk in disks]
-            self.assertEqual(
-                self.post([write, read], at, idempotency_key=key).status, 504
-            )
-            for delay in delays:
-                delay.restore()
-            self.cluster.advance(3)
-            _, jobs = self.post([write, read], at, idempotency_key=key).json["results"]
-            injector.heal()
-            self.cluster.advance(5)
-            self.post([["LTRIM", "jobs", len(jobs), -1]], at)
-            [left] = self.post([read], at).json["results"]
-            self.assertEqual([job for job in left if job.islower()], [*"abc"], key)
-            self.post([["LTRIM", "jobs", len(left), -1]], at)
+        self.push_on_both_sides()
+        self.time_out([READ, INCR], 1)
+        again = self.post([READ, INCR], 1, idempotency_key="k")
+        self.assertEqual(again.json["results"], [[*"ABC"], 1])
+        self.simulation.injector.heal()
+        self.cluster.advance(5)
+        self.post([["LTRIM", "jobs", 3, -1]], 1)
+        self.assertEqual(self.post([READ], 1).json["results"], [[*"abBcC"]])
+
+    def test_unanswered_read_of_list(self) -> None:
+        """An index refers to the last read whose answer the client has got."""
+        self.push_on_both_sides()
+        self.post([READ], 0)
+        self.simulation.injector.heal()
+        self.cluster.advance(5)
+        self.time_out([READ, INCR], 0)
+        self.post([["LSET", "jobs", 1, "x"]], 0)
+        self.assertEqual(self.post([READ], 0).json["results"], [[*"aAxBcC"]])
 
     def test_results(self) -> None:
         """Arguments and results are texts, numbers, lists, null, or base64."""

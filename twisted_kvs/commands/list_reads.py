@@ -25,13 +25,18 @@ Ranges: TypeAlias = dict[bytes, tuple[int, int]]
 elements in the head."""
 BYTES_MAX = 32 * 2**20
 """Limit for the records of a node: those of the last 10,000 lists or more."""
-ID_BYTES_MAX = 4 * 2**20
-"""Limit for the keys that a node keeps for retries: those of about 10,000 requests."""
+UNDONE_BYTES_MAX = 8 * 2**20
+_Undone: TypeAlias = dict[str, tuple[ListRead, ListRead]]
+"""The record of each list before and after an undo."""
 
 
 def _size(key: str, read: ListRead) -> int:
     entries = len(read.earliest) + len(read.latest) + len(read.late_until or ())
     return 400 + len(key) + 100 * (entries + len(read.dots or ()))
+
+
+def _undone_size(_: str, undone: _Undone) -> int:
+    return sum(_size(key, one) for key, pair in undone.items() for one in pair)
 
 
 class _Change(Struct, weakref=True):
@@ -44,20 +49,17 @@ class _Change(Struct, weakref=True):
     next: _Change | None = None
     """That of the next write.  Reads, which cannot fail, may lie in between."""
 
-    def undo(
-        self, now: ListRead, trim: ListRead | None, *, keeps_reads: bool
-    ) -> ListRead:
+    def undo(self, now: ListRead, trim: ListRead | None) -> ListRead:
         """
         Return the current record without this change.  Take it out of the later changes
         too, so that requests can fail in any order.
 
         :param trim: the record of the request's first trim.  Later reads have begun a
             new round because of it, and now continue the old one.
-        :param keeps_reads: whether the request's own reads count as later ones.
         """
         before = self.before or replace(self.after, count=0)
         # By identity: an equal record may be that of a read that has succeeded.
-        restored = {} if keeps_reads else {id(self.after): before}
+        restored = {id(self.after): before}
 
         def restore(record: ListRead) -> ListRead:
             if trim and id(record) not in restored:
@@ -87,10 +89,10 @@ class ListReads:
         self.is_used = False
         self.uncommitted: WeakValueDictionary[str, _Change] = WeakValueDictionary()
         """The last change of each record by a write, while a request can undo any."""
-        self.keys_by_id: LruCache[str, list[str]] = LruCache(
-            ID_BYTES_MAX, size=lambda _, keys: sum([300 + len(key) for key in keys])
+        self.undone: LruCache[str, _Undone] = LruCache(
+            UNDONE_BYTES_MAX, size=_undone_size
         )
-        """The lists of which the latest requests with an id have made records."""
+        """By id, the requests that have timed out, and may commit all the same."""
 
     def keep(self, records: Mapping[str, ListRead]) -> None:
         self.is_used = True
@@ -105,10 +107,12 @@ class ListReads:
         """Return the records to send along with a step."""
         return {key: one for key in keys if (one := self.get(key)) and one.count}
 
-    def of_request(self, request_id: str) -> dict[str, ListRead] | None:
-        """Return the records for the answer to a retry, whose steps do not run."""
-        keys = self.keys_by_id.get(request_id) or ()
-        return {key: one for key in keys if (one := self.get(key))} or None
+    def redo(self, request_id: str) -> None:
+        """Take back the undo of a request, except where a record has changed since."""
+        for key, (made, restored) in (self.undone.get(request_id) or {}).items():
+            if self.get(key) is restored:
+                self.keep({key: made})
+        self.undone.pop(request_id)
 
 
 class RequestReads(Struct, gc=False):
@@ -148,27 +152,27 @@ class RequestReads(Struct, gc=False):
             self._kept.keep(self._running)
             self.made |= self._running
 
-    def await_commit(self, request_id: str) -> None:
+    def await_commit(self) -> None:
         """Join the requests that may still fail, so that each can undo its part."""
-        if request_id:
-            self._kept.keys_by_id.put(request_id, list(self.made))
         for key, change in self._changes.items():
             if earlier := self._kept.uncommitted.get(key):
                 earlier.next = change
             self._kept.uncommitted[key] = change
 
-    def undo(self, *, may_commit: bool = False) -> None:
+    def undo(self, request_id: str = "") -> None:
         """
         Restore the records that a failed request has used: it may run again.
 
-        :param may_commit: whether a retry may instead get the replies of this run.
-            Only its trims are then undone.
+        :param request_id: given if a retry may instead get the replies of this run.
         """
-        changes, self._changes = self._changes, {}
+        changes, self._changes, undone = self._changes, {}, _Undone()
         for key, change in changes.items():
             if now := self._kept.get(key):
-                trim = self._trims.get(key)
-                self._kept.keep({key: change.undo(now, trim, keeps_reads=may_commit)})
+                restored = change.undo(now, self._trims.get(key))
+                self._kept.keep({key: restored})
+                undone[key] = now, restored
+        if request_id and undone:
+            self._kept.undone.put(request_id, undone)
 
     def find(self, key: str) -> list[ListRead]:
         """Return the records of a list that have not ended, the client's one last."""

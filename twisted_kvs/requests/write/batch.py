@@ -75,10 +75,10 @@ class Accepted(Struct):
             return
 
         def undo(failure: Failure) -> Failure:
-            reads.undo(may_commit=failure.check(SlowDisk) is not None)
+            reads.undo(self.request.options.id if failure.check(SlowDisk) else "")
             return failure
 
-        reads.await_commit(self.request.options.id)
+        reads.await_commit()
         # A Deferred of its own, as the errbacks of the other one run the steps again.
         self.list_reads, result, self.result = reads.made, self.result, Deferred()
         self.result.addErrback(undo).chainDeferred(result)
