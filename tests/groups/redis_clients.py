@@ -37,10 +37,14 @@ class GroupClient:
             replies.append(f"-{reply}" if isinstance(reply, RefusedCommand) else reply)
         return replies
 
-    def pipeline(self, *commands: list[Any], limit_s: float = 1.0) -> list[Any]:
-        """Send commands together, and wait for their replies."""
+    def send(self, *commands: list[Any]) -> None:
+        """Send commands together, and return at once."""
         self._end.transport.write(b"".join(encode_command(*one) for one in commands))
         self._network.flush()
+
+    def pipeline(self, *commands: list[Any], limit_s: float = 1.0) -> list[Any]:
+        """Send commands together, and wait for their replies."""
+        self.send(*commands)
         replies, until = self.received(), self._network.seconds() + limit_s
         while len(replies) < len(commands):
             assert self._network.seconds() < until, f"{replies} for {commands}"

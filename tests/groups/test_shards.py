@@ -7,11 +7,11 @@ from typing import Any
 
 from twisted.internet.task import deferLater
 
+from twisted_kvs.groups import links
 from twisted_kvs.groups.links import CALL_S
 from twisted_kvs.requests import pubsub
 from twisted_kvs.resp import channels
 from twisted_kvs.resp.master import PROBE_KEPT_S
-from twisted_kvs.simulation.world.redis_client import encode_command
 
 from .machines import Machine, key_in
 from .redis_clients import GroupClient, GroupClientsCase
@@ -221,7 +221,19 @@ class BurstTests(GroupClientsCase):
         GroupClient(second, 1).ask("SUBSCRIBE", "c")
         senders = [GroupClient(first) for _ in range(12)]
         for sender in senders:
-            sender._end.transport.write(encode_command("PUBLISH", "c", "m"))
+            sender.send(["PUBLISH", "c", "m"])
         for _ in range(200):
             self.network.advance(0.01)
         self.assertEqual([sender.received() for sender in senders], [[1]] * 12)
+
+    def test_clogged_link(self) -> None:
+        """The refusals of a link do not prolong the wait for a silent group."""
+        machine = self.alone(2)
+        first, second = GroupClient(machine), GroupClient(machine)
+        silence(machine, 1)
+        first.send(["PUBLISH", "c", "m"])
+        self.patch(links, "UNSENT_BYTES_MAX", -1)
+        for _ in range(8):
+            second.ask("PUBLISH", "c", "m")
+            self.network.advance(0.1)
+        self.assertEqual(first.received(), [0])

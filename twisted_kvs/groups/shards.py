@@ -142,6 +142,7 @@ class LinkedShards(Shards):
         runtime, limit_s = self._node.runtime, wait_s + MARGIN_S
         waiting: Deferred[_R | None] = Deferred()
         timer: IDelayedCall | None = None
+        is_sent = not call.called  # A clogged link refuses at once.
 
         def expire(since: float) -> None:
             nonlocal timer
@@ -156,7 +157,8 @@ class LinkedShards(Shards):
         def ended(result: _R | Failure) -> None:
             if not (isinstance(result, Failure) and result.check(Unanswered)):
                 self._skipped_until[group] = 0.0
-                self._answered_at[group] = runtime.now()
+                if is_sent:
+                    self._answered_at[group] = runtime.now()
             if timer and timer.active():
                 timer.cancel()
             if waiting.called:
