@@ -35,7 +35,7 @@ def load_samples() -> TestSuite:
 
 
 class SelectionTests(SynchronousTestCase):
-    """No test gets lost between the README's command and the gate."""
+    """No test gets lost between the README's command and the long run."""
 
     def test_sets(self) -> None:
         """A test is either quick or slow, and a broken module fails every set."""

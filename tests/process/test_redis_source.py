@@ -80,10 +80,12 @@ class SourceTests(SynchronousTestCase):
         self.assertIn("has not answered", self.run_with(b"", stalls=True)[1])
 
     def test_changes_meanwhile(self) -> None:
-        """A key that is gone is skipped; one of another type is named."""
-        gone = SET.replace(b":-1", b":-2") + b"-WRONGTYPE no\r\n:-1\r\n"
+        """A key that is gone is skipped; one of another type is read again, or named."""
+        wrong, is_set = b"-WRONGTYPE no\r\n:-1\r\n", b"+set\r\n:2\r\n"
+        first = UNTIL_VALUES + SET.replace(b":-1", b":-2") + wrong
+        self.assertEqual(self.run_with(first + is_set + SET), (1, ""))
         said = "left out 'b' in database 0: its type has changed meanwhile "
-        self.assertEqual(self.run_with(UNTIL_VALUES + gone), (0, said))
+        self.assertEqual(self.run_with(first + (is_set + wrong) * 2), (0, said))
 
     def test_refusal_of_all_keys(self) -> None:
         """It ends the import, where one of a single key does not."""

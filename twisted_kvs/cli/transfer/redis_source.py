@@ -51,8 +51,10 @@ _NEVER_S = 10**9
 A replication link that is reported down for this long was never up: old versions of
 Redis count from 1970, and newer ones report -1.
 """
+_OTHER_TYPE = "its type has changed meanwhile"
+_REREADS = 2
 _OF_ONE_KEY = {
-    "WRONGTYPE": "its type has changed meanwhile",
+    "WRONGTYPE": _OTHER_TYPE,
     "MOVED |ASK ": "it is moving to another node of the cluster",
     "NOPERM .*(?i:to access)": "this user may not read it",
 }
@@ -204,7 +206,7 @@ def _scan(redis: RedisLink, database: int) -> Iterator[Outcome]:
     while True:
         page: Any = redis.ask(b"SCAN", cursor, b"COUNT", SCAN_COUNT)
         cursor, names = page
-        yield from _page(redis, database, names)
+        yield from _read_keys(redis, database, names)
         if cursor == b"0":
             return
 
@@ -223,6 +225,23 @@ def ask_about_keys(redis: RedisLink, commands: Sequence[Words]) -> Iterator[Any]
             yield Refusal(whys[0])
         else:
             yield reply
+
+
+def _read_keys(
+    redis: RedisLink, database: int, names: list[bytes]
+) -> Iterator[Outcome]:
+    """Yield some keys; start again with those whose type changes before the read."""
+    for _ in range(_REREADS):
+        changed = set()
+        for one in _page(redis, database, names):
+            if isinstance(one, LeftOut) and one.keys and one.why == _OTHER_TYPE:
+                changed.add(one)
+            else:
+                yield one
+        if not changed:
+            return
+        names = [n for n in names if LeftOut.key(database, n, _OTHER_TYPE) in changed]
+    yield from _page(redis, database, names)
 
 
 def _page(redis: RedisLink, database: int, names: list[bytes]) -> Iterator[Outcome]:
