@@ -80,7 +80,7 @@ class SourceTests(SynchronousTestCase):
         self.assertIn("has not answered", self.run_with(b"", stalls=True)[1])
 
     def test_changes_meanwhile(self) -> None:
-        """A key that is gone is skipped; one of another type is read again, or named."""
+        """A key that is gone is skipped; one of another type is reread, or named."""
         wrong, is_set = b"-WRONGTYPE no\r\n:-1\r\n", b"+set\r\n:2\r\n"
         first = UNTIL_VALUES + SET.replace(b":-1", b":-2") + wrong
         self.assertEqual(self.run_with(first + is_set + SET), (1, ""))
