@@ -5,8 +5,8 @@ from __future__ import annotations
 import io
 import json
 import subprocess
-import tarfile
 from unittest import SkipTest
+from zipfile import ZipFile
 
 from twisted_kvs.client import Client
 
@@ -28,13 +28,13 @@ class RollBackTests(CommandCase, ReleasedCase, RedisServersCase):
 
     def unpack(self, commit: str) -> None:
         """Take the program of a release from the repository's history."""
-        command = ["git", "-C", str(PROJECT), "archive", commit, "twisted*"]
-        packed = subprocess.run(command, capture_output=True, check=False)
+        command = ["git", "archive", "--format=zip", commit, "twisted*"]
+        packed = subprocess.run(command, cwd=PROJECT, capture_output=True, check=False)
         if packed.returncode:
             raise SkipTest(f"needs a clone with the commit {commit}")
         self.released = self.directory / commit
-        with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
-            archive.extractall(self.released, filter="data")
+        with ZipFile(io.BytesIO(packed.stdout)) as archive:
+            archive.extractall(self.released)
 
     def roll_back(self, left_out: set[str]) -> Client:
         """Export all kinds of values, and import them into the released program."""
