@@ -193,9 +193,11 @@ class LongAbsenceTests(CuttableCase, WorstCase):
         sites, control = self.sites, self.control
         time.sleep(SHORT_S + FREED_S)
         for old, new in zip(sites.primaries, control.primaries, strict=True):
-            keys = self.count_keys(new)
-            allowed = keys // 10 if old.overflows else 0
-            self.assertLessEqual(abs(self.count_keys(old) - keys), allowed)
+            keys, wanted = self.list_keys(old), self.list_keys(new)
+            if old.overflows:
+                self.assertLessEqual(abs(len(keys) - len(wanted)), len(wanted) // 10)
+            else:
+                self.assertEqual(keys, wanted)
         growth = compare(sites, control, level_kinds)
         growth |= compare(sites, control, adding_kinds)
         for (site, kind), factor in sorted(growth.items()):
@@ -204,11 +206,12 @@ class LongAbsenceTests(CuttableCase, WorstCase):
             self.kill(node)
         return growth
 
-    def count_keys(self, app: Application) -> int:
-        """Return the number of keys at a site, on which DBSIZE and SCAN must agree."""
-        keys = len(app.line.scan())
-        app.line.run([step("DBSIZE", gives=keys)])
-        return keys
+    def list_keys(self, app: Application) -> set[bytes]:
+        """Return the applications' keys at a site; DBSIZE and SCAN must agree."""
+        keys = app.line.scan()
+        app.line.run([step("DBSIZE", gives=len(keys))])
+        # ``settle`` pops from this list just before the kill, which may undo the pop.
+        return keys - {b"east"} if app.site == "east" else keys
 
     def heal(self) -> None:
         """Join the sites under load, start the dead replica, and let all compact."""
