@@ -22,6 +22,7 @@ from typing import TypeAlias
 from tests.process.asking import status
 from tests.process.cutting import CuttableCase
 from tests.process.harness import MIB, NodeProcess, wait_serving, wait_until
+from twisted_kvs.eviction.evictor import SLICE_KEYS
 
 from .case import WorstCase
 from .site_load import (
@@ -76,7 +77,8 @@ def adding_kinds(app: Application) -> dict[str, Callable[[], object]]:
     """Return a round of each kind of command that adds keys."""
     run = app.line.run
     return {
-        "SET EX": lambda: run(app.cache(ROUND_COMMANDS // 2)),
+        # With fewer keys only some rounds evict, and not the same in both clusters.
+        "SET EX": lambda: run(app.cache(SLICE_KEYS)),
         "INCR, EXPIRE": lambda: run(app.rate_limits(ROUND_COMMANDS)),
     }
 
