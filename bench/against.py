@@ -31,13 +31,12 @@ REQUESTS: dict[str, Callable[[str, str], bytes] | str] = {
 }
 """Reads come first: the work that writes leave behind would count for them."""
 HOPS = {
-    "hop_get": ("a forwarded GET", REDIS_GET, 0.45),
-    "hop_exists": ("a forwarded EXISTS", f"EXISTS {KEY}", None),
-    "hop_set": ("a forwarded SET", REDIS_SET, None),
-    "primary_set": ("a SET at the primary", REDIS_SET, 0.8),
+    "hop_get": ("a forwarded GET", REDIS_GET),
+    "hop_exists": ("a forwarded EXISTS", f"EXISTS {KEY}"),
+    "hop_set": ("a forwarded SET", REDIS_SET),
+    "primary_set": ("a SET at the primary", REDIS_SET),
 }
-"""The rows with three nodes, each with its goal relative to ``GOALS_RELEASE``."""
-GOALS_RELEASE = "0.5.0"
+"""The rows with three nodes."""
 HOP_KEYS = 500
 
 
@@ -101,15 +100,13 @@ def _hop(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     )
     for nodes in ours, theirs:
         fill(nodes[0], HOP_KEYS)
-    for name, (what, request, goal) in HOPS.items():
+    for name, (what, request) in HOPS.items():
         # The client connects to the first node of its order.
         step = -1 if name.startswith("hop") else 1
         order = Order(ours[::step], request, plan.seconds, keys=HOP_KEYS, connections=1)
         reference = replace(order, servers=theirs[::step])
         yield side_by_side(order, reference, plan.checkout.name, plan.turns).cpu(
-            f"against.{name}",
-            f"{what}, one connection",
-            at_most=goal if plan.checkout.name == GOALS_RELEASE else None,
+            f"against.{name}", f"{what}, one connection"
         )
     for node in *ours, *theirs:
         node.stop()

@@ -10,6 +10,7 @@ from tests.releases.make_store import (
     ABSENT,
     ANSWERS,
     ASSUMING,
+    EARLY,
     FORGETTING,
     SINGLES,
     WITH_GROUPS,
@@ -53,6 +54,10 @@ class SingleTests(ReleasedCase):
     def test_groups(self) -> None:
         """Each group opens its store."""
         self.assertTrue(list(self.open(WITH_GROUPS)))
+
+    def test_journal_and_votes(self) -> None:
+        """A write that was only in the journal is there, and majority keys work."""
+        self.assertTrue(list(self.open(EARLY)))
 
     def test_forgotten_evictions(self) -> None:
         """The node still knows the member whose late writes it has to evict."""

@@ -3,7 +3,7 @@ Keeps what the nodes of a release have stored, for the tests of all later releas
 
 ``python -m tests.releases.make_store PROGRAM RELEASE`` writes three files to
 ``tests/releases/RELEASE/``: the data directories of a cluster of four nodes, those of
-three machines that run alone, and what all of them answered.
+the machines that run alone, and what all of them answered.
 ``PROGRAM`` is the directory from which Python imports the release: a checkout, an
 unpacked wheel, or the ``site-packages`` of a venv.
 
@@ -115,6 +115,8 @@ CRDT_WRITES = (
     "XREADGROUP GROUP g ann COUNT 1 STREAMS stream/short >",
     *("XGROUP CREATE stream/empty g $ MKSTREAM", "INCR id/jobs", "INCR id/jobs"),
     "SETRANGE pieces/bytes 2500000 \xff",
+    # While a member is away, this value is freed and its row is hidden.
+    f"SET freed/expired {'x' * 5000} PX 400",
 )
 """CRDTs, names of any bytes and other databases; see ``parse_command``."""
 SIDE_WRITES = (
@@ -147,6 +149,7 @@ CRDT_READS = (
     *("ZRANK paged/zset m7", "XPENDING stream/long many", "XPENDING stream/long few"),
     *(f"XINFO GROUPS stream/{name}" for name in ("long", "short", "empty")),
     *("XPENDING stream/short g", "GET id/jobs", "GET pieces/bytes"),
+    "GET freed/expired",
     *("LRANGE list/late 0 -1", "DBSIZE", "3:DBSIZE", "15:DBSIZE"),
 )
 CACHED = [f"cache/{number:02}" for number in range(20)]
@@ -156,6 +159,7 @@ UNDELIVERED = "list/undelivered"
 """A list whose element was popped for a client that never read it (R43)."""
 WITH_GROUPS, ASSUMING = "127.0.0.1:21021", "127.0.0.1:21041"
 FORGETTING, ABSENT = "127.0.0.1:21061", "127.0.0.1:21062"
+EARLY = "127.0.0.1:21081"
 SINGLES = {
     WITH_GROUPS: {"KVS_GROUPS": "4", "K": "1", "VIEW": WITH_GROUPS},
     ASSUMING: {"K": "1", "VIEW": f"{ASSUMING},{REMOVED}"},
@@ -166,10 +170,17 @@ SINGLES = {
         "KVS_DATA_BYTES_MAX": "4MiB",
         "KVS_EVICTION_POLICY": "volatile-ttl",
     },
+    EARLY: {
+        "K": "1",
+        "VIEW": EARLY,
+        "KVS_REDIS_COMMIT_MS": "500",
+        "KVS_MAJORITY_KEYS": "majority/*",
+    },
 }
 """Settings of a machine with groups, and of a node whose other member never starts: it
 only assumes its protocol version, so its store has the format before (R29).  The third
-has a cap, and forgets evictions because its other member has gone (R46)."""
+has a cap, and forgets evictions because its other member has gone (R46).  The fourth
+has voted (R53), and is killed while a write is only in its journal (R55)."""
 REDIS_OFFSET = 10
 """From the port of a node to its port for Redis clients."""
 STATUS = ("version_vector", "clock", "floor", "versions", "view", "numbers")
@@ -262,11 +273,23 @@ def record_singles(directory: Path, program: str) -> dict[str, object]:
             wait_until("a key has expired", partial(_has_expired, name))
             if name == FORGETTING:
                 _overfill(name)
+            if name == EARLY:
+                replies[name] = _answer_early(name)
+                continue
             replies[name] = read_redis(name)
             node.stop()
         finally:
             node.discard()
     return replies
+
+
+def _answer_early(name: str) -> dict[str, str]:
+    """Write a majority key, and then a key that is not committed; return replies."""
+    send_command(name, "SET majority/lock held")
+    replies = read_redis(name)
+    replies["GET majority/lock"] = send_command(name, "GET majority/lock")
+    send_command(name, "14:SET journal/only kept")
+    return replies | {"14:GET journal/only": represent(b"kept")}
 
 
 def _meet_once(node: NodeProcess) -> None:
@@ -293,7 +316,8 @@ def _can_pop(name: str) -> bool:
 
 
 def _has_expired(name: str) -> bool:
-    return send_command(name, "EXISTS crdt/expired") == "0"
+    keys = "crdt/expired", "freed/expired"
+    return all(send_command(name, f"EXISTS {key}") == "0" for key in keys)
 
 
 def list_plans(sides: int) -> list[str]:

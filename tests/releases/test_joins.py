@@ -80,4 +80,4 @@ class UpgradeTests(MergingCase):
         self.injector.heal()
         self.upgrade(1)
         self.assertEqual(self.node(0).protocol.agreed, PROTOCOL_VERSION)
-        self.assert_everywhere("GET k1", b"text")
+        self.assert_everywhere("GET k1", None)

@@ -13,8 +13,6 @@ from .crdt.hyperloglog import is_hyperloglog
 from .crdt.numbers import TEXT_BYTES_MAX, parse
 from .values import DAMAGED, FREED, from_stored, merges
 
-FREED_PROTOCOL = 8
-"""The first protocol version whose nodes know freed values (R29)."""
 FREED_BYTES_MIN = 256
 """A smaller value is not worth a write: its row takes about as much without it."""
 _EXPIRY_BYTES = 8

@@ -17,7 +17,7 @@ from twisted.logger import Logger
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, VersionVector, actor_name, join, leq
-from twisted_kvs.core.freed import FREED_BYTES_MIN, FREED_PROTOCOL
+from twisted_kvs.core.freed import FREED_BYTES_MIN
 from twisted_kvs.core.gc.key_filter import add_key
 from twisted_kvs.core.gc.usage import usage_of
 from twisted_kvs.core.messages.peer import Bypass
@@ -97,8 +97,7 @@ class AbsenceCompaction:
 
         :param seals: whether this node is the one that writes seals (R9).
         """
-        protocol = self._replica_set.replica.membership.durable.protocol
-        if seals and protocol >= FREED_PROTOCOL:
+        if seals:
             yield from self._free_expired(absence)
         settings, storage = self._runtime.settings, self._replica_set.storage
         budget = self._cap // EVICTIONS_SHARE or settings.tombstone_bytes_min

@@ -67,7 +67,7 @@ class Readable(NamedTuple):
     keys: KeyCounts = {}  # never modified
 
 
-STORE_FORMAT = 8
+STORE_FORMAT = 9
 """Version of the store's on-disk format; incremented when older releases could not read
 it.  A store gets a newer format than that of the last release only once the cluster
 uses this program's protocol version (R29)."""

@@ -15,7 +15,6 @@ from tests.storage.commits import A, B, C, fields, hash_of, tombstone, version
 from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.crdt.contents import ONLY, Content, ValueKind
 from twisted_kvs.core.messages.requests import Selection
-from twisted_kvs.core.protocol import PROTOCOL_MIN
 from twisted_kvs.core.queries import listing
 from twisted_kvs.core.replica.crdt_editor import CrdtEditor
 from twisted_kvs.core.replica.pending import PendingSiblings
@@ -214,11 +213,8 @@ class HidingTests(HidingCase):
         self.assertEqual((self.shown(19), self.unhidden()), (["a"], []))
 
     def test_store_of_format_7(self) -> None:
-        """Its index is not rebuilt, and nothing is hidden while it can roll back."""
-        commit = self.commits.of(insert=[expiring(1, "a", 20)])
-        old = replace(commit.state.membership, protocol=PROTOCOL_MIN)
-        state = replace(commit.state, membership=old)
-        self.finish(replace(commit, state=state))
+        """Its index is not rebuilt, and serves for hidden values."""
+        self.put(expiring(1, "a", 20))
         self.storage.rest()
         self.close()
         self.query(f"DROP INDEX version_key; {schema._INDEX_OF_FORMAT_7}")
@@ -226,9 +222,6 @@ class HidingTests(HidingCase):
         self.patch(schema, "_index_by_liveness", lambda _: None)
         self.reopen()
         self.assertTrue(schema.is_indexed_by_liveness(self.storage._reader))
-        self.hide(20)
-        self.assertEqual(self.unhidden(), ["a"])
-        self.put()
         self.hide(20)
         self.assertEqual(self.unhidden(), [])
         self.assertEqual(self.query("PRAGMA integrity_check"), ["ok"])

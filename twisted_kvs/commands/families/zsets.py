@@ -23,7 +23,7 @@ _FLAGS = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
 def zadd(keyspace: Keyspace, args: Args) -> Reply:
     """ZADD: add members to a sorted set or change their scores, with all options."""
     key, words = args.key(), args.rest()
-    at = count_flags(words)
+    at = _count_flags(words)
     flags, words = {word.upper() for word in words[:at]}, words[at:]
     _check(flags, words)
     if b"INCR" in flags:
@@ -39,7 +39,7 @@ def zadd(keyspace: Keyspace, args: Args) -> Reply:
     return changed if b"CH" in flags else added
 
 
-def count_flags(words: list[bytes]) -> int:
+def _count_flags(words: list[bytes]) -> int:
     """Return how many of the arguments of ZADD after its key are options."""
     return next((n for n, w in enumerate(words) if w.upper() not in _FLAGS), len(words))
 

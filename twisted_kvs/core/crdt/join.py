@@ -307,7 +307,7 @@ def _join_lifetimes(joined: State, kept: Items, states: list[State]) -> None:
     elif joined.kind.is_string and any(s.history.strict_ttl for s in states):
         alive = [state for state in states if _contributes(state.cell(ONLY), joined)]
     elif joined.kind.is_string:
-        # Nodes of protocol 7 may join the same siblings, and must show the same.
+        # Siblings that were stored under protocol 7 keep the join that they had.
         shown = joined.cell(ONLY).entries[:1]
         cells = [(state, state.cell(ONLY)) for state in states if state.items]
         alive = [s for s, cell in cells if cell.shares or cell.entries[:1] == shown]

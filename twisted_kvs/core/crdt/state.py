@@ -39,9 +39,6 @@ from .contents import (
     unpack_content,
 )
 
-STRICT_TTL_PROTOCOL = 8
-"""The first protocol version whose nodes know ``History.strict_ttl`` (R29)."""
-
 
 class Lifetime(NamedTuple):
     """The TTL of a CRDT: its expiry time, and the tag of the change that set it."""
@@ -121,8 +118,8 @@ class History(msgspec.Struct, array_like=True, gc=False, omit_defaults=True):
     generation, since it has forgotten what it wrote before (R45)."""
     paging: Paging | None = None
     strict_ttl: bool = False
-    """Marks a string that was written under ``STRICT_TTL_PROTOCOL``.  In a join with
-    it, only the siblings that contribute to the shown value count for the TTL (R32)."""
+    """Marks a string that was written under protocol 8 or later.  In a join with it,
+    only the siblings that contribute to the shown value count for the TTL (R32)."""
 
     def unseen(self, lane: bytes) -> int:
         """

@@ -80,11 +80,7 @@ class AppliedState:
         self.staging = Staging(self._commits, self.antichains.views, rng)
         """The multi-part deltas being received; ``finish_stage`` makes one visible."""
         self.executed = ExecutedRequests()
-        self.editor = CrdtEditor(
-            lambda: self.actor,
-            evicts=evicts,
-            protocol=lambda: self.membership.durable.protocol,
-        )
+        self.editor = CrdtEditor(lambda: self.actor, evicts=evicts)
         self._load(stored)
         self.durable_commit = self._replayed_in = 0
 

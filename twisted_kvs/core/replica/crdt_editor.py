@@ -30,7 +30,6 @@ from twisted_kvs.core.crdt.contents import content_of
 from twisted_kvs.core.crdt.draft import Draft
 from twisted_kvs.core.crdt.lanes import writer_of_lane
 from twisted_kvs.core.crdt.state import (
-    STRICT_TTL_PROTOCOL,
     History,
     Lifetime,
     State,
@@ -38,7 +37,6 @@ from twisted_kvs.core.crdt.state import (
 )
 from twisted_kvs.core.errors import TooLarge, ValueDamaged
 from twisted_kvs.core.freed import unpack_freed
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.values import DAMAGED, merges
 from twisted_kvs.core.versions import Antichain, Version, doubted, winner
@@ -97,14 +95,12 @@ class CrdtEditor:
         actor: Callable[[], Actor],
         *,
         evicts: bool = False,
-        protocol: Callable[[], int] = lambda: PROTOCOL_VERSION,
     ) -> None:
         """
         :param actor: returns an actor under which the process writes now.
         :param evicts: whether any new value may follow an eviction that is gone (R46).
-        :param protocol: returns the version that all members are known to speak (R29).
         """
-        self._actor, self._evicts, self._protocol = actor, evicts, protocol
+        self._actor, self._evicts = actor, evicts
         self._clock = _Clock()
         self._known = Forgettable()
         self._doubted: dict[Dot, None] = {}
@@ -204,7 +200,7 @@ class CrdtEditor:
         clock.stamp = max(wall_us, clock.stamp + 1, floor + 1)
         if self._evicts and _is_new(history):
             history.generation = clock.stamp
-        history.strict_ttl = self._protocol() >= STRICT_TTL_PROTOCOL
+        history.strict_ttl = True
         writer = writer_of(self._actor(), history.generation)
         return Draft(state, clock.tick, writer, wall_us)
 

@@ -24,7 +24,6 @@ from twisted_kvs.core.causality import (
     both_actors,
 )
 from twisted_kvs.core.crdt.contents import is_paged
-from twisted_kvs.core.crdt.state import STRICT_TTL_PROTOCOL
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import Antichain, Version, visible
@@ -163,7 +162,7 @@ class CrdtChecks:
         if write.actor in self._ahead:
             entry.latest_us = self._oracle.latest_us()
         if write.key == COUNTER and write.expires != EMPTIED and not is_plain(write):
-            entry.has_strict_ttl = process.node.protocol.agreed >= STRICT_TTL_PROTOCOL
+            entry.has_strict_ttl = True
         return entry
 
     def answered(

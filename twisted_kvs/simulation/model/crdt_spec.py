@@ -92,7 +92,7 @@ class ModelVersion:
     """The versions that it was made from, directly or not."""
     is_eviction: bool = False
     has_strict_ttl: bool = False
-    """Whether it is a CRDT string that was written under protocol 8 or later."""
+    """Whether it is a CRDT string."""
     missed: set[ModelVersion] = field(default_factory=set)
     """The versions that became stable at a node that lacked this one.  That node may
     have dropped the history that is needed to join them with it."""

@@ -3,8 +3,8 @@ The specification of a CRDT's TTL, in terms of the commands that made the value 
 
 A version has the TTL that its commands have set, else that of the versions before it.
 Of siblings, the longest TTL holds that no other one has seen and changed.  A sibling of
-which nothing is left has no say, nor has one that never got a TTL.  From protocol 8 on,
-nothing is left of a string that has lost against a later one.
+which nothing is left has no say, nor has one that never got a TTL.  Nothing is left of
+a string that has lost against a later one.
 
 As in ``crdt_spec.py``, no code is shared with ``core/crdt``.
 """

@@ -29,7 +29,6 @@ from .pieces import IS_CRDT
 from .queries import EXPIRED, EXPIRING, json_list
 from .schema import read_meta
 
-HIDING_FORMAT = 8
 SLICE_ROWS, SLICE_BYTES = 200, 2 * 2**20
 """Limits for the values of one transaction; commits wait for it."""
 _IS_PASSED = "(expires != 0 AND (expires, dot) <= (?2, ?3))"
@@ -70,10 +69,8 @@ def read_front(connection: apsw.Connection) -> Expiry:
 
 def has_unhidden(connection: apsw.Connection, front: Expiry, upto_us: int) -> bool:
     """Whether the front can move past a value that has expired by a time."""
-    return (
-        front.expires <= upto_us
-        and bool(list(connection.execute(f"{EXPIRED} LIMIT 1", (*front, upto_us))))
-        and connection.pragma("user_version") >= HIDING_FORMAT
+    return front.expires <= upto_us and bool(
+        list(connection.execute(f"{EXPIRED} LIMIT 1", (*front, upto_us)))
     )
 
 

@@ -55,7 +55,7 @@ from .listed import drop_listed, listed_stages, read_fence, store_listed
 from .marks import KeyMarks
 from .pieces import PieceWriter, row_label
 from .scans import stored_stages
-from .schema import PAGE_BYTES, Record, encode_membership, follow_protocol, make_record
+from .schema import PAGE_BYTES, Record, follow_protocol, make_record
 from .unsettled import UnsettledRows
 
 T = TypeVar("T")
@@ -360,7 +360,7 @@ class CommitWriter:
             self._store_meta("retired", state.retired)
             if self._state is None or state.forgotten != self._state.forgotten:
                 self._store_meta("forgotten", state.forgotten)
-            self._store_meta("membership", encode_membership(state.membership))
+            self._store_meta("membership", msgspec.msgpack.encode(state.membership))
             follow_protocol(self._connection, state.membership.protocol)
 
     def _can_wait(self, commit: Commit) -> bool:
