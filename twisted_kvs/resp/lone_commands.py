@@ -1,0 +1,110 @@
+"""
+The shortcut for a client that sends one command, and waits for its reply.
+
+Such a command runs without the connection's buffers.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from twisted.python.failure import Failure
+
+from twisted_kvs.commands.replies import Reply
+from twisted_kvs.core.errors import KeyLocked, Overloaded
+from twisted_kvs.metrics import Kind
+
+from .connection import RedisConnection
+from .fast_path import WRITTEN, Answered, find, lone_command, reply_to_get
+from .overload import FREE_BYTES
+from .pipeline import PipelineBatch
+from .shared_requests import Part
+from .wire import NIL
+
+
+class ShortcutConnection(RedisConnection):
+    """A Redis connection that takes the shortcut while it is idle."""
+
+    def dataReceived(self, data: bytes) -> None:
+        """Run a lone command at once; buffer any other input."""
+        if not (self._is_ready and self._take_alone(data)):
+            super().dataReceived(data)
+
+    def _take_alone(self, data: bytes) -> bool:
+        """Run the bytes if they are one short command; else return False."""
+        state, shared, client = self._state, self._shared, self.client
+        if state.draining or len(data) > FREE_BYTES or not shared.turn.has_time():
+            return False
+        began, wall_us = self._now(), shared.node.runtime.wall_us()
+        plain = lone_command(
+            data, client.database, wall_us, state.settings.value_bytes_max
+        )
+        if isinstance(plain, str) and self._get_alone(data, plain, began, wall_us):
+            return True
+        try:
+            state.check_room(self, state.clients, 0)
+        except Overloaded:
+            return False
+        if self._port.closing:
+            return False
+        self._since = self._woken = began
+        self._overload_wait.since = None
+        if isinstance(plain, str):
+            if primary := self._interpreter.primary_for(plain):
+                self._begun = began, data, None
+                self._begin(began, alone=True)
+                shared.session.get(primary, plain, partial(self._has_got, data))
+                return True
+        elif plain is not None and (sets := self._interpreter.sets_for(plain)):
+            self._begun = began, data, None
+            self._begin(began, alone=True)
+            done = partial(self._has_set, data)
+            part = Part((plain,), 1, len(data), client.has_left, done)
+            shared.session.set(sets, part)
+            return True
+        short = self._reader.short(data, 0)
+        if short is None or short[1] != len(data):
+            return False
+        if (batch := PipelineBatch(client)).add(short[0]):
+            self._begun = began, batch.commands, None
+            self._begin(began, alone=True)
+            self._interpreter.run_batch(batch).addCallback(self._finish)
+        return bool(batch.commands)
+
+    def _get_alone(self, data: bytes, key: str, began: float, wall_us: int) -> bool:
+        state, shared = self._state, self._shared
+        if not (self.client.runs_here(writes=False) and self._interpreter.may_do_all()):
+            return False
+        try:
+            state.answers.check(1)
+        except Overloaded:
+            return False
+        reply = find(shared.session.show, key, wall_us, shared.unusual)
+        if reply is None:
+            return False
+        self.outbox.send_alone(reply or NIL[self.client.protocol])
+        now = self._now()
+        state.requests.answered(Kind.GET, 200 if reply else 404, now - began)
+        if now - began >= shared.tracer.threshold_s:
+            shared.tracer.record(self.client, (began, data, None), [(Kind.GET, 0)], now)
+        state.connection_limit.idles(self, True)
+        return True
+
+    def _has_got(self, data: bytes, value: bytes) -> None:
+        reply = reply_to_get(value) if value else NIL[self.client.protocol]
+        if reply is None:
+            self._run_as_step(data)
+        else:
+            self._finish(Answered(reply, [(Kind.GET, 200 if value else 404)]))
+
+    def _has_set(self, data: bytes, outcomes: list[Reply] | Failure) -> None:
+        if not isinstance(outcomes, Failure):
+            self._finish(WRITTEN)
+        elif outcomes.check(KeyLocked):
+            self._run_as_step(data)
+        else:
+            self._finish(self._interpreter.refuse_set(outcomes))
+
+    def _run_as_step(self, data: bytes) -> None:
+        self._is_alone = False
+        self._finish(self._keep_unwritten(Answered(b"", []), data))
