@@ -6,7 +6,7 @@ from tests.selection import slow
 from twisted_kvs.commands import meter
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.limits.connection_limit import SURPLUS_MAX
-from twisted_kvs.resp.connection import COMMAND_S, RedisConnection
+from twisted_kvs.resp.connection import COMMAND_S, FINISH_S, RedisConnection
 from twisted_kvs.resp.overload import PATIENCE_S
 from twisted_kvs.simulation.world.redis_client import (
     RefusedCommand,
@@ -115,6 +115,7 @@ class BadInputTests(OneNodeCase):
         lines = [self.connect() for _ in range(150)]
         for line in lines:
             line.write(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$3000000\r\n" + b"x" * 2_000_000)
+        self.cluster.advance(FINISH_S + 0.1)
         refused = [line for line in lines if line.closed]
         self.assertGreater(len(refused), 10)
         self.assert_refused(refused[0].received()[0], "bytes for request bodies")
@@ -192,7 +193,7 @@ class LimitTests(OneNodeCase):
 
     @slow
     def test_a_pipeline_before_any_read(self) -> None:
-        """The node goes on reading, up to a limit that its last reply names."""
+        """The node goes on reading, up to a limit; each later command gets an error."""
         pipeline = encode_command("SET", "a", "x" * 2**20) * 40
         for times, expected in ((1, "OK"), (3, "limit for a pipeline")):
             self.protocol().pauseProducing()
@@ -203,7 +204,7 @@ class LimitTests(OneNodeCase):
             self.protocol().resumeProducing()
             self.cluster.advance(2)
             replies = self.line.received()
-            self.assertEqual(len(replies), 40 if times == 1 else 1)
+            self.assertEqual(len(replies), 40 * times)
             self.assertIn(expected, str(replies[-1]))
             self.assertEqual(self.port_of().state.clients.body_bytes.used, 0)
         self.assertTrue(self.line.closed)
@@ -344,16 +345,14 @@ class EndTests(OneNodeCase):
         self.assertTrue(line.closed)
 
     def test_stopping(self) -> None:
-        """A port that closes ends idle connections at once, others after a reply."""
+        """A port that closes ends each connection when its client has all replies."""
         busy = self.connect()
         busy.write(encode_command("SET", "a", "1") + encode_command("PING"))
         closed = self.port_of(0).close(grace_s=1)
-        self.assertTrue(self.line.closed)
-        self.assertFalse(busy.closed)
-        self.cluster.advance(0.5)
-        self.assertEqual(busy.received(), ["OK"])
-        self.assertTrue(busy.closed)
+        self.cluster.advance(0.2)
+        self.assertEqual(busy.received(), ["OK", "PONG"])
         for line in (busy, self.line):
+            self.assertTrue(line.closed)
             line.hang_up()
         self.assertTrue(closed.called)
 

@@ -131,6 +131,16 @@ class QuestionTests(MasterCase):
         self.port_of(0).state.drain()
         self.assertEqual([self.master(0), self.master(2)], [None, "10.1.0.2:6379"])
 
+    def test_successor(self) -> None:
+        """A node that stops names the next primary, and never gives an error."""
+        self.open()
+        self.port_of(0).state.drain()
+        self.assertEqual(self.connect(0).ask("SENTINEL", "MASTERS"), [])
+        self.node(0).leave()
+        self.cluster.advance(0.5)
+        self.assertEqual(self.master(0), "10.1.0.1:6379")
+        self.assertIn("10.1.0.1", str(self.connect(0).ask("SENTINEL", "MASTERS")))
+
     def test_removed(self) -> None:
         """A removed node names no master, is none, and sends its clients away."""
         self.open()

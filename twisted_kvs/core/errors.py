@@ -155,6 +155,16 @@ class KeyLocked(Overloaded):
     code = "key_locked"
 
 
+class SentAgain(KVSError):
+    """
+    The same long step has just run for a client that gave up waiting, so this is
+    probably that client's retry.  Nothing was written (R52).
+    """
+
+    code = "sent_again"
+    status = 503
+
+
 class Unanswered(KVSError):
     """
     The write may or may not have been made: a replica that got it did not answer.

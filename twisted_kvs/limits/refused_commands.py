@@ -46,7 +46,7 @@ _UNSUPPORTED = re.compile(
 _REASONS = {
     UNSUPPORTED: "this store does not support these arguments",
     "forbidden": "the access token does not allow it",
-    "unavailable": "the node was overloaded, or reached no primary",
+    "unavailable": "the node was overloaded, reached no primary, or had just run it",
     "full": "the cap is reached, or the disk is full",
 }
 """These replace the texts of errors that may quote a key or an argument."""

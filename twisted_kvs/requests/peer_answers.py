@@ -59,6 +59,7 @@ from .routing.direct_reads import DirectReads
 from .routing.keepalive import KeepAlive
 from .steps import StepRequests
 from .view import ViewRequests
+from .write.resent_steps import ResentSteps
 
 _STOPPING = Refused(NOT_SERVING, "this node is stopping")
 
@@ -89,6 +90,7 @@ class PeerAnswers:
     steps: StepRequests
     view_requests: ViewRequests
     voter: Voter
+    resent: ResentSteps
 
     def answer(
         self,
@@ -217,6 +219,8 @@ class PeerAnswers:
         self.exchanges.heard_hello(sender, hello)
         if self.replica.recent_reads:
             self.replica.recent_reads.known.add(hello.reads)
+        for request_id in hello.abandoned:
+            self.resent.abandon(request_id)
         if objects or hello.awaits:
             awaited = self.keepalive.without_silent(hello.awaits)
             works_on = self.forwarded.works_on(awaited)

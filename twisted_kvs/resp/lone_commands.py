@@ -45,8 +45,6 @@ class ShortcutConnection(RedisConnection):
             state.check_room(self, state.clients, 0)
         except Overloaded:
             return False
-        if self._port.closing:
-            return False
         self._since = self._woken = began
         self._overload_wait.since = None
         if isinstance(plain, str):

@@ -65,19 +65,23 @@ class Master:
         node.peers.announce(lambda: None if state.draining else own)
 
     def obstacle(self) -> str | None:
-        """Return why this node names no master, as while it drains; else None."""
+        """Return why this node is no master, as while it drains; else None."""
         return self._node.obstacle(draining=self._state.draining)
 
-    async def find(self, reached: Address) -> tuple[Name, Address]:
+    async def find(self, reached: Address) -> tuple[Name, Address] | None:
         """
         Return the master and its address, within ``QUESTION_S``.
 
         :param reached: the local address of the client's connection.
+        :returns: None if this node is not ready, or drains and knows no successor.
         """
+        if self._node.obstacle(draining=False):
+            return None
         primary = self._primary()
         if primary is not None and self._may_send(primary, reached):
             primary = await self._confirmed(primary, QUESTION_S)
-        return self._answer(primary, reached)
+        found = self._answer(primary, reached)
+        return None if found[0] == self._node.me and self.obstacle() else found
 
     async def shard(self, reached: Address) -> dict[Name, Address]:
         """

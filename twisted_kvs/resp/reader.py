@@ -54,6 +54,7 @@ class CommandReader:
     def __init__(self, bytes_max: int) -> None:
         """:param bytes_max: limit for the arguments of one command together."""
         self._bytes_max = bytes_max
+        self._many_keys_bytes_max = max(MANY_KEYS_BYTES_MAX, bytes_max)
         self._input = b""
         self._at = 0
         self._later = bytearray()
@@ -88,7 +89,7 @@ class CommandReader:
         """Return the most bytes that the present command may have."""
         name = self._args[0] if self._args else b""
         if len(name) < 8 and Trait.MANY_KEYS in traits_of(name):
-            return max(MANY_KEYS_BYTES_MAX, self._bytes_max)
+            return self._many_keys_bytes_max
         return self._bytes_max
 
     def _exceeds(self, size: int) -> bool:
@@ -96,6 +97,14 @@ class CommandReader:
         return size > self._limit() or (
             self._count > ARGUMENTS_MAX and (size > 8 or bool(self._args))
         )
+
+    def drop_arguments(self) -> None:
+        """Treat all but short commands as too large, so that they take no memory."""
+        self._bytes_max = self._many_keys_bytes_max = _SHORT_BYTES
+        del self._args[1:]
+        if self._long is not None:
+            self._size += self._long_bytes
+            self._long, self._drop = None, self._long_bytes - self._long.tell() + 2
 
     def feed(self, data: bytes) -> None:
         """Buffer bytes that have arrived from the client."""

@@ -19,7 +19,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
 from twisted_kvs.commands.replies import Reply
-from twisted_kvs.core.errors import CapReached, ValueDamaged
+from twisted_kvs.core.errors import CapReached, SentAgain, ValueDamaged
 from twisted_kvs.core.messages.requests import WRITES_MAX
 from twisted_kvs.requests.request import ClientLeft
 from twisted_kvs.requests.steps import SHARED_BYTES_MAX
@@ -28,6 +28,7 @@ from twisted_kvs.requests.write.coalescer import LONG_WAIT_S
 FEW_PARTS, UNSHARED_MAX = 2, 16
 """After a request with at most so few parts, so many parts may leave at once.  Then one
 waits for the end of its turn again, to find out whether more clients have come."""
+_OF_ONE_CLIENT = CapReached, ClientLeft, SentAgain, ValueDamaged
 _Route = TypeVar("_Route", bound=Hashable)
 _Item = TypeVar("_Item")
 HasLeft: TypeAlias = Callable[[], bool]
@@ -144,7 +145,7 @@ class SharedRequests(Generic[_Route, _Item]):
                 done(own)
 
         def failed(failure: Failure) -> None:
-            if len(parts) > 1 and failure.check(CapReached, ClientLeft, ValueDamaged):
+            if len(parts) > 1 and failure.check(*_OF_ONE_CLIENT):
                 # Nothing has run, and not all clients are to blame.
                 self._regroup(route, parts, 1)
                 return

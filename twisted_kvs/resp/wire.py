@@ -24,12 +24,14 @@ from twisted_kvs.core.errors import (
     NotServing,
     Overloaded,
     Removed,
+    SentAgain,
     StorageFull,
     Unanswered,
     Unauthorized,
 )
 
 NIL = {2: b"$-1\r\n", 3: b"_\r\n"}
+TRYAGAIN = b"-TRYAGAIN "
 _NESTED_MAX, _ITEMS_MAX = 5, 5000
 
 
@@ -165,6 +167,8 @@ def encode_error(error: KVSError) -> bytes:
             word = "MISCONF"
         case Unanswered():
             word = "UNKNOWN"
+        case SentAgain():
+            word = "BUSY"
         case Overloaded() | NotServing():
             word = "TRYAGAIN"
         case Removed():
@@ -172,3 +176,13 @@ def encode_error(error: KVSError) -> bytes:
         case _:
             word = "ERR"
     return b"-%b %b\r\n" % (word.encode(), text.encode("utf-8", "replace"))
+
+
+def not_repeated(replies: bytes) -> bytes:
+    """
+    Turn a first reply ``TRYAGAIN`` into ``BUSY``, because later commands may run.
+
+    After ``TRYAGAIN``, some clients send their whole pipeline again.
+    """
+    is_repeated = replies.startswith(TRYAGAIN)
+    return b"-BUSY " + replies[len(TRYAGAIN) :] if is_repeated else replies

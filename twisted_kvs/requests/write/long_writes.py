@@ -63,6 +63,9 @@ class LongWrites:
 
     async def execute(self, request: KeyRequest) -> Result:
         """Return the result of a request whose first step has raised ``RunLong``."""
+        return await self.executor.resent.watch(request, self._execute(request))
+
+    async def _execute(self, request: KeyRequest) -> Result:
         runtime, settings = self.runtime, self.runtime.settings
         until = runtime.now() + settings.long_step_s + settings.redis_wait_s
         request = replace(request, waits_until=until)

@@ -13,16 +13,14 @@ from twisted_kvs.commands.replies import (
     RedisError,
     Reply,
 )
+from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import NotServing
 from twisted_kvs.resp.client import RedisClient
-from twisted_kvs.resp.master import SERVICE
+from twisted_kvs.resp.master import SERVICE, Address
 
 
-async def _master(client: RedisClient) -> Reply:
-    node, master = client.shared.node, client.shared.master
-    if obstacle := master.obstacle():
-        raise NotServing(f"{obstacle}; ask another node")
-    name, (host, port) = await master.find(client.own_address)
+def _describe(client: RedisClient, name: Name, address: Address) -> Reply:
+    node, (host, port) = client.shared.node, address
     fields = {
         "name": SERVICE.decode(),
         "ip": host,
@@ -58,14 +56,19 @@ async def sentinel(client: RedisClient, args: Args) -> Reply:
         )
     match args.take().upper(), args.rest():
         case b"GET-MASTER-ADDR-BY-NAME", [name]:
-            if name != SERVICE or master.obstacle():
+            found = await master.find(client.own_address) if name == SERVICE else None
+            if found is None:
                 return NoArray()
-            _, (host, port) = await master.find(client.own_address)
+            _, (host, port) = found
             return [host.encode(), b"%d" % port]
         case b"MASTERS", []:
-            return [await _master(client)]
+            # After an error, some clients ask no other Sentinel.
+            found = await master.find(client.own_address)
+            return [_describe(client, *found)] if found else []
         case b"MASTER", [name] if name == SERVICE:
-            return await _master(client)
+            if found := await master.find(client.own_address):
+                return _describe(client, *found)
+            raise NotServing(f"{master.obstacle()}; ask another node")
         case ((b"SLAVES" | b"REPLICAS" | b"SENTINELS"), [name]) if name == SERVICE:
             return []
     raise RedisError(f"ERR expected a question about the master {SERVICE.decode()}")

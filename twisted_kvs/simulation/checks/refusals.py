@@ -68,7 +68,9 @@ def kind_of(error: BaseException) -> str:
     """
     match error:
         case RefusedCommand():
-            return str(error).partition(" ")[0]
+            word = str(error).partition(" ")[0]
+            # That is its name in the middle of a pipeline.
+            return ErrorKind.TRY_AGAIN if word == "BUSY" else word
         case Removed():
             return ErrorKind.REMOVED
         case StorageFull():

@@ -1,0 +1,191 @@
+"""
+Clients send commands again by themselves: after a timeout, after a closed connection,
+and after ``TRYAGAIN``.  Nothing that has run is then run again.
+"""
+
+from __future__ import annotations
+
+from tests.selection import slow
+from twisted_kvs.requests.write.resent_steps import REFUSED_S
+from twisted_kvs.resp.connection import FINISH_S, QUIET_S, RedisConnection
+from twisted_kvs.simulation.world.redis_client import (
+    SimulatedRedisClient,
+    encode_command,
+)
+
+from .redis_case import OneNodeCase, RedisCase
+from .test_long_steps import SCRIPTS, LongStepCase, outcome, send_together
+
+INCR, PING = encode_command("INCR", "n"), encode_command("PING")
+SLOW = "INCR runs", "SLEEP 3"
+
+
+def side_of(line: SimulatedRedisClient) -> RedisConnection:
+    """Return the node's side of a connection."""
+    assert isinstance(line.protocol, RedisConnection)
+    return line.protocol
+
+
+def codes(replies: list[object]) -> list[str]:
+    """Return the first word of each reply."""
+    return [str(reply).split()[0] for reply in replies]
+
+
+@slow
+class TimeoutTests(LongStepCase):
+    """A client gives up on a long step after two seconds, and sends it again."""
+
+    def give_up(self, at: int) -> None:
+        line = self.connect(at)
+        send_together(line, *SLOW)
+        self.cluster.advance(2)
+        self.assertIsNone(outcome(line))
+        line.hang_up()
+
+    def resend(self, at: int, *, after_s: float = 0.0) -> object:
+        self.cluster.advance(after_s)
+        line = self.connect(at)
+        send_together(line, *SLOW)
+        self.cluster.advance(4.5)
+        return outcome(line)
+
+    def assert_runs_once(self, first: int, second: int, after_s: float = 0.0) -> None:
+        self.give_up(first)
+        self.assert_refused(self.resend(second, after_s=after_s), "BUSY this command")
+        self.assert_everywhere("GET runs", b"1")
+
+    def test_at_the_primary(self) -> None:
+        """The copy is refused."""
+        self.assert_runs_once(0, 0)
+
+    def test_at_other_nodes(self) -> None:
+        """Behind a balancer, each try may reach another node."""
+        self.assert_runs_once(3, 1)
+
+    def test_after_the_step(self) -> None:
+        """The client's backoff may outlast the step."""
+        self.assert_runs_once(1, 0, after_s=4)
+
+    def test_much_later(self) -> None:
+        """The same command runs again when no retry can be under way."""
+        self.give_up(0)
+        self.assertIsInstance(self.resend(0, after_s=2 + REFUSED_S), list)
+        self.assert_everywhere("GET runs", b"2")
+
+    def test_patient_clients(self) -> None:
+        """Equal commands of clients that wait both run."""
+        for at in 0, 3:
+            send_together(self.lines[at], *SLOW)
+            self.cluster.advance(1)
+        self.cluster.advance(7)
+        send_together(self.lines[3], *SLOW)
+        self.cluster.advance(4.5)
+        self.assert_everywhere("GET runs", b"3")
+
+    def test_pipeline(self) -> None:
+        """The commands before the copy are refused, but not those of other clients."""
+        script = encode_command("EVAL", SCRIPTS["SLEEP"], 0, 3)
+        first, second, other = (self.connect(1) for _ in range(3))
+        first.write(INCR + script)
+        self.cluster.advance(2)
+        first.hang_up()
+        self.cluster.advance(2)
+        second.write(INCR + script)
+        other.send("INCR", "other")
+        self.cluster.advance(1)
+        self.assertEqual(codes(second.received()), ["BUSY", "BUSY"])
+        self.assertEqual(other.received(), [1])
+        self.assert_everywhere("GET n", b"1")
+
+
+class RefusalTests(RedisCase):
+    """A node without a majority refuses some commands of a pipeline."""
+
+    def test_tryagain(self) -> None:
+        """A pipeline begins with ``TRYAGAIN`` only if none of it runs."""
+        self.start(3, majority_keys=("lock:*",))
+        self.cluster.advance(4)
+        for name in self.names[1:]:
+            self.cluster.kill(name)
+        self.cluster.advance(6)
+        line, get = self.connect(), encode_command("GET", "lock:a")
+        for data, expected in (
+            (get + INCR, ["BUSY", "1"]),
+            (get + get, ["TRYAGAIN", "TRYAGAIN"]),
+            (get + INCR[:3], ["BUSY"]),
+        ):
+            line.write(data)
+            self.cluster.advance(9)
+            self.assertEqual(codes(line.received()), expected)
+
+
+class ClosingTests(OneNodeCase):
+    """A connection does not close in the middle of a pipeline."""
+
+    def test_pieces_in_a_drain(self) -> None:
+        """A pipeline may arrive in pieces that end with a command."""
+        self.port_of().state.drain()
+        for _ in range(30):
+            self.line.write(INCR)
+            self.cluster.advance(QUIET_S / 2)
+        self.cluster.advance(2 * QUIET_S)
+        self.assertEqual(self.line.received(), list(range(1, 31)))
+        self.assertTrue(self.line.closed)
+
+    def test_shared_connection(self) -> None:
+        """A client that never stops sending gets the reply of all that has run."""
+        self.port_of().close(grace_s=1)
+        for _ in range(90):
+            self.line.write(INCR)
+            self.cluster.advance(0.01)
+        replies = self.line.received()
+        self.assertTrue(self.line.closed)
+        self.assertEqual(replies, list(range(1, len(replies) + 1)))
+        self.ports.clear()
+        self.assertEqual(self.connect().ask("GET", "n"), b"%d" % len(replies))
+
+    def test_long_pipeline(self) -> None:
+        """Its rest gets errors, however late the client reads them."""
+        side_of(self.line).pauseProducing()
+        self.line.write(INCR * 10)
+        self.port_of().close(grace_s=5)
+        for _ in range(10):
+            self.line.write(INCR * 200)
+            self.cluster.advance(FINISH_S / 2)
+        side_of(self.line).resumeProducing()
+        self.cluster.advance(FINISH_S)
+        self.assertEqual(codes(self.line.received()), ["TRYAGAIN"] * 2010)
+        self.assertTrue(self.line.closed)
+
+    def test_suspended(self) -> None:
+        """After a pause of the node, the rest of a pipeline is answered."""
+        self.line.write(INCR + PING + INCR)
+        side_of(self.line).outlive_pause()
+        self.cluster.advance(0.5)
+        self.assertEqual(codes(self.line.received()), ["1", "PONG", "TRYAGAIN"])
+        self.assertTrue(self.line.closed)
+
+    def test_no_memory(self) -> None:
+        """The running command gets its own reply, and the next ones an error."""
+        memory = self.port_of().state.clients.body_bytes
+        memory.used += 2**40
+        self.line.write(INCR + PING + encode_command("SET", "a", "x" * 2**20)[:-9])
+        self.line.write(b"x" * 7 + b"\r\n" + INCR)
+        self.cluster.advance(0.5)
+        memory.used -= 2**40
+        self.assertEqual(codes(self.line.received()), ["1", *["TRYAGAIN"] * 3])
+        self.assertTrue(self.line.closed)
+
+
+@slow
+class CutOffTests(LongStepCase):
+    """A node stops while a command waits at the primary."""
+
+    def test_unknown(self) -> None:
+        """The client gets an error, since it would repeat the command after a close."""
+        send_together(self.long, *SLOW)
+        self.long.write(INCR)
+        self.port_of(3).close(grace_s=1)
+        self.cluster.advance(1.1)
+        self.assertEqual(codes(self.long.received()[-2:]), ["UNKNOWN", "TRYAGAIN"])
+        self.assertTrue(self.long.closed)
