@@ -43,6 +43,13 @@ class JoinTests(ReleasedCase):
         read = patiently(get, node.name, "colour", wrote.payload)
         self.assertEqual(read.fields["value"], "green")
 
+    def test_founder_waits_for_its_seed(self) -> None:
+        """Two empty nodes that name each other found a cluster when both run."""
+        self.member.settings["KVS_JOIN"] = self.new
+        start_all([self.member])
+        self.assert_waits(self.member, "take it out of KVS_JOIN")
+        self.assert_joins(self.newcomer(KVS_SECRET=SECRET))
+
     def test_it_waits_for_its_member(self) -> None:
         """Both ports refuse clients until the member is started."""
         import redis  # The README's test command does without it.

@@ -298,4 +298,14 @@ REQUESTS = (
         "a removed node may join",
         (("if members.view.removed(name):", "if not name:"),),
     ),
+    Mutation(
+        "R37",
+        "an empty founder does not ask its seeds",
+        (("View() if seeds.names else first_view", "first_view"),),
+    ),
+    Mutation(
+        "R37",
+        "an empty founder does not wait for a silent seed",
+        (("values()} == {_NO_CLUSTER}", "values()} >= {_NO_CLUSTER}"),),
+    ),
 )

@@ -34,12 +34,14 @@ SCENARIOS = {
     "count_at_isolated_proxy": "a proxy that stores writes",
     "join_by_seeds": "before it has joined",
     "rejoin_with_empty_disk": "a removed node may join",
+    "return_empty_founder": "does not ask its seeds",
 }
 """Each scenario, and words of the mutation that it is for."""
 _TRIMS = "; advance 2500; ".join(f"trim_after_heal {n} {n}" for n in range(8))
 _STREAMS = "work_stream 0 1; advance 2500; work_stream 1 2; work_stream_apart 0 3"
 WRITTEN = {
     **{words: f"{scenario} 0 0" for scenario, words in SCENARIOS.items()},
+    "wait for a silent seed": "return_empty_founder 0 0",
     "has a say in the TTL": "race_ttls 0 2",
     "keeps its actor": (
         "put 0 0 0; advance 200; partition 1; reinstall 0; put 0 0 1; heal; "

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from itertools import permutations
+
+from twisted.logger import capturedLogs, formatEvent
+
 from tests.selection import slow
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.causality import Name
@@ -161,6 +165,83 @@ class JoinTests(JoinCase):
         self.cluster.disks[NEW].full = False
         self.cluster.advance(4)
         self.assert_joined(NEW)
+
+
+@slow
+class FounderTests(JoinCase):
+    """Nodes that have both ``VIEW`` and ``KVS_JOIN``."""
+
+    def found(self, name: Name, view: list[Name], seeds: list[Name]) -> None:
+        """Start a node with these settings, and let time pass."""
+        self.simulation.events["recruited"] += 1
+        self.cluster.seeds[name] = tuple(seed for seed in seeds if seed != name)
+        self.cluster.start([name], view=view)
+        self.cluster.advance(4)
+
+    def test_without_its_disk(self) -> None:
+        """It refuses clients and says what to do, until a seed answers."""
+        self.start(1)
+        [first] = self.names
+        self.join(NEW, first)
+        self.client().put(first, "k0", "v")
+        self.simulation.injector.partition(0b1)
+        self.cluster.network.cut(first, NEW)
+        self.cluster.network.cut(NEW, first)
+        for keep_disk in (False, True):
+            self.cluster.kill(first, keep_disk=keep_disk)
+            with capturedLogs() as events:
+                self.found(first, [first], [NEW])
+            self.assertIn("start the seed, or", " ".join(map(formatEvent, events)))
+            self.assertRaises(NotServing, self.client().get, first, "k0")
+        self.simulation.injector.heal()
+        self.cluster.advance(4)
+        self.assert_joined(first)
+        self.assertEqual(self.cluster.versions(first), {"k0": "v"})
+
+    def test_an_empty_seed_is_not_enough(self) -> None:
+        """A silent one may have the data."""
+        self.start(1)
+        self.join(NEXT, NEW)
+        self.found(NEW, [NEW], [NEXT, NOWHERE])
+        self.assert_waits(NEW, f"{NEXT}: it has no cluster either")
+        self.assert_waits(NEW, f"{NOWHERE}: it does not answer")
+
+    def test_a_new_cluster(self) -> None:
+        """All nodes are each other's seeds; any number of them are in ``VIEW``."""
+        names = [NEW, NEXT, NOWHERE]
+        for order in permutations(names):
+            for view in (names[:1], names[:2], names):
+                self.start(1, k=2)
+                for name in order:
+                    if name in view:
+                        self.found(name, view, names)
+                    else:
+                        self.join(name, *view)
+                self.cluster.advance(2)
+                for node in map(self.cluster.nodes.__getitem__, names):
+                    self.assertIsNone(node.obstacle(draining=False))
+                    self.assertEqual(node.members.view.members, {*names})
+                    self.assertEqual([*node.members.view.order[: len(view)]], view)
+                    self.assertEqual(node.members.k, 2)
+                self.assertTrue(self.cluster.nodes[NEW].standing.is_fresh)
+
+    def test_without_its_seeds(self) -> None:
+        """The operator can end the wait by a restart without ``KVS_JOIN``."""
+        self.start(1)
+        self.found(NEW, [NEW], [NOWHERE])
+        self.cluster.kill(NEW)
+        self.found(NEW, [NEW], [])
+        self.assertTrue(self.cluster.nodes[NEW].standing.is_fresh)
+        self.assertEqual(self.cluster.nodes[NEW].members.view.order, (NEW,))
+
+    def test_advice(self) -> None:
+        """A node whose settings name no other member asks for seeds, once."""
+        for nodes, times in (1, 1), (2, 0):
+            self.start(nodes)
+            with capturedLogs() as events:
+                self.join(NEW, self.names[0])
+            logged = " ".join(map(formatEvent, events))
+            self.assertEqual(logged.count("add KVS_JOIN="), times)
 
 
 class OlderTests(JoinCase):

@@ -70,8 +70,9 @@ VIEW = Variable(
 JOIN = Variable(
     "join",
     "KVS_JOIN",
-    "ip:port of one or more members, comma-separated: a new node that is not in VIEW "
-    "asks them to add it, and refuses clients until then (default: none)",
+    "ip:port of one or more members, comma-separated: a node without data asks them "
+    "to add it, and refuses clients until then; it uses VIEW only if none of them has "
+    "a cluster (default: none)",
 )
 IPPORT = Variable(
     "ipport",

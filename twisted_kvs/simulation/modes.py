@@ -140,6 +140,7 @@ PLAIN = Mode(
         form("suspend_vm", NODE, range(2), needs="pause"),
         form("join_by_seeds", NODE, KEY, needs="views"),
         form("rejoin_with_empty_disk", NODE, KEY, needs="views"),
+        form("return_empty_founder", NODE, KEY, needs="views lost-disk"),
         form("remove_all_replicas", NODE, NODE, needs="views"),
         form("remove_during_write", NODE, NODE, needs="views"),
         form("remove_each_other", NODE, NODE, needs="views crash"),

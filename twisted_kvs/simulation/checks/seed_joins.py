@@ -1,4 +1,7 @@
-"""Checks that a node with seeds (``KVS_JOIN``) writes only once it has joined (R37)."""
+"""
+Checks that a node with seeds (``KVS_JOIN``) writes only once it has joined, and founds
+no cluster beside theirs (R37).
+"""
 
 from __future__ import annotations
 
@@ -15,10 +18,20 @@ class SeedJoinChecks:
         self._added: set[Name] = set()
 
     def look(self) -> None:
-        """Record the nodes that have joined by now."""
+        """Record the nodes that have joined by now, and check their views."""
         seeds = self._cluster.seeds
         for process in self._cluster.processes if seeds else ():
-            self._added.update(filter(process.node.members.view.knows, seeds))
+            members = process.node.members
+            self._added.update(filter(members.view.knows, seeds))
+            if members.view and not any(map(members.view.knows, members.seeds.names)):
+                self._check_founder(process.name, members.seeds.names)
+
+    def _check_founder(self, name: Name, seeds: tuple[Name, ...]) -> None:
+        """Check that no seed has a view, given that the node's own names none."""
+        nodes = self._cluster.nodes
+        with checking("membership"):
+            older = [one for one in seeds if one in nodes and nodes[one].members.view]
+            assert not older, f"{name} has founded a cluster beside that of {older}"
 
     def minted(self, name: Name) -> None:
         """Check that a node which has just made a write has no seeds, or has joined."""

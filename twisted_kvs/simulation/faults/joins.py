@@ -39,9 +39,9 @@ class Joins:
         """Check that a removed node with seeds stays out, also with an empty disk."""
         cluster, injector = self.cluster, self.injector
         self.join_by_seeds(seed, key)
-        if not cluster.seeds:
+        name = min(cluster.seeds.keys() & self.testbed.new_nodes, default=None)
+        if name is None:
             return
-        name = min(cluster.seeds)
         injector.readd_removed()
         injector.view(seed, self.names.index(name))
 
@@ -59,3 +59,27 @@ class Joins:
                     if name in node.members.view.members
                 ]
                 assert not back, f"{name} was removed, but is a member at {back}"
+
+    @operation
+    def return_empty_founder(self, node: int, key: int) -> None:
+        """
+        Start a node without its disk, with a ``VIEW`` of itself, and all others as its
+        seeds.  At first it reaches only a new node, which has no view either.
+        """
+        cluster, injector = self.cluster, self.injector
+        name = injector.at(node)
+        if name in self.testbed.new_nodes:
+            return
+        side = [name]
+        if new := injector.new_name():
+            side.append(new)
+            cluster.seeds[new] = tuple(self.names[:-1])
+        injector.partition(sum(1 << self.names.index(one) for one in side))
+        injector.end(node, keep_disk=False)
+        cluster.seeds[name] = tuple(other for other in self.names if other != name)
+        cluster.start([name])
+        if new:
+            cluster.start_alone(new)
+        cluster.advance(TRIES_S * len(self.names))
+        self.clients.put(node, node, key)
+        injector.heal()
