@@ -49,6 +49,19 @@ class EnvFileTests(SynchronousTestCase):
         for warning, pattern in zip(node.warnings, wanted, strict=True):
             self.assertRegex(warning, pattern)
 
+    def test_setting_twice(self) -> None:
+        """The last value counts; a warning names the lines, but shows no value."""
+        text = "KVS_SECRET=hunter2\nK=2\nK='2'\nexport KVS_SECRET=hunter3"
+        [warning] = self.read(text).warnings
+        self.assertRegex(warning, "^ignoring KVS_SECRET in line 1 .*: line 4 sets it")
+        self.assertNotIn("hunter", warning)
+
+    def test_option_twice(self) -> None:
+        """The same holds on the command line."""
+        node = self.read("K=1", "--majority-keys=a*", "--majority-keys=b*")
+        self.assertEqual(node.settings.majority_keys, ("b*",))
+        self.assertIn("ignoring --majority-keys", *node.warnings)
+
     def test_empty(self) -> None:
         """A failed copy would otherwise start an open node without a word."""
         self.assertEqual(self.read("").warnings, (f"{self.path} has no settings",))

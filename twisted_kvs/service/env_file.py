@@ -8,17 +8,17 @@ parser of each variable removes them.
 
 from __future__ import annotations
 
-import os
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterator, Sequence
 
 from twisted_kvs.core.auth.secret_lines import split_lines
 from twisted_kvs.core.errors import BadConfiguration
 
-from .env_values import OF_OTHERS, find_path, suggestion
+from .env_values import OF_OTHERS, suggestion, unquoted
 from .text_files import read_text
-from .variables import NAMES, PATHS
+from .variables import NAMES
 
+ONCE = "give each setting once, and a list with commas"
 _LINE = re.compile(r"(?:export\s+)?([A-Za-z_]\w*)\s*=\s*([^\0]*)", re.ASCII)
 _NOT_UTF8 = re.compile("[\udc80-\udcff]")
 
@@ -27,9 +27,9 @@ def read_env_file(
     path: str, warn: Callable[[str], None] = lambda line: None
 ) -> dict[str, str]:
     """
-    Return the variables in a file; a relative path in it counts from its directory.
+    Return the variables in a file.
 
-    :param warn: gets a line for the log for each name that a node does not know.
+    :param warn: gets a line for the log for each line that has no effect.
     :raises BadConfiguration: if it cannot be read, or has another kind of line.  The
         message shows nothing of the file, which may have a secret.
     """
@@ -62,9 +62,39 @@ def read_env_file(
         found[name] = setting[2]
     if not found:
         warn(f"{path} has no settings")
-    directory = os.path.dirname(os.path.abspath(path))
-    for name in found.keys() & {variable.name for variable in PATHS}:
-        # An empty value has a meaning of its own, or is an error.
-        if given := find_path(found[name], directory):
-            found[name] = os.path.join(directory, given)
+    for line in find_repeats(path):
+        warn(line)
     return found
+
+
+def find_repeats(path: str) -> Iterator[str]:
+    """
+    Yield a warning for each setting whose value a later line replaces.
+
+    All readers take the last line.  It is no error, so that a file that has worked with
+    an earlier release still does.
+    """
+    last: dict[str, tuple[int, str]] = {}
+    for number, line in enumerate(split_lines(read_text(path)), 1):
+        setting = _LINE.fullmatch(line)
+        # Any other name may be a secret.
+        if setting and setting[1] in {*NAMES, *OF_OTHERS, "REDIS_NODES"}:
+            name, value = setting[1], unquoted(setting[2])
+            earlier, replaced = last.get(name, (0, value))
+            last[name] = number, value
+            if replaced != value:
+                yield (
+                    f"ignoring {name} in line {earlier} of {path}: line {number} sets "
+                    f"it again; {ONCE}"
+                )
+
+
+def replace_settings(path: str, names: Collection[str], lines: Sequence[str]) -> bytes:
+    """Return the content of a file, with these lines in place of some variables."""
+    kept = [
+        line
+        for line in split_lines(read_text(path).rstrip())
+        if not ((setting := _LINE.fullmatch(line)) and setting[1] in names)
+    ]
+    # A comment may be in any encoding.
+    return "\n".join([*kept, *lines, ""]).encode(errors="surrogateescape")

@@ -34,7 +34,8 @@ def unquoted(text: str) -> str:
     """Return a value without the blanks and the quotes around it."""
     text = text.strip()
     if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":
-        return text[1:-1].strip()
+        # So ``shlex.quote`` writes a single quote between single quotes.
+        return text[1:-1].replace("'\"'\"'", "'").strip()
     return text
 
 
