@@ -158,6 +158,46 @@ class InitTests(SynchronousTestCase):
         for line in "KVS_SITE=berlin", "KVS_REDIS_LISTEN=6380", "KVS_DRAIN_S=7":
             self.assertIn(line, path.read_text().splitlines())
 
+    def test_founders_get_seeds(self) -> None:
+        """Their ``KVS_JOIN`` follows the added nodes, and all other lines stay."""
+        self.init("a", "b")
+        self.assertEqual(self.node("a_8080").join, ())
+        path = self.top / "a_8080/node.env"
+        path.write_bytes(before := path.read_bytes() + b"# B\xfcro\nKVS_DRAIN_S=7\n")
+        said = self.init("a", "c")
+        self.assertIn(f"\n  {path}\n", said.partition("need no restart")[2])
+        self.assertEqual(said.count(" serve "), 1)
+        self.assertEqual(path.read_bytes(), before + b"KVS_JOIN=b:8080,c:8080\n")
+        self.assertIn("nothing written", self.init("c"))
+        for directory in "b_8080", "c_8080":
+            shutil.rmtree(self.top / directory)
+        self.init("b", "d")
+        self.assertEqual(self.node("a_8080").join, ("b:8080", "d:8080"))
+        self.assertEqual(self.node("b_8080").join, ("a:8080", "d:8080"))
+        self.init("--start-over")
+        self.assertEqual(self.node("a_8080").join, ())
+
+    def test_too_many_nodes(self) -> None:
+        """The limit also holds for a later call, which can still replace a node."""
+        nodes = [f"n{number}" for number in range(17)]
+        self.assert_refused("got 17 nodes in all, expected at most 16", *nodes)
+        self.init(*nodes[:16])
+        self.assert_refused("got 17 nodes", nodes[0], nodes[16])
+        shutil.rmtree(self.top / "n0_8080")
+        self.init(nodes[16])
+
+    def test_setting_twice(self) -> None:
+        """The command warns, also of the files that only a shell or systemd reads."""
+        self.init("berlin=a")
+        for name, setting in (
+            ("a_8080/node.env", "K"),
+            ("client.env", "KVS_TOKEN"),
+            ("client-berlin.env", "REDIS_NODES"),
+        ):
+            path = self.top / name
+            path.write_text(f"{setting}=1\n{path.read_text()}")
+            self.assertIn(f"ignoring {setting} in line 1 of {path}", self.init("a"))
+
     def test_nothing_to_start_over(self) -> None:
         """Without the directory of a node, no secret is replaced."""
         self.assert_refused("cluster.json is missing", "--start-over")
@@ -260,15 +300,15 @@ class InitTests(SynchronousTestCase):
         self.assertEqual(rights, frozenset(RIGHTS))
 
     def test_one_more_node(self) -> None:
-        """It joins, with the options of the first call; no other file changes."""
+        """It joins, with the options of the first call; the founders get seeds."""
         self.init("a:7000", "a:7002", "--redis-port=7000", "--name=lb", "--replicas=2")
         before = self.files()
         self.assertIn("nothing written", self.init("a:7000", "--replicas=2"))
         printed = self.init("a:7000", "a:7002", "a:1")
         self.assertEqual(printed.count("kvs serve"), 1)
         added = self.files().items() - before.items()
-        tops = {name.partition("/")[0] for name, _ in added}
-        self.assertEqual(tops, {"a_1", "haproxy.cfg"})
+        others = {name for name, _ in added if not name.startswith("a_1/")}
+        self.assertEqual(others, {"a_7000/node.env", "a_7002/node.env", "haproxy.cfg"})
         new = self.node("a_1")
         self.assertEqual((new.first_view, new.join), ((), ("a:7000", "a:7002")))
         self.assertIsNone(new.replica_count)

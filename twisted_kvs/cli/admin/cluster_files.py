@@ -5,7 +5,8 @@ Invariants:
 
 * A file is only ever created.  So a second call completes an interrupted one, and a
   file that the operator has deleted is made anew.  Only ``update_copies`` and
-  ``start_over`` replace files, apart from those marked as ``GENERATED``.
+  ``start_over`` replace files, apart from those marked as ``GENERATED``, and the seeds
+  of the founders.
 * Once ``cluster.json`` exists, only ``start_over`` makes a new secret, and no new CA is
   made: a node with a new one could not talk to the others.
 * Nothing is written before all files are made, so bad input leaves nothing behind.
@@ -16,7 +17,6 @@ from __future__ import annotations
 
 import errno
 import os
-import re
 import secrets
 import shlex
 import socket
@@ -46,10 +46,9 @@ from twisted_kvs.core.errors import BadConfiguration, KVSError, Unauthorized
 from twisted_kvs.core.names import PORT_MAX, is_loopback, parse_name, split_name
 from twisted_kvs.groups.layout import check_names
 from twisted_kvs.service.addresses import REDIS_PORT
-from twisted_kvs.service.env_file import read_env_file
+from twisted_kvs.service.env_file import find_repeats, read_env_file, replace_settings
 from twisted_kvs.service.env_values import unquoted
-from twisted_kvs.service.options import directory_name, parse_site
-from twisted_kvs.service.text_files import read_text
+from twisted_kvs.service.options import REPLICAS_MAX, directory_name, parse_site
 from twisted_kvs.slots import COUNTS, SlotRange
 from twisted_kvs.text import decode
 
@@ -73,9 +72,12 @@ OPERATOR = "# operator"
 """The comment in the auth file above the secret that signs the token of client.env."""
 LOCAL_HOSTS = "localhost", "127.0.0.1"
 """Host names in every node's certificate, if the CA allows them, for local clients."""
-_MEMBERSHIP = re.compile(
-    r"^\s*(?:export\s+)?(?:K|VIEW|KVS_JOIN)\s*=.*\n?", re.MULTILINE
-)
+MEMBERS_MAX = 16
+"""The guarantees cover no more members."""
+NAME_BYTES_MAX = 255
+"""The longest name of a directory in common file systems."""
+LINE_BYTES_MAX = 64 * 1024 - 1
+"""The longest line that ``docker run --env-file`` reads."""
 
 
 class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -87,7 +89,7 @@ class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     view: Annotated[tuple[Name, ...], msgspec.Meta(min_length=1)]
     """The nodes that found the cluster; all others join it."""
-    replicas: Annotated[int, msgspec.Meta(ge=1)] = 3
+    replicas: Annotated[int, msgspec.Meta(ge=1, le=REPLICAS_MAX)] = 3
     redis_port: Annotated[int, msgspec.Meta(ge=0, le=PORT_MAX)] = REDIS_PORT
     """The first port for Redis clients; 0: the nodes have no Redis port."""
     names: tuple[str, ...] = ()
@@ -103,6 +105,14 @@ class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def founding_lines(self) -> list[str]:
         """Return the lines of ``node.env`` by which a node founds the cluster."""
         return [f"K={self.replicas}", f"VIEW={','.join(self.view)}"]
+
+    def seeds_of(self, founder: Name, nodes: Sequence[Name]) -> list[Name]:
+        """
+        Return the nodes that a founder asks after the loss of its disk (R37); none as
+        long as ``VIEW`` names all.
+        """
+        has_grown = not {*nodes} <= {*self.view}
+        return [node for node in nodes if has_grown and node != founder]
 
     def http_ports(self, node: Name) -> range:
         """Return all HTTP ports of a node: the one in its name, and one per group."""
@@ -128,6 +138,8 @@ class ClusterFiles:
         self._now = now
         self._new: dict[Path, bytes] = {}
         self._replaced: set[Path] = set()
+        self.seeded: list[Path] = []
+        """The existing settings of founders to which ``add`` gives new seeds."""
 
     def read_plan(self) -> ClusterPlan | None:
         """
@@ -167,6 +179,7 @@ class ClusterFiles:
         top, redis_ports = self._directory, self._read_nodes()
         members = list(dict.fromkeys([*plan.view, *redis_ports]))
         _check_reachable([*members, *nodes])
+        _check_added(list(redis_ports), [n for n in nodes if n not in redis_ports])
         self._check_sites(nodes, sites)
         if plan.groups > 1:
             check_names([*members, *nodes], plan.groups)
@@ -187,12 +200,16 @@ class ClusterFiles:
             if node not in reserved:
                 port = _choose_redis_port(plan, node, reserved, [*members, *nodes])
                 reserved[node] = port
+        present = list(dict.fromkeys([*redis_ports, *nodes]))
+        for node in redis_ports:
+            self._update_seeds(node, plan, present)
         for node in nodes:
             self._add_files_of(node, plan)
             if node not in redis_ports:
                 redis_ports[node] = port = reserved[node]
+                seeds = plan.seeds_of(node, present) if node in plan.view else members
                 self._new[self.path_of(node)] = _settings(
-                    plan, node, port, members, site=sites.get(node, "")
+                    plan, node, port, seeds, site=sites.get(node, "")
                 )
         self._make(top / CLIENT_ENV, lambda: self._client_settings(list(redis_ports)))
         all_sites = {**sites, **self.read_sites()}
@@ -205,6 +222,18 @@ class ClusterFiles:
             if plan.groups == 1 and (served := {n: p for n, p in own.items() if p}):
                 name = f"haproxy-{site}.cfg" if site else "haproxy.cfg"
                 self._generate(top / name, haproxy_config(served))
+
+    def _update_seeds(
+        self, node: Name, plan: ClusterPlan, nodes: Sequence[Name]
+    ) -> None:
+        """Replace ``KVS_JOIN`` of a founder if it lacks a node that has joined."""
+        path, seeds = self.path_of(node), plan.seeds_of(node, nodes)
+        given = unquoted(read_env_file(str(path)).get("KVS_JOIN", ""))
+        known = {*plan.view, *map(str.strip, given.split(","))}
+        if node in plan.view and not known.issuperset(seeds):
+            self._new[path] = replace_settings(str(path), ["KVS_JOIN"], _join(seeds))
+            self._replaced.add(path)
+            self.seeded.append(path)
 
     def _generate(self, path: Path, content: bytes) -> None:
         """Write a file, unless it is current or the operator has taken it over."""
@@ -236,8 +265,8 @@ class ClusterFiles:
         )
         new = {top / SECRET: _make_secret(), top / PLAN: plan.encode()}
         for path in map(self.path_of, nodes):
-            rest = _MEMBERSHIP.sub("", read_text(str(path))).splitlines()
-            new[path] = "\n".join([*rest, *plan.founding_lines(), ""]).encode()
+            membership = "K", "VIEW", "KVS_JOIN"
+            new[path] = replace_settings(str(path), membership, plan.founding_lines())
             new[path.with_name(SECRET)] = new[top / SECRET]
         self._new |= new
         self._replaced |= new.keys()
@@ -280,6 +309,13 @@ class ClusterFiles:
             except Unauthorized:
                 return "$" not in token
         return False
+
+    def repeated_settings(self) -> Iterator[str]:
+        """Yield a warning for each setting that stands twice in one of the files."""
+        top = self._directory
+        for path in sorted([*top.glob("*.env"), *top.glob(f"*/{NODE_ENV}")]):
+            with suppress(BadConfiguration):
+                yield from find_repeats(str(path))
 
     def path_of(self, node: Name) -> Path:
         """Return the path of a node's settings file, ``node.env``."""
@@ -534,6 +570,27 @@ def _check_reachable(nodes: Sequence[Name]) -> None:
         )
 
 
+def _check_added(present: Sequence[Name], added: Sequence[Name]) -> None:
+    if added and (total := len(present) + len(added)) > MEMBERS_MAX:
+        raise BadConfiguration(
+            f"got {total} nodes in all, expected at most {MEMBERS_MAX}; a node that "
+            "was removed counts until you delete its directory"
+        )
+    owners = {directory_name(node): node for node in present}
+    for node in added:
+        name = directory_name(node)
+        if len(name) > NAME_BYTES_MAX:
+            raise BadConfiguration(
+                f"got {node}, which is too long for the name of a directory; expected "
+                f"at most {NAME_BYTES_MAX} characters"
+            )
+        if owners.setdefault(name, node) != node:
+            raise BadConfiguration(
+                f"{owners[name]} and {node} would share the directory {name}; expected "
+                "another name or port"
+            )
+
+
 def _choose_redis_port(
     plan: ClusterPlan, node: Name, chosen: dict[Name, int], nodes: Sequence[Name]
 ) -> int:
@@ -572,11 +629,32 @@ def _is_in_use(host: str, port: int) -> bool:
     return False
 
 
+def _join(seeds: Sequence[Name]) -> list[str]:
+    return [f"KVS_JOIN={','.join(seeds)}"] if seeds else []
+
+
+def _pattern_lines(plan: ClusterPlan) -> list[str]:
+    """Return the lines with key patterns; refuse those that a reader would change."""
+    lines = setting_lines(plan.id_keys, plan.ordered_keys, plan.majority_keys)
+    for line in lines:
+        name = line.partition("=")[0]
+        if line.endswith(" '"):
+            raise BadConfiguration(
+                f"{name} would end with a space, which a node ignores; write it as [ ]"
+            )
+        if len(line.encode()) > LINE_BYTES_MAX:
+            raise BadConfiguration(
+                f"{name} would be too long for Docker; expected patterns of less than "
+                "64 KiB in all"
+            )
+    return lines
+
+
 def _settings(
     plan: ClusterPlan,
     node: Name,
     redis_port: int,
-    members: Sequence[Name],
+    seeds: Sequence[Name],
     *,
     site: str,
 ) -> bytes:
@@ -585,16 +663,14 @@ def _settings(
 
     Docker keeps quotes, so only key patterns have them: systemd would drop backslashes.
     """
-    membership = plan.founding_lines()
-    if node not in plan.view:
-        membership = [f"KVS_JOIN={','.join(members)}"]
     lines = [
         "# For kvs serve --env-file, systemd's EnvironmentFile and docker --env-file.",
         "# With the latter two, the working directory must be that of this file.",
         f"IPPORT={node}",
-        *membership,
+        *(plan.founding_lines() if node in plan.view else []),
+        *_join(seeds),
         *([f"KVS_SITE={site}"] if site else []),
-        *setting_lines(plan.id_keys, plan.ordered_keys, plan.majority_keys),
+        *_pattern_lines(plan),
         *([f"KVS_GROUPS={plan.groups}"] if plan.groups > 1 else []),
         *([f"KVS_REDIS_LISTEN={redis_port}"] if redis_port else []),
         f"KVS_SECRET_FILE={SECRET}",

@@ -32,7 +32,9 @@ PORT_DEFAULT = 8080
 
 def _patterns(_: object, __: object, texts: Sequence[str]) -> tuple[str, ...] | None:
     try:
-        patterns = parse_patterns(",".join(texts))
+        # Each text alone first: a backslash at its end would escape the comma.
+        each = [pattern for text in texts for pattern in parse_patterns(text)]
+        patterns = parse_patterns(",".join(each))
     except BadConfiguration as error:
         raise click.BadParameter(str(error)) from None
     for doubt in doubts(patterns):
@@ -126,9 +128,9 @@ def init(
     SITE=NODE,NODE for each, as in: berlin=db1,db2 paris=db3,db4
 
     The nodes of the first call found the cluster.  A node of a later call joins it when
-    it starts.  Only haproxy.cfg is overwritten: to renew another file, delete it and
-    name its node again.  After you have changed auth, secret or ca.crt, use
-    --update-copies.
+    it starts.  Only haproxy.cfg and KVS_JOIN of the first nodes are overwritten: to
+    renew another file, delete it and name its node again.  After you have changed auth,
+    secret or ca.crt, use --update-copies.
     """
     if not (nodes or update_copies or start_over):
         raise click.UsageError("Missing argument 'NODE...'.")
@@ -157,10 +159,13 @@ def init(
         written = files.write()
         outdated, is_revoked = files.outdated_copies(), files.has_revoked_token()
         located = {str(node): site for node, site in files.read_sites().items() if site}
-        _warn_of_sites(located.values())
+        for warning in (*_about_sites(located.values()), *files.repeated_settings()):
+            echo(f"kvs: {warning}", err=True)
     complete = "" if outdated else f": {directory} has all files for these nodes"
     echo("\n".join(_list_files(written)) or f"nothing written{complete}")
-    new = [node for node in named if files.path_of(node) in written]
+    new = [
+        node for node in named if files.path_of(node) in {*written} - {*files.seeded}
+    ]
     if new:
         if earlier is None or start_over:
             echo("\n".join(_roles(plan.view, plan.replicas, located)))
@@ -174,6 +179,8 @@ def init(
         echo("\n".join(_next_steps(directory, list(map(files.path_of, new)), clients)))
     elif any(path.parent != Path(directory) for path in written):
         echo("\nCopy the new files to the machines of their nodes.")
+    if files.seeded:
+        echo("\n".join(_about_seeds(files.seeded)))
     if outdated:
         echo("\n".join(_about_outdated(directory, outdated)), err=True)
     if is_revoked:
@@ -192,11 +199,16 @@ def _choose_plan(
 ) -> ClusterPlan:
     """Return the plan of the first call; options of a later one must agree with it."""
     from twisted_kvs.cli.admin.cluster_files import PLAN, ClusterPlan, parse_host
+    from twisted_kvs.service.options import REPLICAS_MAX
 
     options = options | {
         "groups": options["groups"] and int(options["groups"]),
         "names": tuple(map(parse_host, options["names"])) or None,
     }
+    if (replicas := options["replicas"] or 0) > REPLICAS_MAX:
+        raise BadConfiguration(
+            f"--replicas: got {replicas}, expected at most {REPLICAS_MAX}"
+        )
     given = {name: value for name, value in options.items() if value is not None}
     if not (earlier or named):
         raise BadConfiguration(
@@ -234,9 +246,15 @@ def _roles(view: Sequence[Name], k: int, sites: Mapping[str, str]) -> Iterator[s
         )
 
 
-def _warn_of_sites(sites: Iterable[str]) -> None:
+def _about_sites(sites: Iterable[str]) -> Iterator[str]:
     for pair in similar_sites(Counter(sites)).items():
-        echo(f"kvs: {describe_similar(*pair)}", err=True)
+        yield describe_similar(*pair)
+
+
+def _about_seeds(settings: Sequence[Path]) -> Iterator[str]:
+    yield "\nThese nodes have a new KVS_JOIN, to find the cluster if they lose their"
+    yield "disk. Copy each file to its machine; the nodes need no restart:"
+    yield from (f"  {path}" for path in settings)
 
 
 def _about_outdated(directory: str, copies: Sequence[Path]) -> Iterator[str]:
