@@ -14,11 +14,12 @@ from twisted_kvs.commands.replies import Reply
 from twisted_kvs.core.errors import KeyLocked, Overloaded
 from twisted_kvs.metrics import Kind
 
-from .connection import RedisConnection
+from .connection import READING, RUNNING, RedisConnection
 from .fast_path import WRITTEN, Answered, find, lone_command, reply_to_get
 from .overload import FREE_BYTES
 from .pipeline import PipelineBatch
 from .shared_requests import Part
+from .tracing import Commands
 from .wire import NIL
 
 
@@ -49,13 +50,11 @@ class ShortcutConnection(RedisConnection):
         self._overload_wait.since = None
         if isinstance(plain, str):
             if primary := self._interpreter.primary_for(plain):
-                self._begun = began, data, None
-                self._begin(began, alone=True)
+                self._begin(began, data)
                 shared.session.get(primary, plain, partial(self._has_got, data))
                 return True
         elif plain is not None and (sets := self._interpreter.sets_for(plain)):
-            self._begun = began, data, None
-            self._begin(began, alone=True)
+            self._begin(began, data)
             done = partial(self._has_set, data)
             part = Part((plain,), 1, len(data), client.has_left, done)
             shared.session.set(sets, part)
@@ -64,10 +63,29 @@ class ShortcutConnection(RedisConnection):
         if short is None or short[1] != len(data):
             return False
         if (batch := PipelineBatch(client)).add(short[0]):
-            self._begun = began, batch.commands, None
-            self._begin(began, alone=True)
-            self._interpreter.run_batch(batch).addCallback(self._finish)
+            self._begin(began, batch.commands)
+            self._interpreter.run_batch(batch).addCallback(self._finish_alone)
         return bool(batch.commands)
+
+    def _begin(self, began: float, commands: Commands) -> None:
+        self.stage, self._is_alone, self._is_ready = RUNNING, True, False
+        self._began = self._waits_since = began
+        self._begun = began, commands, None
+        self._state.clients.requests.used += 1
+        self._state.connection_limit.idles(self, False)
+
+    def _finish_alone(self, answered: Answered) -> None:
+        state = self._state
+        if state.draining or not self._is_alone or self.stage is not RUNNING:
+            self._finish(answered)
+            return
+        state.clients.requests.give_back(1)
+        self._say(answered, self._began)
+        self._note_wait()
+        self.stage = READING
+        self.outbox.send()
+        self._is_ready = not self.outbox.full
+        state.connection_limit.idles(self, self._is_ready)
 
     def _get_alone(self, data: bytes, key: str, began: float, wall_us: int) -> bool:
         state, shared = self._state, self._shared
@@ -93,16 +111,15 @@ class ShortcutConnection(RedisConnection):
         if reply is None:
             self._run_as_step(data)
         else:
-            self._finish(Answered(reply, [(Kind.GET, 200 if value else 404)]))
+            self._finish_alone(Answered(reply, [(Kind.GET, 200 if value else 404)]))
 
     def _has_set(self, data: bytes, outcomes: list[Reply] | Failure) -> None:
         if not isinstance(outcomes, Failure):
-            self._finish(WRITTEN)
+            self._finish_alone(WRITTEN)
         elif outcomes.check(KeyLocked):
             self._run_as_step(data)
         else:
             self._finish(self._interpreter.refuse_set(outcomes))
 
     def _run_as_step(self, data: bytes) -> None:
-        self._is_alone = False
         self._finish(self._keep_unwritten(Answered(b"", []), data))

@@ -104,7 +104,8 @@ class CommandReader:
         del self._args[1:]
         if self._long is not None:
             self._size += self._long_bytes
-            self._long, self._drop = None, self._long_bytes - self._long.tell() + 2
+            self._drop = self._long_bytes - self._long.tell() + 2
+            self._long = None
 
     def feed(self, data: bytes) -> None:
         """Buffer bytes that have arrived from the client."""

@@ -176,13 +176,3 @@ def encode_error(error: KVSError) -> bytes:
         case _:
             word = "ERR"
     return b"-%b %b\r\n" % (word.encode(), text.encode("utf-8", "replace"))
-
-
-def not_repeated(replies: bytes) -> bytes:
-    """
-    Turn a first reply ``TRYAGAIN`` into ``BUSY``, because later commands may run.
-
-    After ``TRYAGAIN``, some clients send their whole pipeline again.
-    """
-    is_repeated = replies.startswith(TRYAGAIN)
-    return b"-BUSY " + replies[len(TRYAGAIN) :] if is_repeated else replies
