@@ -200,6 +200,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot compact: writes are missing on every member"
           see: docs/operations/troubleshooting.md#compaction-is-blocked
+      - alert: KvsLogLinesDropped
+        expr: sum without (group) (increase(kvs_log_lines_dropped_total[10m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} drops log lines: its log is blocked or cannot be written"
+          see: docs/operations/monitoring.md#a-log-that-blocks
       - alert: KvsCertificateExpires
         expr: min without (group) (kvs_certificate_expires_timestamp_seconds) - time() < 1209600
         for: 1h

@@ -47,9 +47,6 @@ AS_A_JOB = (
     "signal.signal(signal.SIGINT, signal.default_int_handler);"
 )
 """As a shell starts a command; what runs in its background ignores SIGINT."""
-WITHOUT_NODE = (
-    "import sys; sys.modules['klein'] = sys.modules['twisted_kvs.node'] = None;"
-)
 
 
 def has_left(name: str) -> bool:
@@ -221,33 +218,6 @@ class LogTests(LauncherCase):
             self.assertEqual(groups(text), [None], text)
         self.assertCountEqual(groups("listens on"), [0, 1])
         self.assertEqual(set(groups(KEYS[1])), {1})
-
-    def test_a_log_that_cannot_keep_up(self) -> None:
-        """The processes wait for it, as a node without groups does; no line is lost."""
-        settings = {"IPPORT": self.name, "KVS_GROUPS": "2", "KVS_LOG_REQUESTS": "1"}
-        launcher = subprocess.Popen(
-            [sys.executable, "-c", WITHOUT_NODE + RUN_TWISTD, *TWISTD[2:], "kvs"],
-            cwd=self.directory,
-            env=clean_environment(settings),
-            stdout=subprocess.PIPE,
-        )
-        self.enterContext(launcher)
-        self.addCleanup(launcher.kill)
-        wait_until("it is ready", partial(is_ready, self.name), START_S)
-        host, port = own_port(self.name, 0).split(":")
-        request = f"GET /kv-store/{{{KEYS[0]}}}{'x' * 200} HTTP/1.1\r\nHost: a\r\n\r\n"
-        answered = 0
-        with (
-            socket.create_connection((host, int(port)), 2.0) as line,
-            self.assertRaises(TimeoutError),
-        ):
-            while answered < 10_000:
-                line.sendall(request.encode())
-                answered += line.recv(65536).count(b"HTTP/1.1 ")
-        launcher.terminate()
-        logged, _ = launcher.communicate(timeout=STOP_S)
-        self.assertGreaterEqual(len(re.findall(rb"group 0: .*xxx", logged)), answered)
-        self.assertGreater(answered, 0)
 
 
 class SecuredTests(LauncherCase):

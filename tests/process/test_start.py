@@ -274,6 +274,8 @@ class DaemonTests(ProcessCase):
             wait_until("it has ended", partial(is_gone, pid), STOP_S)
         log = (self.directory / "node.log").read_text()
         self.assertNotIn("Traceback", log)
+        for line in "listens on", "Server Shut Down.":
+            self.assertEqual(log.count(line), 2, log)
 
     def start(
         self, name: str, files: str, **settings: str

@@ -209,7 +209,7 @@ class TlsTests(ProcessCase):
         write_certificate(self.directory, self.authority, *addresses([name]), name=name)
         new = present_certificate(name, self.directory / "ca.crt")
         self.assertNotEqual(new, old)
-        self.assertIn("the new TLS files are in use", node.log_text)
+        wait_until("it says so", partial(says, node, "the new TLS files are in use"))
 
     def test_a_certificate_that_is_valid_later(self) -> None:
         """It is in use as soon as it is valid, though its files do not change again."""

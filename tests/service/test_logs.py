@@ -10,19 +10,20 @@ from pathlib import Path
 from typing import Any
 
 from twisted.application.service import Application, Service
-from twisted.logger import FilteringLogObserver, ILogObserver, Logger, LogLevel
+from twisted.logger import FileLogObserver, ILogObserver, Logger, LogLevel
 from twisted.python.failure import Failure
 from twisted.python.log import textFromEventDict
 from twisted.trial.unittest import SynchronousTestCase
 from twisted.web._newclient import HTTPClientParser
 
+from twisted_kvs.service.log_queue import LogQueue
 from twisted_kvs.service.logs import (
     LEVELS,
     LoggedService,
     LogStyle,
     emit_json,
     find_observer,
-    syslog_observer,
+    syslog_target,
 )
 
 
@@ -35,6 +36,25 @@ class Untellable:
     __repr__ = __str__
 
 
+def formatting(style: LogStyle, out: io.StringIO) -> ILogObserver:
+    """Return an observer that writes to memory, without a queue."""
+    return style.filtered(FileLogObserver(out, style.write))
+
+
+def finished_queue() -> LogQueue:
+    """Return a queue that waits until each line is written."""
+    queue = LogQueue()
+    queue.finish()
+    return queue
+
+
+def to_syslog(style: LogStyle, events: list[dict[str, Any]]) -> ILogObserver:
+    """Return an observer that appends to a list what syslog would get."""
+    queue = finished_queue()
+    queue.open(syslog_target(style, events.append))
+    return style.filtered(queue)
+
+
 class LogCase(SynchronousTestCase):
     """A log in memory."""
 
@@ -44,7 +64,7 @@ class LogCase(SynchronousTestCase):
     def logger(self, form: str = "text", level: str = "info") -> Logger:
         """Log to memory."""
         style = LogStyle(form=form, level=level)
-        observer = style.filtered(style.observer(self.out))
+        observer = formatting(style, self.out)
         return Logger(namespace="tests.log", observer=observer)
 
     @property
@@ -103,10 +123,11 @@ class TextTests(LogCase):
             ("ascii", "\\xe5 \\udcff"),
             ("utf-8", "\u00e5 \\udcff"),
         ):
-            raw = io.BytesIO()
-            observer = LogStyle().observer(io.TextIOWrapper(raw, encoding=encoding))
-            Logger("tests", observer=observer).info("{x}", x="\u00e5 \udcff")
-            self.assertIn(said, raw.getvalue().decode(encoding))
+            path = Path(self.mktemp())
+            with path.open("w", encoding=encoding) as out:
+                observer = LogStyle().observer(out, finished_queue())
+                Logger("tests", observer=observer).info("{x}", x="\u00e5 \udcff")
+            self.assertIn(said, path.read_text(encoding))
 
     def test_a_failure(self) -> None:
         """Its traceback follows, indented."""
@@ -181,7 +202,7 @@ class LevelTests(LogCase):
     def test_standard_error(self) -> None:
         """The reason why a node cannot start is always logged, as an error."""
         style = LogStyle(level="critical")
-        observer = style.filtered(style.observer(self.out))
+        observer = formatting(style, self.out)
         Logger(namespace="stderr", observer=observer).error("kvs: no")
         self.assertEqual(len(self.lines), 1)
 
@@ -190,7 +211,7 @@ class LevelTests(LogCase):
         for level, lines in (("info", 1), ("debug", 3)):
             self.out = io.StringIO()
             style = LogStyle(level=level)
-            observer = style.filtered(style.observer(self.out))
+            observer = formatting(style, self.out)
             for namespace, line in (
                 ("twisted.scripts.twistd", "reactor class: EPollReactor."),
                 ("log_legacy", "Site starting on 8080"),
@@ -205,7 +226,7 @@ class LevelTests(LogCase):
         for level, lines in (("debug", 1), ("warn", 1), ("critical", 0)):
             self.out = io.StringIO()
             style = LogStyle(level=level)
-            observer = style.filtered(style.observer(self.out))
+            observer = formatting(style, self.out)
             log = Logger(namespace=namespace, observer=observer)
             log.info("Ignoring unexpected {code} response", code=100)
             log.warn("something else")
@@ -226,7 +247,8 @@ class DestinationTests(SynchronousTestCase):
 
     def find(self, options: dict[str, Any] | None) -> ILogObserver | None:
         """Look for the observer that goes with the options of a command."""
-        return find_observer(self.style, options, call_later=self.later.append)
+        queue = finished_queue()
+        return find_observer(self.style, options, queue, call_later=self.later.append)
 
     def say(self, observer: ILogObserver) -> None:
         """Log one line that is to be written, and one that is not."""
@@ -241,12 +263,12 @@ class DestinationTests(SynchronousTestCase):
     def test_standard_output(self) -> None:
         """In the foreground lines go to standard output."""
         for name in ("", "-"):
-            out = io.StringIO()
-            self.patch(sys, "stdout", out)
+            path = Path(self.mktemp())
+            self.patch(sys, "stdout", self.enterContext(path.open("w")))
             observer = self.find({"nodaemon": True, "logfile": name})
             assert observer is not None
             self.say(observer)
-            self.assertEqual(json.loads(out.getvalue())["message"], "this")
+            self.assertEqual(json.loads(path.read_text())["message"], "this")
 
     def test_a_file(self) -> None:
         """--logfile is obeyed; SIGUSR1 begins a new one, as twistd promises."""
@@ -291,31 +313,31 @@ class DestinationTests(SynchronousTestCase):
         events: list[dict[str, Any]] = []
         for form in ("json", "text"):
             self.style = LogStyle(form=form, level="warn")
-            observer = syslog_observer(self.style, events.append)
-            self.say(self.style.filtered(observer))
-        json_said, text_said = (event["format"] % event for event in events)
+            self.say(to_syslog(self.style, events))
+        json_said, text_said = (textFromEventDict(event) or "" for event in events)
         self.assertEqual(json.loads(json_said)["message"], "this")
-        self.assertEqual(text_said, "this")
+        self.assertEqual(text_said, "this\n")
 
     def test_twist(self) -> None:
         """Twist makes its observer itself, of our format, with our level."""
         options: dict[str, Any] = {"fileLogObserverFactory": None, "logLevel": None}
         self.assertIsNone(self.find(options))
         self.assertIs(options["logLevel"], LogLevel.warn)
-        out = io.StringIO()
-        self.say(options["fileLogObserverFactory"](out))
-        self.assertEqual(json.loads(out.getvalue().splitlines()[1])["message"], "this")
+        path = Path(self.mktemp())
+        with path.open("w") as out:
+            self.say(options["fileLogObserverFactory"](out))
+        self.assertEqual(json.loads(path.read_text())["message"], "this")
 
     def test_twistd_takes_it(self) -> None:
         """The service hands it over to the application, which twistd asks for it."""
-        observer = FilteringLogObserver(self.style.observer(io.StringIO()), [])
-        logged, part = LoggedService(observer), Service()
+        observer = formatting(self.style, io.StringIO())
+        logged, part = LoggedService(observer, LogQueue()), Service()
         part.setServiceParent(logged)
         application = Application("kvs")
         logged.setServiceParent(application)
         self.assertIs(application.getComponent(ILogObserver), observer)
         bare = Application("kvs")
-        LoggedService(None).setServiceParent(bare)
+        LoggedService(None, LogQueue()).setServiceParent(bare)
         self.assertIsNone(bare.getComponent(ILogObserver, None))
 
 
@@ -324,12 +346,12 @@ class GroupLineTests(SynchronousTestCase):
 
     def passed_on(self, line: str, form: str) -> str:
         out = io.StringIO()
-        emit_json(line, 3, LogStyle(form).observer(out))
+        emit_json(line, 3, formatting(LogStyle(form), out))
         return out.getvalue()
 
     def failure_line(self) -> str:
         out = io.StringIO()
-        log = Logger("part", observer=LogStyle("json").observer(out))
+        log = Logger("part", observer=formatting(LogStyle("json"), out))
         log.failure("cannot {what}", Failure(OSError("no")), what="{go}\non")
         return out.getvalue()
 
@@ -351,7 +373,8 @@ class GroupLineTests(SynchronousTestCase):
         """The traceback is not lost."""
         events: list[dict[str, Any]] = []
         line = json.dumps(json.loads(self.failure_line()) | {"traceback": "{where}"})
-        emit_json(line, 3, syslog_observer(LogStyle(), events.append))
+        emit_json(line, 3, to_syslog(LogStyle(), events))
+        self.assertTrue(events[0]["isError"])
         self.assertIn("OSError: no\n{where}", textFromEventDict(events[0]) or "")
 
     def test_other_text(self) -> None:

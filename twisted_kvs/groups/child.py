@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from threading import Thread
-from typing import Any, NamedTuple
+from typing import IO, Any, NamedTuple
 
 from twisted.application.service import IService, Service
 from twisted.internet.defer import Deferred, maybeDeferred
@@ -26,6 +26,7 @@ from twisted.logger import globalLogBeginner
 
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.service.lifecycle import ANSWER_S, Close, KVSService, one_line
+from twisted_kvs.service.log_queue import LogQueue
 from twisted_kvs.service.options import Configuration
 
 from .layout import GroupLayout, PortRange
@@ -124,18 +125,22 @@ def close_together(links: Links, close: Close) -> Close:
 
 
 def run_child(
-    reactor: Any, build: Callable[[Configuration, GroupProcess], KVSService]
+    reactor: Any,
+    build: Callable[[Configuration, GroupProcess], KVSService],
+    log: LogQueue,
 ) -> None:
     """
     Run the node of the group that the launcher names on standard input.
 
     :raises SystemExit: with one line, if it cannot start.
     """
-    layout: GroupLayout = pickle.load(sys.stdin.buffer)  # noqa: S301 - from the launcher
+    # Not ``sys.stdin``: Python aborts at its exit if a thread is blocked in there.
+    launcher = os.fdopen(0, "rb", closefd=False)
+    layout: GroupLayout = pickle.load(launcher)  # noqa: S301 - from the launcher
     # A thread, because the start blocks the reactor, and so may a disk.
-    Thread(target=_end_with_launcher, daemon=True).start()
+    Thread(target=_follow_launcher, args=[launcher, log], daemon=True).start()
     style = replace(layout.configuration.log, form="json")
-    observers = [style.filtered(style.observer(sys.stdout))]
+    observers = [style.observer(sys.stdout, log)]
     globalLogBeginner.beginLoggingTo(observers, redirectStandardIO=False)
     links = Links(reactor, layout.slot_range)
     group = GroupProcess(links, partial(SharedPort, reactor, layout.http))
@@ -152,9 +157,13 @@ def run_child(
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
 
 
-def _end_with_launcher() -> None:
-    os.read(0, 1)
-    os._exit(1)
+def _follow_launcher(launcher: IO[bytes], log: LogQueue) -> None:
+    """Read the launcher's totals of dropped log lines, and end with the launcher."""
+    try:
+        for line in launcher:
+            log.note_launcher(int(line))
+    finally:
+        os._exit(1)
 
 
 def _take_signals(service: KVSService, reactor: Any) -> None:

@@ -25,12 +25,14 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.error import ProcessExitedAlready, ReactorNotRunning
 from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.protocol import ProcessProtocol
+from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.service.lifecycle import HURRIED, STOP_S, log_start
+from twisted_kvs.service.log_queue import LogQueue
 from twisted_kvs.service.logs import emit_json
 from twisted_kvs.service.variables import GROUPS, SECRET
 
@@ -41,6 +43,8 @@ KILL_S = STOP_S + 0.3
 """A child that still runs this long after its drain is taken to hang, and killed."""
 LINE_BYTES_MAX = MIB
 """A longer line of a child is logged in pieces."""
+TELL_S = 1.0
+"""Interval for telling group 0, for its metric, how many log lines were dropped."""
 _PROGRAM = "from twisted_kvs.tap import run_group; run_group()"
 _SPARE_FILES = 32
 
@@ -118,11 +122,13 @@ class Launcher(Service):
         *,
         start_lines: Sequence[str],
         warnings: Sequence[str],
+        queue: LogQueue,
     ) -> None:
         """:param start_lines: logged at the start, before the warnings."""
         self._reactor, self._layouts = reactor, layouts
         self._start_lines, self._warnings = start_lines, warnings
         self._children: list[GroupChild] = []
+        self._queue, self._told = queue, 0
         self._has_failed = False
         self._killing: IDelayedCall | None = None
 
@@ -155,6 +161,15 @@ class Launcher(Service):
                     self._children.append(child)
         except OSError as error:
             self._fail(f"cannot start the process of a group ({error})")
+        else:
+            telling = LoopingCall(self._tell_dropped)
+            telling.clock = self._reactor
+            telling.start(TELL_S)
+
+    def _tell_dropped(self) -> None:
+        if self.running and (dropped := self._queue.dropped) > self._told:
+            self._told = dropped
+            self._children[0].transport.write(b"%d\n" % dropped)
 
     def _ended(self, group: int, status: int) -> None:
         how = f"by signal {-status}" if status < 0 else f"with status {status}"

@@ -495,8 +495,7 @@ def end_process(
     Log why the node's store is unusable and end the process at once, with status 1.
 
     The parts are not stopped in order: in every further turn of the reactor the node
-    could send a wrong answer.  Acknowledged writes are on disk already, and the log is
-    written without buffering.
+    could send a wrong answer.  Acknowledged writes are on disk already.
     """
     log = Logger()
     try:

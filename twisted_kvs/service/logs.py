@@ -8,16 +8,18 @@ exception, too.
 ``twistd`` and ``twist`` have options that choose where the log goes, but none for its
 format, and ``twistd`` has none for its level.  An application can only replace the
 whole observer.  So this module makes one that follows the same options, and
-``LoggedService`` registers it.
+``LoggedService`` registers it.  All lines go through a ``LogQueue``.
 """
 
 from __future__ import annotations
 
 import json
+import os
 import re
+import select
 import signal
 import sys
-from collections.abc import Callable, Mapping, MutableMapping
+from collections.abc import Callable, Mapping, MutableMapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -27,10 +29,8 @@ from typing import IO, Any
 from constantly import NamedConstant  # type: ignore[import-untyped] # has no types
 from twisted.application.service import MultiService
 from twisted.logger import (
-    FileLogObserver,
     FilteringLogObserver,
     ILogObserver,
-    LegacyLogObserverWrapper,
     LogEvent,
     Logger,
     LogLevel,
@@ -43,7 +43,8 @@ from twisted.logger import (
 from twisted.python.components import Componentized
 from twisted.python.failure import Failure
 from twisted.python.logfile import LogFile
-from zope.interface import implementer
+
+from .log_queue import Line, LogQueue, LogTarget
 
 LEVELS = ("debug", "info", "warn", "error", "critical")
 FORMATS = ("text", "json")
@@ -53,7 +54,6 @@ FILE_DEFAULT = "twistd.log"
 # Prefixes and names of the fields that Twisted itself adds to events.
 _FRAME = ("log_", "_")
 _LEGACY = frozenset({"format", "isError", "message", "system", "time"})
-_KEPT = frozenset({"log_level", "log_namespace", "log_time"})
 _CONTROLS = {
     # Terminals interpret 128 to 159 (C1 controls), too.  Some programs break lines at
     # U+2028 and U+2029.
@@ -90,19 +90,11 @@ class LogStyle:
         """The function that formats an event, with a line break at the end."""
         return as_json if self.form == "json" else as_text
 
-    def observer(self, out: IO[Any]) -> FileLogObserver:
-        """
-        Return an observer that writes all events to a file, whatever their level.
-
-        It escapes characters that the file's encoding does not have.
-        """
-        encoding = getattr(out, "encoding", None) or "utf-8"
-
-        def line(event: LogEvent) -> str:
-            written = self.write(event).encode(encoding, "backslashreplace")
-            return written.decode(encoding)
-
-        return FileLogObserver(out, line)
+    def observer(self, out: IO[Any], queue: LogQueue) -> ILogObserver:
+        """Start to log to a file through a queue, and return the filtered observer."""
+        queue.open(LogTarget(self.write, partial(_write_to, out)))
+        queue.start()
+        return self.filtered(queue)
 
     def filtered(self, observer: ILogObserver) -> ILogObserver:
         """Return an observer that drops events below the level, except for stderr."""
@@ -112,6 +104,22 @@ class LogStyle:
         # those, anything that listens on a peer's port could flood the log.
         predicate.setLogLevelForNamespace(_ANSWERS, max(level, LogLevel.warn))
         return FilteringLogObserver(observer, [predicate])
+
+
+def _encoded(lines: Sequence[Line], encoding: str = "utf-8") -> bytes:
+    """Join lines, and escape the characters that the encoding does not have."""
+    return "".join(line.text for line in lines).encode(encoding, "backslashreplace")
+
+
+def _write_to(out: IO[Any], lines: Sequence[Line]) -> None:
+    # Not by ``out.write``: Python aborts at its exit if a thread is blocked in there.
+    rest = _encoded(lines, getattr(out, "encoding", None) or "utf-8")
+    while rest:
+        try:
+            rest = rest[os.write(out.fileno(), rest) :]
+        except BlockingIOError:
+            # Another process that shares the pipe has made it non-blocking.
+            select.select([], [out], [])
 
 
 class _FromLevel(LogLevelFilterPredicate):
@@ -137,13 +145,17 @@ def as_text(event: LogEvent) -> str:
 
     Control characters are escaped, so no message can fake another log line.
     """
-    said = f"{_time(event)} {_level(event):8} {_logger(event)}: {_said(event)}\n"
-    failure = event.get("log_failure")
+    head = f"{_time(event)} {_level(event):8} {_logger(event)}"
+    return f"{head}: {_with_traceback(event)}"
+
+
+def _with_traceback(event: LogEvent, indent: str = "\t") -> str:
+    said, failure = f"{_said(event)}\n", event.get("log_failure")
     traceback = event.get("log_traceback") if failure is None else _traceback(failure)
     if traceback is None:
         return said
     lines = traceback.rstrip("\n").split("\n")
-    return said + "".join(f"\t{line.translate(_CONTROLS)}\n" for line in lines)
+    return said + "".join(f"{indent}{line.translate(_CONTROLS)}\n" for line in lines)
 
 
 def as_json(event: LogEvent) -> str:
@@ -259,10 +271,15 @@ def _plain(value: object) -> object:
 class LoggedService(MultiService):
     """A service that sets the log observer of the application that it is added to."""
 
-    def __init__(self, observer: ILogObserver | None) -> None:
+    def __init__(self, observer: ILogObserver | None, queue: LogQueue) -> None:
         """:param observer: None: Twisted's own observer stays in place."""
         super().__init__()
-        self._observer = observer
+        self._observer, self._queue = observer, queue
+
+    def privilegedStartService(self) -> None:
+        """Begin to write the log; ``twistd`` calls this after it has forked."""
+        self._queue.start()
+        super().privilegedStartService()
 
     def setServiceParent(self, parent: object) -> None:
         """Set the parent; if it is an application, set its observer first."""
@@ -274,6 +291,7 @@ class LoggedService(MultiService):
 def twistd_observer(
     style: LogStyle,
     options: Mapping[str, Any],
+    queue: LogQueue,
     *,
     call_later: Callable[[Callable[[], None]], object],
 ) -> ILogObserver | None:
@@ -288,18 +306,28 @@ def twistd_observer(
     :returns: None if ``twistd`` will reject the options itself.
     """
     if options.get("syslog"):
-        return style.filtered(_syslog_observer(style, options.get("prefix") or ""))
+        # Imported here because not every system has syslog.
+        from twisted.python.syslog import SyslogObserver
+
+        emit = SyslogObserver(options.get("prefix") or "").emit
+        queue.open(syslog_target(style, emit))
+        return style.filtered(queue)
     name, stays = options.get("logfile"), options.get("nodaemon")
     if name == "-" and not stays:
         # A daemon has no standard output: twistd reports that and exits.
         return None
     if name == "-" or (stays and not name):
-        return style.filtered(style.observer(sys.stdout))
+        return style.observer(sys.stdout, queue)
     file = LogFile.fromFullPath(name or FILE_DEFAULT)
+    queue.open(LogTarget(style.write, lambda lines: file.write(_encoded(lines))))
+
+    def on_signal(number: int, change: Callable[[], None]) -> None:
+        signal.signal(number, lambda *_: call_later(partial(queue.call, change)))
+
     if not signal.getsignal(signal.SIGUSR1):
-        signal.signal(signal.SIGUSR1, lambda *_: call_later(file.rotate))
-    signal.signal(signal.SIGHUP, lambda *_: call_later(partial(_reopen, file)))
-    return style.filtered(style.observer(file))
+        on_signal(signal.SIGUSR1, file.rotate)
+    on_signal(signal.SIGHUP, partial(_reopen, file))
+    return style.filtered(queue)
 
 
 def _reopen(file: LogFile) -> None:
@@ -312,6 +340,7 @@ def _reopen(file: LogFile) -> None:
 def find_observer(
     style: LogStyle,
     options: MutableMapping[str, Any] | None,
+    queue: LogQueue,
     *,
     call_later: Callable[[Callable[[], None]], object],
 ) -> ILogObserver | None:
@@ -329,54 +358,24 @@ def find_observer(
         return None
     # Only twist has this option.
     if "fileLogObserverFactory" in options:
-        options["fileLogObserverFactory"] = style.observer
+        options["fileLogObserverFactory"] = partial(style.observer, queue=queue)
         options["logLevel"] = LogLevel.levelWithName(style.level)
         return None
-    return twistd_observer(style, options, call_later=call_later)
+    return twistd_observer(style, options, queue, call_later=call_later)
 
 
-def _syslog_observer(style: LogStyle, prefix: str) -> ILogObserver:
-    # Imported here because not every system has syslog.
-    from twisted.python.syslog import SyslogObserver
-
-    return syslog_observer(style, SyslogObserver(prefix).emit)
-
-
-def syslog_observer(
-    style: LogStyle, emit: Callable[[dict[str, Any]], None]
-) -> ILogObserver:
+def syslog_target(style: LogStyle, emit: Callable[[dict[str, Any]], None]) -> LogTarget:
     """
-    Return an observer that sends events to syslog, in the format of ``style``.
+    Return a target that sends lines to syslog, which adds the time itself.
 
-    :param emit: takes events of the old kind, those of ``twisted.python.log``.
-    """
-    legacy = LegacyLogObserverWrapper(emit)  # type: ignore[arg-type]  # legacy, as said
-    return _JsonInside(legacy) if style.form == "json" else _WithTraceback(legacy)
-
-
-@implementer(ILogObserver)
-class _WithTraceback:
-    """
-    A log observer that appends a child process's traceback, a text, to the message.
+    :param emit: takes events of the old kind, those of ``twisted.python.log``, and
+        indents their further lines.
     """
 
-    def __init__(self, observer: ILogObserver) -> None:
-        self._observer = observer
+    def write(lines: Sequence[Line]) -> None:
+        for line in lines:
+            text = _encoded([line]).decode()
+            emit({"message": (text,), "isError": line.is_error, "system": "-"})
 
-    def __call__(self, event: LogEvent) -> None:
-        if "log_traceback" in event:
-            event = {**event, "log_format": event["log_format"] + "\n{log_traceback}"}
-        self._observer(event)
-
-
-@implementer(ILogObserver)
-class _JsonInside:
-    """Formats each event as JSON and passes that on as the message of a new event."""
-
-    def __init__(self, observer: ILogObserver) -> None:
-        self._observer = observer
-
-    def __call__(self, event: LogEvent) -> None:
-        frame = {name: value for name, value in event.items() if name in _KEPT}
-        line = as_json(event).rstrip("\n")
-        self._observer({**frame, "log_format": "{line}", "line": line})
+    as_message = partial(_with_traceback, indent="")
+    return LogTarget(as_json if style.form == "json" else as_message, write)

@@ -59,11 +59,13 @@ class NodeCollector(Collector):
         turns: TurnProbe,
         counts: GroupCounts,
         ready: Callable[[], bool],
+        dropped_lines: Callable[[], int],
         certificates: Certificates | None = None,
     ) -> None:
         self._node, self._answers, self._port = node, answers, port
         self._traffic, self._turns, self._ready = traffic, turns, ready
         self._counts, self._certificates = counts, certificates
+        self._dropped_lines = dropped_lines
 
     def describe(self) -> Iterable[Metric]:
         """Return nothing: the registry calls this before the node has started."""
@@ -85,6 +87,12 @@ class NodeCollector(Collector):
             "Longest time in the last minute for which the event loop was blocked, by "
             "its own work or by waiting for a CPU; probed every 0.05 s while busy.",
             self._turns.longest_s,
+        )
+        yield CounterMetricFamily(
+            "kvs_log_lines_dropped",
+            "Lines that were lost because the log was blocked or could not be written; "
+            "group 0 also counts those of the launcher.",
+            self._dropped_lines(),
         )
         if self._certificates is not None:
             yield GaugeMetricFamily(

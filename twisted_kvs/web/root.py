@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import Traffic
@@ -36,6 +36,7 @@ def make_port(
     turns: TurnProbe,
     activity: ActivityApi,
     counts: GroupCounts,
+    dropped_lines: Callable[[], int] = lambda: 0,
     auth_file: AuthFile | None = None,
     origins: Sequence[str] = (),
     logs_requests: bool = False,
@@ -54,6 +55,7 @@ def make_port(
     :param activity: serves ``/kvs/activity``; the caller schedules its samples.
     :param counts: this machine's and the members' numbers of groups; the caller keeps
         it up to date.
+    :param dropped_lines: returns how many lines the log has lost.
     :param certificates: for TLS; None: the port speaks plain HTTP only.
     :param origins: web origins whose pages may use the node; ``*``: all.
     :param auth_file: verifies the access tokens of clients; None: they need none.
@@ -79,6 +81,7 @@ def make_port(
         answers=answers,
         counts=counts,
         ready=lambda: obstacle() is None,
+        dropped_lines=dropped_lines,
         certificates=certificates,
     )
     client_gate = None

@@ -139,6 +139,7 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     from twisted.internet import reactor
 
+    from twisted_kvs.service.log_queue import LogQueue
     from twisted_kvs.tap import Options, makeService
 
     running: Any = reactor
@@ -157,9 +158,10 @@ def main() -> None:
 
     options = Options()
     options.parseOptions([])
-    service = makeService(options, wrap)
-    log = options.configuration.log
-    globalLogBeginner.beginLoggingTo([log.filtered(log.observer(sys.stdout))])
+    log = LogQueue()
+    service = makeService(options, wrap, log=log)
+    observer = options.configuration.log.observer(sys.stdout, log)
+    globalLogBeginner.beginLoggingTo([observer])
     service.startService()
     running.addSystemEventTrigger("before", "shutdown", service.stopService)
     running.run()
