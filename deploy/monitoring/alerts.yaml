@@ -213,5 +213,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has a TLS certificate that expires within two weeks"
+          summary: "{{ $labels.instance }} has a TLS certificate or CA that expires within two weeks"
           see: docs/operations/monitoring.md#alerts

@@ -4,15 +4,91 @@ from __future__ import annotations
 
 import ssl
 from datetime import UTC, datetime
+from itertools import permutations
 from pathlib import Path
+from typing import Any
 
 import trustme
-from cryptography.hazmat.primitives import serialization
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.certificates import EXPIRED, write_certificate
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.peers.certificates import Certificates, TlsFiles, shake_hands
+
+SOON, LATER, LAST = (datetime(year, 1, 1, tzinfo=UTC) for year in (2070, 2080, 2090))
+
+
+def copy_of(ca: trustme.CA, until: datetime) -> bytes:
+    """Return a CA's certificate with the same key and another end, in PEM."""
+    old = x509.load_pem_x509_certificate(ca.cert_pem.bytes())
+    signer = (ca.parent_cert or ca).private_key_pem.bytes()
+    key: Any = serialization.load_pem_private_key(signer, None)
+    new = x509.CertificateBuilder(
+        issuer_name=old.issuer,
+        subject_name=old.subject,
+        public_key=old.public_key(),
+        serial_number=x509.random_serial_number(),
+        not_valid_before=datetime(2000, 1, 1, tzinfo=UTC),
+        not_valid_after=until,
+        extensions=list(old.extensions),
+    )
+    return new.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+
+
+class ChainTests(SynchronousTestCase):
+    """When the chain of a root, an intermediate and a node's certificate expires."""
+
+    def setUp(self) -> None:
+        self.root = trustme.CA()
+        self.middle = self.root.create_child_ca()
+        self.leaf = self.middle.issue_cert("a", not_after=LAST)
+
+    def assert_expires(
+        self, end: datetime | None, *trusted: bytes, middle: datetime = LAST
+    ) -> None:
+        """That is the end with these CAs, in any order; None: it has expired."""
+        chain, key, ca = (Path(self.mktemp()) for _ in range(3))
+        own = self.leaf.cert_chain_pems[0].bytes()
+        chain.write_bytes(own + copy_of(self.middle, middle))
+        key.write_bytes(self.leaf.private_key_pem.bytes())
+        files = TlsFiles(
+            certificate=str(chain), key=str(key), authorities=str(ca), required=True
+        )
+        for order in permutations(trusted):
+            ca.write_bytes(b"".join(order))
+            found = Certificates(files).expires()
+            self.assertEqual(found, end.timestamp() if end else 0)
+
+    def test_the_first_counts(self) -> None:
+        """The root and the intermediate count, if they end before the node's own."""
+        self.assert_expires(SOON, copy_of(self.root, SOON), middle=LATER)
+        self.assert_expires(SOON, copy_of(self.root, LATER), middle=SOON)
+        self.assert_expires(None, copy_of(self.root, EXPIRED))
+        self.assert_expires(None, copy_of(self.root, LATER), middle=EXPIRED)
+
+    def test_a_former_ca(self) -> None:
+        """A CA that is trusted but has not signed the chain does not count."""
+        for end in EXPIRED, SOON:
+            former = copy_of(trustme.CA(), end)
+            self.assert_expires(LATER, former, copy_of(self.root, LATER))
+
+    def test_the_next_ca(self) -> None:
+        """A new CA does not help before it has signed the node's certificate."""
+        self.assert_expires(SOON, copy_of(self.root, SOON), copy_of(trustme.CA(), LAST))
+
+    def test_a_renewed_ca(self) -> None:
+        """Of the trusted copies of a CA, the one that ends last counts."""
+        for ca in self.root, self.middle:
+            copies = [copy_of(ca, end) for end in (EXPIRED, SOON, LATER)]
+            self.assert_expires(LATER, *copies)
+
+    def test_a_trusted_intermediate(self) -> None:
+        """Its root counts if that is trusted, too; a renewal must be trusted."""
+        root = copy_of(self.root, LATER)
+        self.assert_expires(LATER, copy_of(self.middle, LAST), root)
+        self.assert_expires(SOON, copy_of(self.middle, SOON), root)
 
 
 class CertificatesTests(SynchronousTestCase):

@@ -10,11 +10,11 @@ from __future__ import annotations
 import os
 import ssl
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from twisted.logger import Logger
 
@@ -47,8 +47,6 @@ class _Contexts(NamedTuple):
     server: ssl.SSLContext
     client: ssl.SSLContext
     expires: float
-    """When the certificate expires, in seconds since the epoch; 0 if it had expired
-    when it was read."""
 
 
 _Stamp = tuple[tuple[int, ...], ...]
@@ -82,9 +80,9 @@ class Certificates:
 
     def expires(self) -> float:
         """
-        Return when the certificate expires, in seconds since the epoch.
+        Return when the certificate or one of its CAs expires, whichever is first.
 
-        :returns: 0 if it had expired when it was read.
+        :returns: seconds since the epoch; 0 if it had expired when it was read.
         """
         return self._newest().expires
 
@@ -136,12 +134,7 @@ def _read(files: TlsFiles) -> _Contexts:
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     # Without renegotiation a write never waits for the other end.
     server.options |= ssl.OP_NO_RENEGOTIATION
-    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    # Nodes have many names and addresses.  Their signed messages say who they are.
-    client.check_hostname = False
-    # Without this flag a certificate could not be its own trust anchor, unless it is a
-    # CA's.
-    client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    client = _client(partial_chain=True)
     _check("KVS_TLS_CERT (--tls-cert)", files.certificate, "a certificate")
     _check("KVS_TLS_CA (--tls-ca)", files.authorities, "certificates")
     with _for_openssl(files.authorities) as authorities:
@@ -156,7 +149,7 @@ def _read(files: TlsFiles) -> _Contexts:
             f"a PEM file with the private key of {files.certificate}, not encrypted"
         ) from None
     try:
-        expires = _expires(shake_hands(server, client))
+        expires = _expires(server, client)
     except ssl.SSLCertVerificationError as error:
         if error.verify_code != _EXPIRED:
             raise BadConfiguration(
@@ -167,6 +160,16 @@ def _read(files: TlsFiles) -> _Contexts:
         # An expired certificate does not stop the start: a new one needs no restart.
         expires = 0.0
     return _Contexts(server, client, expires)
+
+
+def _client(*, partial_chain: bool) -> ssl.SSLContext:
+    """:param partial_chain: whether a trust anchor may be other than a root CA."""
+    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    # Nodes have many names and addresses.  Their signed messages say who they are.
+    client.check_hostname = False
+    if partial_chain:
+        client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    return client
 
 
 @contextmanager
@@ -208,10 +211,53 @@ def shake_hands(server: ssl.SSLContext, client: ssl.SSLContext) -> ssl.SSLObject
     return asker
 
 
-def _expires(client: ssl.SSLObject) -> float:
-    certificate = client.getpeercert()
-    assert certificate is not None
-    return float(ssl.cert_time_to_seconds(str(certificate["notAfter"])))
+def _expires(server: ssl.SSLContext, client: ssl.SSLContext) -> float:
+    """
+    Return when the first certificate of the server's chain expires.
+
+    OpenSSL builds the chain, so CAs that are trusted but have not signed it do not
+    count.
+
+    :raises ssl.SSLCertVerificationError: if the chain is invalid, or has expired.
+    """
+    chain = _chain(server, client)
+    trusted = set(client.get_ca_certs(binary_form=True))
+    # Nodes stop at a trusted intermediate, but most clients go on to its root.
+    try:
+        chain = _chain(server, _trusting(trusted, partial_chain=False))
+        has_root = True
+    except ssl.SSLCertVerificationError as error:
+        if error.verify_code == _EXPIRED:
+            raise
+        has_root = False
+    known, expires = trusted | chain.keys(), min(chain.values())
+    # When a CA expires, OpenSSL goes on with a renewed copy, if that is trusted, too.
+    with suppress(ssl.SSLCertVerificationError):
+        while (first := min(chain, key=chain.__getitem__)) in trusted:
+            trusted.remove(first)
+            chain = _chain(server, _trusting(trusted, partial_chain=not has_root))
+            if chain.keys() <= known:
+                expires = max(expires, min(chain.values()))
+    return float(expires)
+
+
+def _trusting(authorities: set[bytes], *, partial_chain: bool) -> ssl.SSLContext:
+    client = _client(partial_chain=partial_chain)
+    if authorities:
+        client.load_verify_locations(cadata=b"".join(sorted(authorities)))
+    return client
+
+
+def _chain(server: ssl.SSLContext, client: ssl.SSLContext) -> dict[bytes, int]:
+    """Return the certificates of the verified chain, in DER, and when each expires."""
+    # The public method is new in Python 3.13, and does not decode the dates.
+    end: Any = shake_hands(server, client)
+    return {
+        ssl.PEM_cert_to_DER_cert(one.public_bytes()): ssl.cert_time_to_seconds(
+            one.get_info()["notAfter"]
+        )
+        for one in end._sslobj.get_verified_chain()  # noqa: SLF001 - see above
+    }
 
 
 def _check(setting: str, path: str, wanted: str) -> None:

@@ -97,8 +97,8 @@ class NodeCollector(Collector):
         if self._certificates is not None:
             yield GaugeMetricFamily(
                 "kvs_certificate_expires_timestamp_seconds",
-                "When this node's TLS certificate expires, in seconds since the epoch; "
-                "0 if it had expired when it was read.",
+                "When the first certificate of this node's TLS chain expires, the CA "
+                "included, in seconds since the epoch; 0 if it had when it was read.",
                 self._certificates.expires(),
             )
 
