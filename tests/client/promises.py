@@ -9,7 +9,7 @@ from typing import Any, Protocol, cast
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.client import BadName, NoNodeReached
+from twisted_kvs.client import BadName, BadPayload, NoNodeReached
 from twisted_kvs.client.batch import AsyncBatch, Batch
 from twisted_kvs.core.errors import BadRequest, ConditionFailed, TooLarge, Unanswered
 
@@ -280,7 +280,8 @@ class Promises(SynchronousTestCase):
             (lambda: kvs.put("k", float("nan")), BadRequest),
             (lambda: kvs.put("k", "\ud800"), BadRequest),
             (lambda: kvs.get("\ud800"), BadRequest),
-            (lambda: kvs.session("v1.forged").get("k"), BadRequest),
+            (lambda: kvs.session("v1.forged").get("k"), BadPayload),
+            (lambda: kvs.session("v1.forged").put("k", 1), BadPayload),
         ):
             with self.assertRaises(error):
                 self.wait(call())

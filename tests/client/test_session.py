@@ -32,6 +32,7 @@ from twisted_kvs.client.session import (
 )
 from twisted_kvs.core import errors
 from twisted_kvs.core.errors import KVSError, NotFound, StorageFull, Unanswered
+from twisted_kvs.web.api import error_answer
 from twisted_kvs.web.batches import BODY_BYTES_MAX
 
 from .scripted_node import WRITTEN
@@ -392,6 +393,31 @@ class ErrorTests(SessionCase):
             self.assertIs(getattr(client, kind.__name__), kind)
         self.assertEqual(len(kinds), len(rows))
         self.assertIn(NotFound, kinds)
+
+    def test_errors_that_share_a_status(self) -> None:
+        """Under /kv-store/ a header tells them apart."""
+        for kind in errors.BadPayload, errors.NotServing, errors.ValueDamaged:
+            status, body, headers, _ = error_answer(kind("why"))
+            refusal = response(status, body, *map(": ".join, headers))
+            error = self.fail_until_the_end(calls.read(self.make(), "k"), refusal)
+            self.assertIs(type(error), kind)
+
+    def test_errors_of_older_nodes(self) -> None:
+        """Without a code, the message tells a bad payload and a damaged value."""
+        for kind, message in (
+            (errors.BadPayload, "causal_payload was not issued by this cluster"),
+            (errors.ValueDamaged, "a value is damaged on the disk of this node"),
+            (errors.BadRequest, "got an empty key"),
+        ):
+            refusal = response(kind.status, {"result": "error", "msg": message})
+            error = self.fail_until_the_end(calls.read(self.make(), "k"), refusal)
+            self.assertIs(type(error), kind)
+
+    def test_a_damaged_value(self) -> None:
+        """A read asks the next node, which may have an intact copy."""
+        call, _ = self.begin(calls.read(self.session, "k"))
+        refusal = response(500, {"result": "error"}, "KVS-Error: value_damaged")
+        self.assertIsInstance(call.send(refusal), Send)
 
     def test_a_value_that_python_refuses(self) -> None:
         """The error says why, and no other node is tried."""

@@ -34,6 +34,7 @@ from twisted_kvs.core.errors import (
     Removed,
     RequestTimedOut,
     Unanswered,
+    ValueDamaged,
 )
 
 from .arguments import Text, optional_text, text
@@ -80,6 +81,13 @@ _BY_CODE = {kind.code: kind for kind in _KINDS}
 _BY_STATUS = {kind.status: kind for kind in reversed(_KINDS)}
 """The error class for an answer without a code, by HTTP status; of several classes, the
 first and most general one."""
+_BY_MESSAGE = {
+    "causal_payload was not issued": BadPayload,
+    "this is a checkpoint of watch": BadPayload,
+    "a value is damaged": ValueDamaged,
+}
+"""Up to 0.6.0, nodes send no code under ``/kv-store/``.  These beginnings of their
+messages name the errors that a caller must tell from others of their status."""
 DONE_NOTHING = (RequestTimedOut, Removed, Overloaded, errors.NotServing)
 """Errors after which the request was not executed, and another node is worth a try."""
 
@@ -426,8 +434,11 @@ class Session:
             )
         self.nodes.answered = True
         headers = response.headers
-        error = None if response.status < 400 else _error(response.status, fields)
+        error = None if response.status < 400 else _error(response, fields)
         if isinstance(error, (*DONE_NOTHING, Unanswered)):
+            return error
+        # Another node may reach an intact copy.
+        if isinstance(error, ValueDamaged) and call.key and not call.changes:
             return error
         payload = fields.get("causal_payload") or headers.get("kvs-causal-payload", "")
         written = str(fields.get("timestamp", ""))
@@ -513,9 +524,13 @@ def quote(part: Text) -> str:
         raise BadRequest(f"{part[:100]!a} cannot be written in UTF-8") from None
 
 
-def _error(status: int, fields: Mapping[str, Value]) -> KVSError:
-    kind = _BY_CODE.get(fields.get("code", "")) or _BY_STATUS.get(status, KVSError)
-    message, at = str(fields.get("msg", f"status {status}")), fields.get("at")
+def _error(response: Response, fields: Mapping[str, Value]) -> KVSError:
+    message, at = str(fields.get("msg", f"status {response.status}")), fields.get("at")
+    kind = _BY_STATUS.get(response.status, KVSError)
+    if code := fields.get("code") or response.headers.get("kvs-error"):
+        kind = _BY_CODE.get(code, kind)
+    else:
+        kind = next((k for m, k in _BY_MESSAGE.items() if message.startswith(m)), kind)
     return kind(message) if at is None else kind(message, at=at)
 
 

@@ -191,8 +191,10 @@ class Answers:
         results = results_of(result.replies[0])
         token = self._encode(result.payload)
         if isinstance(results, KVSError):
-            status, body, _, _ = error_answer(results, detailed=True)
-            return Answer(status, body, tuple(self._headers(result, token, alone=True)))
+            status, body, own, _ = error_answer(results, detailed=True)
+            return Answer(
+                status, body, (*self._headers(result, token, alone=True), *own)
+            )
         headers = self._headers(result, token)
         if isinstance(result, Changed) and result.executed:
             self._add_receipt(result, headers)
@@ -245,8 +247,8 @@ class Answers:
         headers = self._headers(read, token, alone=alone)
         if version is None:
             error = NotFound(f"no such key: {in_words(key)}")
-            _, body, _, _ = error_answer(error, detailed=options.bare)
-            return Answer(404, body, tuple(headers))
+            _, body, own, _ = error_answer(error, detailed=options.bare)
+            return Answer(404, body, (*headers, *own))
         assert version.value is not None, "a read returned a tombstone"
         headers.append(("ETag", f'"{read.etag}"'))
         if unchanged:

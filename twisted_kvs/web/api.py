@@ -41,7 +41,8 @@ def error_answer(
         if error.at is not None:
             fields["at"] = error.at
     fields.update(more)
-    headers = []
+    # Bodies under /kv-store/ have no code, and several errors share a status.
+    headers = [("KVS-Error", error.code)]
     if isinstance(error, Unauthorized):
         headers.append(("WWW-Authenticate", "Bearer"))
     if error.status == UNAVAILABLE:

@@ -190,6 +190,7 @@ HEADERS: Mapping[str, tuple[Schema, str]] = {
         "Replicas known to have the write on disk / replicas that should.",
     ),
     "KVS-Repeated": (FLAG, "The request was executed before; this is its answer."),
+    "KVS-Error": (TEXT, "The code of the error."),
     "Retry-After": ({"type": "integer"}, "Seconds to wait."),
 }
 """The schema and description of each response header."""
@@ -505,7 +506,9 @@ def _failures(
     for status, group in groupby(possible, key=lambda error: error.status):
         same = list(group)
         schema = _ref("schemas", "DetailedError" if detailed else "Error")
-        names = ["Retry-After"] if status == errors.Overloaded.status else []
+        names = ["KVS-Error"]
+        if status == errors.Overloaded.status:
+            names.append("Retry-After")
         if status in {errors.NotFound.status, errors.ConditionFailed.status}:
             names += common.headers
         answer = {
