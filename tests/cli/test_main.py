@@ -377,10 +377,17 @@ class StatusTableTests(SynchronousTestCase):
         self.assertNotIn("lagging", table)
 
     def test_knowledge(self) -> None:
-        """The table has the version vector, and marks the actor of this process."""
-        table = status_table(STATUS)
-        self.assertIn("17            10.0.0.1:80#00ff  (this process)", table)
-        self.assertIn("4             10.0.0.2:80#0001\n", table + "\n")
+        """Each member has one line of writes, however often it has restarted."""
+        vector = {f"10.0.0.{1 + n % 50}:80#{n:016x}": 2 for n in range(1000)}
+        table = status_table(STATUS | {"version_vector": vector})
+        self.assertEqual(
+            table.rpartition("\n\n")[2].splitlines(),
+            [
+                "WRITES KNOWN  MADE AT",
+                *[f"40            10.0.0.{n}:80" for n in (1, 2, 3)],
+                "1880          (former members)",
+            ],
+        )
         self.assertIn("versions: 12, size: 2.5 MiB", table)
 
     def test_troubles(self) -> None:

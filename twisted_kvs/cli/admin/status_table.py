@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from typing import TypeVar
@@ -10,7 +11,7 @@ import msgspec
 
 from twisted_kvs.client import Value
 from twisted_kvs.commands.key_patterns import setting_lines
-from twisted_kvs.core.causality import Actor, all_actors
+from twisted_kvs.core.causality import Actor, actor_name
 from twisted_kvs.core.errors import KVSError
 
 from .placement import loads, plan_with_sites
@@ -111,7 +112,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     replicas: list[str]
     view: list[str]
     numbers: dict[str, int]
-    version_vector: dict[str, int]
+    version_vector: dict[Actor, int]
     versions: int
     size_bytes: int
     commits: int
@@ -190,9 +191,9 @@ def _convert(fields: object, kind: type[_T]) -> _T:
 
 def status_table(status: dict[str, Value]) -> str:
     """
-    Format a node's status as text: a summary, the members, and its version vector.
+    Format a node's status as text: a summary, the members, and the known writes.
 
-    A sharded machine shows its groups in place of the version vector.
+    A sharded machine shows its groups in place of the writes.
 
     :raises BadStatus: if the argument is not the status of a node.
     """
@@ -463,11 +464,13 @@ def _groups(
 
 
 def _knowledge(node: NodeStatus) -> list[Sequence[str]]:
-    rows: list[Sequence[str]] = [("WRITES KNOWN", "OF ACTOR")]
-    for actor, counter in sorted(node.version_vector.items()):
-        own = "  (this process)" if actor in all_actors(node.actor) else ""
-        rows.append((str(counter), actor + own))
-    return rows
+    """Sum up the version vector by member: it has entries for each process start."""
+    writes, former = Counter[str](), "(former members)"
+    for actor, counter in node.version_vector.items():
+        name = actor_name(actor)
+        writes[name if name in node.view else former] += counter
+    rows = [(str(writes[name]), name) for name in (*node.view, former) if writes[name]]
+    return [("WRITES KNOWN", "MADE AT"), *rows]
 
 
 def _aligned(rows: Sequence[Sequence[str]]) -> str:
