@@ -19,6 +19,7 @@ from types import FrameType, ModuleType
 from twisted_kvs.core.protocol import LAST_RELEASE
 
 from . import (
+    absence,
     against,
     batches,
     catch_up,
@@ -87,6 +88,7 @@ MEASUREMENTS = {
     "watching": watching,
     "compaction": compaction,
     "eviction": eviction,
+    "absence": absence,
     "tokens": tokens,
 }
 

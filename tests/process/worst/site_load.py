@@ -127,6 +127,10 @@ class Pipelines:
         pairs = zip(keys, replies, strict=True)
         return [key for key, reply in pairs if not is_present(key, reply)]
 
+    def count(self) -> int:
+        """Return the number of keys, by DBSIZE."""
+        return int(self.run([unchecked("DBSIZE")])[0])
+
     def scan(self) -> set[bytes]:
         """Return all keys, by SCAN."""
         cursor, found = b"0", set[bytes]()

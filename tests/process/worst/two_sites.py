@@ -1,8 +1,8 @@
 """
 A cluster with a cap and an application at each of two sites.
 
-``KVS_ABSENCE_JOBS`` says how many jobs both run together in ``TURNS`` turns; the cap
-grows with it, and each site writes five times the cap.
+The size is the number of jobs that both run together in a long partition; the cap grows
+with it, and each site writes five times the cap.  ``bench/absence.py`` uses this, too.
 """
 
 from __future__ import annotations
@@ -16,10 +16,9 @@ from twisted.trial.unittest import FailTest
 
 from tests.process.asking import status
 from tests.process.cutting import CUTTABLE, CuttableCase
-from tests.process.harness import NodeProcess, free_names, wait_until
+from tests.process.harness import NodeProcess, free_names, wait_serving, wait_until
 from tests.process.redis_servers import Address
 
-from .case import number_wanted
 from .site_load import (
     SESSIONS,
     SHORT_S,
@@ -32,15 +31,9 @@ from .site_load import (
     unchecked,
 )
 
-JOBS = number_wanted("KVS_ABSENCE_JOBS", 200_000)
-CAP = max(2 * 10**6, 40 * JOBS)
-"""At least so much that the sessions take a small part of it."""
-CAP_VALUES = CAP // VALUE_BYTES
-TURNS = max(50, JOBS // (2 * TURN_JOBS))
-"""At least so many that a turn writes a small part of the cap."""
-TURN_VALUES = math.ceil(5 * CAP_VALUES / TURNS)
-TURN_S = 4 * SHORT_S * TURN_VALUES / CAP_VALUES
-"""The least time for a turn: a cache that expires takes a quarter of the cap."""
+FREED_S = 8.0
+"""An expired value is hidden from listings, and a large one freed, within this time.
+Until then it costs CPU time, however short the partition is."""
 HEAL_S = 240.0
 
 
@@ -62,13 +55,18 @@ def files_bytes(node: NodeProcess, *, log: bool = True) -> int:
 class TwoSites:
     """East has the replicas ``mortal`` and ``survivor``, and west has ``lone``."""
 
-    def __init__(self, case: CuttableCase) -> None:
+    def __init__(self, case: CuttableCase, jobs: int) -> None:
         """Prepare the nodes, which the test starts."""
+        self.cap = max(2 * 10**6, 40 * jobs)
+        """At least so much that the sessions take a small part of it."""
+        self.turns = max(50, jobs // (2 * TURN_JOBS))
+        """At least so many that a turn writes a small part of the cap."""
+        self._cap_values = self.cap // VALUE_BYTES
         self._case, names = case, free_names(3)
         ports = case.prepare_nodes(
             names,
             command=CUTTABLE,
-            KVS_DATA_BYTES_MAX=str(CAP),
+            KVS_DATA_BYTES_MAX=str(self.cap),
             KVS_EVICTION_POLICY="allkeys-lru",
             KVS_VALUE_BYTES_MAX="1mb",
         )
@@ -113,7 +111,7 @@ class TwoSites:
         if self.east.overflows:
             # SET evicts from now on, however short the partition is.
             for _ in range(30):
-                self.east.line.run(self.east.turn(CAP_VALUES // 25, jobs=1))
+                self.east.line.run(self.east.turn(self._cap_values // 25, jobs=1))
                 self.east.end_turn()
 
     def settle(
@@ -156,11 +154,14 @@ class TwoSites:
 
         wait_until("compaction is blocked", is_noticed, HEAL_S)
 
-    def work(self, turns: int, *, values: int = TURN_VALUES) -> None:
+    def work(self, turns: int, *, caches: bool = True) -> None:
         """Run turns at both sites at the same time."""
+        values = math.ceil(5 * self._cap_values / self.turns)
+        # At this pace a cache that expires takes a quarter of the cap.
+        turn_s = 4 * SHORT_S * values / self._cap_values
         for _ in range(turns):
-            until = time.monotonic() + TURN_S
-            sent = {app: app.turn(values) for app in self.primaries}
+            until = time.monotonic() + turn_s
+            sent = {app: app.turn(values if caches else 0) for app in self.primaries}
             for app, steps in sent.items():
                 app.line.send(steps)
             for app, steps in sent.items():
@@ -183,7 +184,47 @@ class TwoSites:
         return all(
             one["standing"] == "serving"
             and one["version_vector"] == found[0]["version_vector"]
-            and one["data"]["bytes"] == found[0]["data"]["bytes"] <= CAP
+            and one["data"]["bytes"] == found[0]["data"]["bytes"] <= self.cap
             and not one["data"]["tombstone_bytes"]
             for one in found
         )
+
+
+class AbsenceCase(CuttableCase):
+    """
+    Two clusters that differ only in the length of their partition.
+
+    That of ``control`` has just begun.  East's first primary is killed in both at the
+    cut.  In ``sites`` it returns as a replica, and is killed again halfway.
+    """
+
+    def partition(self, jobs: int, *, overflows: bool) -> None:
+        """Start both, and work through the partitions until the short TTLs are over."""
+        self.sites, self.control = TwoSites(self, jobs), TwoSites(self, jobs)
+        sites, turns = self.sites, self.sites.turns
+        self.start_prepared()
+        sites.before_cut(overflows=overflows)
+        self.cut_off(sites.lone)
+        sites.after_cut()
+
+        self.start(sites.mortal)
+        sites.mortal.ready()
+        wait_serving(sites.mortal.name)
+        sites.work(turns // 2)
+        if not overflows:
+            self.assert_nothing_evicted(sites.mortal)
+        self.kill(sites.mortal)
+        sites.settle("east", sites.survivor, without=sites.mortal)
+        sites.work(turns - turns // 2 - turns // 10)
+
+        self.control.before_cut(overflows=overflows)
+        self.cut_off(sites.lone, self.control.lone)
+        self.control.after_cut()
+        # The pause must not hide a backlog.
+        sites.work(turns // 10)
+        time.sleep(SHORT_S + FREED_S)
+
+    def assert_nothing_evicted(self, *nodes: NodeProcess) -> None:
+        """These nodes have evicted no key since their start."""
+        for node in nodes:
+            self.assertEqual(status(node.name)["data"]["evicted_keys"], 0, node.name)
