@@ -19,7 +19,7 @@ from twisted_kvs.core.errors import KVSError
 from twisted_kvs.web.activity_api import RecentActivity
 from twisted_kvs.web.api import Answer, error_answer
 from twisted_kvs.web.bodies import NodeDetails, Replicas, to_json
-from twisted_kvs.web.metrics_api import join_metrics
+from twisted_kvs.web.group_metrics import join_metrics
 from twisted_kvs.web.parsing import parse_group
 from twisted_kvs.web.port.request import HttpRequest
 

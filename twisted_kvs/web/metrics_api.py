@@ -10,8 +10,7 @@ Invariant: the values of labels are from a fixed set, or members and their sites
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.core import (
@@ -36,14 +35,8 @@ from twisted_kvs.slots import WHOLE, SlotRange
 
 from .answers import Answers
 from .api import Answer
+from .group_metrics import OfGroup
 from .port.request import HttpRequest
-
-_GROUP_UP = "kvs_group_up"
-_FAMILY = re.compile(
-    rb"^(# HELP (\S+) .*\n(?:# (?!HELP).*\n)*)((?:[^#].*\n)*)", re.MULTILINE
-)
-"""Matches one metric in Prometheus or OpenMetrics text: comments, name, samples."""
-_END = b"# EOF\n"
 
 
 class NodeCollector(Collector):
@@ -487,22 +480,6 @@ class NodeCollector(Collector):
             yield family
 
 
-class _OfGroup(Collector):
-    """Adds the label ``group`` to the metrics of other collectors."""
-
-    def __init__(self, collectors: Sequence[Collector], group: int) -> None:
-        self._collectors, self._label = collectors, {"group": str(group)}
-
-    def collect(self) -> Iterator[Metric]:
-        up = GaugeMetricFamily(_GROUP_UP, "1 if the process of a group answers.", 1)
-        families = [family for one in self._collectors for family in one.collect()]
-        for family in [up, *families]:
-            family.samples = [
-                one._replace(labels=one.labels | self._label) for one in family.samples
-            ]
-            yield family
-
-
 class MetricsApi:
     """Answers with the metrics of a node and its process."""
 
@@ -511,7 +488,7 @@ class MetricsApi:
         self._registry = CollectorRegistry()
         collectors = [*own, ProcessCollector(registry=None)]
         if slot_range.groups > 1:
-            collectors = [_OfGroup(collectors, slot_range.number)]
+            collectors = [OfGroup(collectors, slot_range.number)]
         for one in collectors:
             self._registry.register(one)
 
@@ -520,25 +497,6 @@ class MetricsApi:
         accepted = request.headers.get(b"accept", b"").decode("latin-1")
         write, content_type = _form(accepted)
         return Answer(200, write(self._registry), content_type=content_type)
-
-
-def join_metrics(groups: Sequence[bytes | None]) -> bytes:
-    """
-    Merge the metrics texts of all groups, keeping each metric together.
-
-    :param groups: all in the same format; None for a group that has not answered.
-    """
-    families: dict[bytes, list[bytes]] = {}
-    end = b""
-    for text in filter(None, groups):
-        end = _END if text.endswith(_END) else b""
-        for comments, name, samples in _FAMILY.findall(text.removesuffix(end)):
-            families.setdefault(name, [comments]).append(samples)
-    for number, answered in enumerate(groups):
-        if answered is None:
-            sample = f'{_GROUP_UP}{{group="{number}"}} 0.0\n'
-            families[_GROUP_UP.encode()].append(sample.encode())
-    return b"".join([*map(b"".join, families.values()), end])
 
 
 def _form(accepted: str) -> tuple[Callable[[CollectorRegistry], bytes], str]:
