@@ -50,6 +50,7 @@ GATE = (
     "tests.process.test_start.RefusalTests.test_what_others_use",
     "tests.process.test_start.SingleTests.test_memory_only",
     "tests.process.test_tls.TlsTests.test_a_cluster_with_tls",
+    "tests.process.test_unread_log.UnreadLogTests.test_lines_of_a_launcher",
     "tests.process.test_updates.UpdateTests.test_from_the_last_release",
     "tests.process.worst.test_kills.EarlyKillTests",
     "tests.process.worst.test_kills.NodeKillTests",
@@ -488,7 +489,7 @@ def worst(session: nox.Session) -> None:
 
 @with_tools
 def absence(session: nox.Session) -> None:
-    """Cut two sites with a cap apart for 200,000 jobs, and compare the costs."""
+    """Cut two sites with a cap apart for 200,000 jobs, and heal them."""
     test = "tests.process.worst.test_long_absence"
     run_tests(session, "env", "KVS_WORST_TESTS=1", PYTHON, *TRIAL, test)
 
