@@ -23,6 +23,7 @@ import yaml
 from cryptography import x509
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_kvs.cli.admin.haproxy import CHECKS, DEFAULTS, TLS_CHECKS
 from twisted_kvs.service.auth_file import read_auth_file
 
 PROJECT = Path(__file__).resolve().parent.parent
@@ -574,6 +575,13 @@ class BalancerTests(ChartCase):
         self.assertEqual(self.added("nodes=9,site.name=a,site.domain=a.example"), added)
         self.assertIn("check-ssl", str(added))
         self.assertNotIn("check-ssl", str(self.added("tls.mode=none")))
+
+    def test_same_lines(self) -> None:
+        """It treats connections and checks nodes as the file of ``kvs init`` does."""
+        config = only(self.added(), "ConfigMap")["data"]["haproxy.cfg"]
+        for block in DEFAULTS, CHECKS, TLS_CHECKS:
+            self.assertIn(block, config)
+        self.assertNotIn("on-marked", config)
 
     def test_refusals(self) -> None:
         """Groups are refused, and so is a generated certificate without its name."""

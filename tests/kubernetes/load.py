@@ -116,13 +116,16 @@ class RedisLoad:
 
 
 class PrimaryLoad(RedisLoad):
-    """Uses the balancer instead, and also fails at a node that is not the primary."""
+    """Uses the balancer instead; fails if a new connection misses the primary."""
 
     host = "kvs-primary"
 
     def __call__(self, key: str) -> None:
         """Write a key and read it, and ask which node answers."""
         super().__call__(key)
+        if self._keeps:
+            # The balancer leaves a connection at its node when the primary changes.
+            return
         primary = self._ask("SENTINEL GET-MASTER-ADDR-BY-NAME kvs").split()[2]
         reached = self._ask("CLIENT INFO").partition("laddr=")[2].split()[0]
         wanted = f"{socket.gethostbyname(primary)}:6379"

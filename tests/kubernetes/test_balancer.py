@@ -17,7 +17,7 @@ class BalancerTests(KubernetesCase):
     """Three nodes with TLS and tokens."""
 
     def test_follows_the_primary(self) -> None:
-        """Kept and new connections reach it, also when all pods have new addresses."""
+        """New connections reach it, also when all pods have new addresses."""
         self.install()
         pods = self.pods()
         self.upgrade(f"balancer.enabled=true,balancer.image={HAPROXY}")
@@ -30,7 +30,7 @@ class BalancerTests(KubernetesCase):
         self.wait_for_primary(30)
 
     def wait_for_primary(self, seconds: int) -> None:
-        """Wait until both clients have used only the primary for so long."""
+        """Wait until no client has failed for so long."""
 
         def is_settled() -> bool:
             log = self.kubectl("logs", f"--since={seconds}s", "load")
@@ -38,7 +38,7 @@ class BalancerTests(KubernetesCase):
 
         time.sleep(seconds)
         try:
-            self.wait_until("all connections reach the primary", is_settled)
+            self.wait_until("new connections reach the primary", is_settled)
         except FailTest:
             self.show_state()
             raise

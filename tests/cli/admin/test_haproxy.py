@@ -1,0 +1,28 @@
+"""The configuration for HAProxy; ``tests/process/test_haproxy.py`` runs it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_kvs.cli.admin.haproxy import TLS_CHECKS, haproxy_config
+from twisted_kvs.core.causality import Name
+
+COMPOSE = Path(__file__).parents[3] / "deploy" / "haproxy.cfg"
+
+
+class ComposeTests(SynchronousTestCase):
+    """The file for ``compose.yaml``."""
+
+    def test_same_lines(self) -> None:
+        """It is the file of ``kvs init``, but for TLS, DNS and the addresses."""
+        ports = {Name(f"net.{host}:8080"): 6379 for host in range(21, 25)}
+        wanted = haproxy_config(ports).decode().replace(TLS_CHECKS, "")
+        names = wanted[wanted.index("    default-server init") :].split("\nfrontend")[0]
+        wanted = wanted.replace(names, "").replace("127.0.0.1:6378", ":6379")
+        found = COMPOSE.read_text("utf-8").replace("${KVS_NET}", "net")
+        self.assertEqual(
+            found.replace('"', "").partition("\ndefaults\n")[2].splitlines(),
+            wanted.replace('"', "").partition("\ndefaults\n")[2].splitlines(),
+        )
