@@ -23,7 +23,7 @@ import yaml
 from cryptography import x509
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_kvs.cli.admin.haproxy import CHECKS, DEFAULTS, TLS_CHECKS
+from twisted_kvs.cli.admin.haproxy import CHECKS, DEAD_AFTER, DEFAULTS, TLS_CHECKS
 from twisted_kvs.service.auth_file import read_auth_file
 
 PROJECT = Path(__file__).resolve().parent.parent
@@ -582,6 +582,8 @@ class BalancerTests(ChartCase):
         for block in DEFAULTS, CHECKS, TLS_CHECKS:
             self.assertIn(block, config)
         self.assertNotIn("on-marked", config)
+        for server in re.findall(r"(?m)^ +server(?! domain).*", config):
+            self.assertRegex(server, f" ipv4@.* {re.escape(DEAD_AFTER)}$")
 
     def test_refusals(self) -> None:
         """Groups are refused, and so is a generated certificate without its name."""

@@ -211,7 +211,7 @@ class HaproxyTests(ProcessCase):
         [name] = free_names(1)
         self.serve([name])
         host = name.split(":")[0]
-        self.config.write_text(self.config.read_text().replace(host, "localhost"))
+        self.config.write_text(self.config.read_text().replace(host, "ipv4@localhost"))
         self.use_name_server().address = host
         self.balance(KVS_BALANCER_DNS="1")
         self.primary()

@@ -17,12 +17,12 @@ class ComposeTests(SynchronousTestCase):
 
     def test_same_lines(self) -> None:
         """It is the file of ``kvs init``, but for TLS, DNS and the addresses."""
-        ports = {Name(f"net.{host}:8080"): 6379 for host in range(21, 25)}
+        ports = {Name(f"10.0.0.{host}:8080"): 6379 for host in range(21, 25)}
         wanted = haproxy_config(ports).decode().replace(TLS_CHECKS, "")
         names = wanted[wanted.index("    default-server init") :].split("\nfrontend")[0]
         wanted = wanted.replace(names, "").replace("127.0.0.1:6378", ":6379")
-        found = COMPOSE.read_text("utf-8").replace("${KVS_NET}", "net")
+        found = COMPOSE.read_text("utf-8").replace("${KVS_NET}", "10.0.0")
         self.assertEqual(
-            found.replace('"', "").partition("\ndefaults\n")[2].splitlines(),
-            wanted.replace('"', "").partition("\ndefaults\n")[2].splitlines(),
+            found.replace('"', "").partition("\nglobal\n")[2].splitlines(),
+            wanted.replace('"', "").partition("\nglobal\n")[2].splitlines(),
         )

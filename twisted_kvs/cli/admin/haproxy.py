@@ -12,9 +12,19 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.names import is_ip
 
 GENERATED = b"# kvs init rewrites this file unless you remove this line.\n"
 DEFAULTS = """\
+global
+    # HAProxy ignores tcp-ut in default-server, and for a name without ipv4@.
+    .if feature(EPOLL)  # Linux
+        # Longer than the 60 s for which a busy node may leave its input unread.
+        setenv DEAD_AFTER "tcp-ut 70s"
+    .else
+        setenv DEAD_AFTER enabled
+    .endif
+
 defaults
     mode tcp
     option redispatch 1
@@ -32,10 +42,9 @@ defaults
         clitcpka-cnt 3
         srvtcpka-idle 10s
         srvtcpka-intvl 5s
-        # Longer than the 60 s for which a busy node may leave its input unread.
-        default-server tcp-ut 70s
     .endif
 """
+DEAD_AFTER = '"${DEAD_AFTER[*]}"'
 CHECKS = """\
     # The server primary-1 is checked at /health/primary, and ready-1 at /health/ready.
     option httpchk
@@ -84,15 +93,18 @@ def haproxy_config(redis_ports: Mapping[Name, int]) -> bytes:
 
 
 def _servers(redis_ports: Mapping[Name, int]) -> Iterator[str]:
-    nodes = []
+    checked, unchecked = [], []
     for number, (node, redis_port) in enumerate(sorted(redis_ports.items()), 1):
         host, _, port = node.rpartition(":")
-        nodes.append((f"{number} {host}:{redis_port}", port))
-    for server, port in nodes:
-        yield f"    server primary-{server} port {port}"
-    for server, port in nodes:
-        yield f"    server ready-{server} port {port} backup inter 5s"
+        family = "" if is_ip(node) else "ipv4@"
+        checked.append(f"{number} {family}{host}:{redis_port} port {port}")
+        # Without the family, so that a name with only an IPv6 address is reached, too.
+        unchecked.append(f"{number} {host}:{redis_port}")
+    for server in checked:
+        yield f"    server primary-{server} {DEAD_AFTER}"
+    for server in checked:
+        yield f"    server ready-{server} backup inter 5s {DEAD_AFTER}"
     yield "\n# If all checks fail, clients wait for a node that accepts connections."
     yield "backend unchecked"
-    for server, _ in nodes:
-        yield f"    server any-{server}"
+    for server in unchecked:
+        yield f"    server any-{server} {DEAD_AFTER}"
