@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from tests.selection import slow
 from twisted_kvs.requests.write.resent_steps import REFUSED_S
+from twisted_kvs.resp import connection
 from twisted_kvs.resp.connection import FINISH_S, QUIET_S, RedisConnection
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
@@ -189,3 +190,18 @@ class CutOffTests(LongStepCase):
         self.cluster.advance(1.1)
         self.assertEqual(codes(self.long.received()[-2:]), ["UNKNOWN", "TRYAGAIN"])
         self.assertTrue(self.long.closed)
+
+
+@slow
+class LongWaitTests(LongStepCase):
+    """A pipeline waits behind a long step."""
+
+    def test_input_is_read(self) -> None:
+        """A balancer would close a connection whose input stays unread."""
+        send_together(self.long, "SLEEP 9")
+        self.long.write(encode_command("SET", "a", "x" * 100_000))
+        self.patch(connection, "COMMAND_S", 5.0)
+        self.cluster.advance(3)
+        self.assertEqual(self.long.transport.producerState, "paused")
+        self.cluster.advance(4)
+        self.assertEqual(self.long.transport.producerState, "producing")

@@ -95,8 +95,8 @@ class InitTests(SynchronousTestCase):
         self.init("berlin=a,b", "paris=c:9000,[fd00::1]")
         config = (self.top / "haproxy-paris.cfg").read_text()
         self.assertEqual(
-            re.findall(r"^ +server \w+ (.*)", config, re.MULTILINE),
-            ["[fd00::1]:6379 port 8080", "c:6379 port 9000 resolvers system"] * 2,
+            re.findall(r"^ +server primary-\d (.*\d)", config, re.MULTILINE),
+            ["[fd00::1]:6379 port 8080", "ipv4@c:6379 port 9000"],
         )
 
     def test_balancer_follows_the_nodes(self) -> None:

@@ -19,7 +19,7 @@ DEFAULTS = """\
 global
     # HAProxy ignores tcp-ut in default-server, and for a name without ipv4@.
     .if feature(EPOLL)  # Linux
-        # Longer than the 60 s for which a busy node may leave its input unread.
+        # Well above the 30 s for which a busy node may leave its input unread.
         setenv DEAD_AFTER "tcp-ut 70s"
     .else
         setenv DEAD_AFTER enabled
