@@ -47,7 +47,7 @@ SITES = (
     _broken(
         "R39",
         "the queue of a site does not begin with its replicas",
-        "site_of(name) != self.site",
+        "members.sites.of(name) != self.site",
         "0",
     ),
     _broken(

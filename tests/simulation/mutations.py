@@ -30,6 +30,7 @@ from tests.simulation.broken_crdts import MERGES
 from tests.simulation.broken_direct_reads import DIRECT_READS
 from tests.simulation.broken_early_answers import EARLY_ANSWERS
 from tests.simulation.broken_evictions import ABSENCES, EVICTIONS
+from tests.simulation.broken_full_disks import FULL_DISKS
 from tests.simulation.broken_groups import GROUPS
 from tests.simulation.broken_hiding import HIDING
 from tests.simulation.broken_journal import JOURNAL
@@ -62,6 +63,7 @@ MUTATIONS = (
     *DIRECT_READS,
     *EARLY_ANSWERS,
     *JOURNAL,
+    *FULL_DISKS,
     *TRACKING,
     *MERGES,
     *PAGES,

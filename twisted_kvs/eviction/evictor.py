@@ -10,7 +10,7 @@ of the other side after a partition, is evicted in the background.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 from operator import attrgetter
 
@@ -23,7 +23,7 @@ from twisted_kvs.core.causality import EMPTY, Name, leq
 from twisted_kvs.core.crdt.consumer_groups import cursors_of
 from twisted_kvs.core.crdt.contents import content_of, is_paged, kind_of
 from twisted_kvs.core.crdt.lanes import lanes_of
-from twisted_kvs.core.errors import CapReached, Overloaded
+from twisted_kvs.core.errors import CapReached, Overloaded, StorageFull
 from twisted_kvs.core.messages.peer import Cap
 from twisted_kvs.core.replica.eviction import evict, is_evicting
 from twisted_kvs.core.settings import MIB
@@ -31,7 +31,7 @@ from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import Antichain, Version, visible
 from twisted_kvs.replication.compactor import Compactor
 from twisted_kvs.replication.messenger import Messenger
-from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.replication.replica_set import TIER, ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.storage.api import END, Expiry, Outline, is_full
 
@@ -55,13 +55,19 @@ HIDDEN_AGE_US, BLOCKED_AGE_US = 60_000_000, 1_000_000
 """How long after its expiry a value is hidden from listings: so late that compaction
 usually saves this work, or soon if compaction is blocked."""
 LOG_INTERVAL_S = 60.0
+BULK_KEYS = 10
+"""A request that deletes this many keys may outrun a replica."""
+LOWERED_S = 15.0
+"""How long evictions get to free a full disk before more keys go: compaction and the
+vacuum take some seconds."""
+_DISK_FULL = "this node's disk is full, and no other replica has room; delete keys"
 _REFUSED = "command not allowed when used memory > 'maxmemory': "
 """The words by which clients of Redis recognize the error."""
 
 
 @dataclass(eq=False, repr=False)
 class Evictor:
-    """Enforces ``KVS_DATA_BYTES_MAX`` at one node; does nothing without a cap."""
+    """Enforces ``KVS_DATA_BYTES_MAX`` at one node, and the limit of a full disk."""
 
     _log = Logger()
 
@@ -105,7 +111,7 @@ class Evictor:
         self._has_forgotten = False
         """Whether evictions may be gone that an absent member has not seen."""
         self._logged_caps: dict[Name, Cap] = {}
-        self._logged_at = -math.inf
+        self._logged_at = self._lowered_at = -math.inf
 
     @property
     def evicted(self) -> int:
@@ -123,12 +129,16 @@ class Evictor:
     @property
     def refuses(self) -> bool:
         """Whether writes that add data are refused."""
-        return bool(self._cap and self._exhausted and self._excess(self._cap))
+        return self.replica_set.committer.is_short or bool(
+            self._cap and self._exhausted and self._excess(self._cap)
+        )
 
-    def refusal(self) -> CapReached | None:
+    def refusal(self) -> CapReached | StorageFull | None:
         """Return the error for writes that add data; None if they are allowed."""
         if not self.refuses:
             return None
+        if self.replica_set.committer.is_short:
+            return StorageFull(_DISK_FULL)
         # The rows of a list that has just gone may be all that exceeds the cap.
         if self._able:
             self._schedule()
@@ -147,14 +157,18 @@ class Evictor:
         return any(marks) if siblings else self._has_forgotten
 
     def charge(
-        self, size: int, writes: Iterable[tuple[str, bytes | None, int]]
+        self, size: int, writes: Sequence[tuple[str, bytes | None, int]]
     ) -> None:
         """
         Count bytes that this node is about to write; ``keep_pace`` makes room for them.
 
         :param writes: the keys, each with its new value and expiry.
-        :raises Overloaded: if eviction is too far behind the earlier writes.
+        :raises Overloaded: if eviction is too far behind the earlier writes, or a
+            replica with a full disk is too far behind the earlier deletes.
         """
+        is_bulk_delete = len(writes) >= BULK_KEYS and writes[0][1] is None
+        if is_bulk_delete and self.replica_set.outruns_full_disk():
+            raise Overloaded("a replica with a full disk is still deleting; try again")
         seeks = self._cap and self._exhausted and self._settings.evicts
         if seeks and any(expires > EMPTIED for _, _, expires in writes):
             # A key gets a TTL, so a volatile policy has a candidate again.
@@ -199,6 +213,7 @@ class Evictor:
             self._count_expired()
         if not self._cap:
             return
+        self._fit_cap_to_disk()
         floor, compactor = self._replica.applied.floor, self.compactor
         self._has_forgotten = bool(
             self._settings.evicts
@@ -212,6 +227,30 @@ class Evictor:
             self._schedule()
         self._was_over = is_over
         self._exhausted &= is_over or not self._settings.evicts
+
+    def _fit_cap_to_disk(self) -> None:
+        """Lower the cap of a cache while the disks of all its replicas are full."""
+        replica_set, members, now = self.replica_set, self.members, self.runtime.now()
+        # What one replica evicts is gone at all, so one full disk is no reason.
+        if not (
+            replica_set.committer.is_short
+            and self._settings.evicts
+            and self.standing.serves
+            and all(
+                replica_set.of(name).place > TIER
+                for name in members.replicas()
+                if name != members.me
+            )
+        ):
+            self._cap = self._settings.data_bytes_max or 0
+        elif now - self._lowered_at >= LOWERED_S:
+            fitting = self.data_bytes - replica_set.storage.missing_bytes
+            self._cap, self._lowered_at = max(1, min(self._cap, fitting)), now
+            self._log.warn(
+                "all replicas have a full disk: this node evicts keys down to {bytes} "
+                "bytes; lower KVS_DATA_BYTES_MAX, or enlarge the disks",
+                bytes=self._cap,
+            )
 
     def stop(self) -> None:
         self._stopped = True
@@ -252,6 +291,8 @@ class Evictor:
     def _chooses(self) -> bool:
         """Whether this node may choose victims: its copies and reads are up to date."""
         waits = self.standing.reaches_missing_data or self._sharing.awaits_reads()
+        if self.replica_set.committer.is_short:
+            waits = waits or self.replica_set.outruns_full_disk()
         return self._able and not waits
 
     def _excess(self, limit: int) -> int:
@@ -384,7 +425,8 @@ class Evictor:
                     own=str(Cap.of(self._settings) or Cap()),
                 )
         now = self.runtime.now()
-        if now - self._logged_at > LOG_INTERVAL_S and (error := self.refusal()):
+        error = now - self._logged_at > LOG_INTERVAL_S and self.refusal()
+        if isinstance(error, CapReached):
             self._logged_at = now
             why = str(error).removeprefix(_REFUSED)
             self._log.warn("this node refuses writes: {why}", why=why)

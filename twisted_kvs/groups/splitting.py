@@ -38,6 +38,7 @@ from twisted_kvs.slots import COUNTS, WHOLE, SlotRange, slot_of_key
 from twisted_kvs.storage.early_writes import commit_journal
 from twisted_kvs.storage.faults import database_files
 from twisted_kvs.storage.journal import JOURNAL_FILE
+from twisted_kvs.storage.progress import PROGRESS_FILE
 from twisted_kvs.storage.sqlite.directory import (
     DATABASE_FILE,
     IDENTITY_FILE,
@@ -48,6 +49,7 @@ from twisted_kvs.storage.sqlite.directory import (
 )
 from twisted_kvs.storage.sqlite.heap import trim_heap
 from twisted_kvs.storage.sqlite.narrowing import narrow_database
+from twisted_kvs.storage.sqlite.reserve import BALLAST_FILE
 from twisted_kvs.storage.sqlite.schema import FORMAT_MIN, look_over
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.thread import CallersThread
@@ -120,7 +122,8 @@ def _unfinished(root: Path, groups: int) -> Path:
 
 
 def _remove_data(directory: Path) -> None:
-    others = directory / JOURNAL_FILE, directory / OPEN_FILE
+    names = JOURNAL_FILE, OPEN_FILE, PROGRESS_FILE, BALLAST_FILE
+    others = [directory / name for name in names]
     for file in (*database_files(directory / DATABASE_FILE), *others):
         file.unlink(missing_ok=True)
 

@@ -101,7 +101,8 @@ class CompactionPasses:
     @property
     def able(self) -> bool:
         """
-        Whether compaction may run now: the disk has room, and no stage is being folded.
+        Whether compaction may run now: commits succeed, no stage is being folded, and
+        replicas with a full disk keep up.
         """
         committer = self._replica_set.committer
         return (
@@ -109,6 +110,7 @@ class CompactionPasses:
             and not committer.result.unfolded
             and not committer.full
             and not self.stopped
+            and not self._replica_set.outruns_full_disk()
         )
 
     async def run(

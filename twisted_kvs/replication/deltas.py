@@ -296,6 +296,11 @@ class DeltaReceiver:
         self.applied = 0
         """How many versions were applied from deltas."""
 
+    @property
+    def takes_parts(self) -> bool:
+        """Whether to ask for a multi-part delta; it costs its sender a snapshot."""
+        return self.receiving is None and not self.replica_set.committer.pauses_deltas
+
     def may_take(self, peer: Name, delta: Delta) -> bool:
         """
         Record the cuts of a delta's sender; return whether they allow the delta (R28).
@@ -320,9 +325,18 @@ class DeltaReceiver:
         replica_set.notice_clash(peer, delta.claim)
         if replica_set.bypassed_by():
             return False
-        if delta.session:
-            is_free = self.receiving is None
-            return is_free and await self._take_parts(peer, delta, asked_s)
+        if not (delta.session or delta.versions):
+            return await self._take_whole(peer, delta, asked_s)
+        if delta.session and self.receiving is not None:
+            return False
+        with replica_set.committer.storing_delta(delta.claim):
+            take = self._take_parts if delta.session else self._take_whole
+            return await take(peer, delta, asked_s)
+
+    async def _take_whole(
+        self, peer: Name, delta: Delta, asked_s: float | None
+    ) -> bool:
+        replica_set = self.replica_set
         commit = replica_set.replica.apply_delta(delta)
         if commit is None:
             return False
@@ -338,7 +352,7 @@ class DeltaReceiver:
         # Begin first: it raises for a bad delta, which must not count as under way.
         stage = replica.staging.begin(delta)
         self.receiving, self.received = peer, 0
-        if not committer.full:
+        if not committer.falls_behind:
             # Not logged with a full disk, where it restarts many times a second.
             what = "missing writes and deletions" if delta.full else "missing writes"
             self._log.info(
@@ -573,7 +587,7 @@ class Pulls:
                 Pull(
                     header=messenger.header(),
                     base=dict(replica.durable.vv),
-                    one_part=one_part,
+                    one_part=one_part or self.replica_set.committer.pauses_deltas,
                 ),
                 connect_s=connect_s,
                 total_s=total_s or self.runtime.settings.gossip_progress_s,

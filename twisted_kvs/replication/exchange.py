@@ -242,7 +242,7 @@ class Exchanges:
                 vectors=messenger.vectors(peer),
                 delta=delta,
                 pull_me=more,
-                one_part=crosses or self.receiver.receiving is not None,
+                one_part=crosses or not self.receiver.takes_parts,
                 wants=replica.holds_all and self.standing.pulling,
             ),
         )
@@ -343,7 +343,7 @@ class Exchanges:
         equal = request.header.digest == header.digest
         vectors = None if equal else self.messenger.vectors(peer)
         # A node with a full disk fetches in vain, and must not hold up its site.
-        competes = request.fetches and not self.replica_set.committer.full
+        competes = request.fetches and not self.replica_set.committer.falls_behind
         return HelloAnswer(header, vectors, competes and self.pulls.turn.objects(peer))
 
     def heard_hello(self, peer: Name, request: Hello) -> None:

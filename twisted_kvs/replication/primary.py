@@ -18,7 +18,7 @@ from collections.abc import Callable, Sequence
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.causality import Name, VersionVector, leq
 
-from .replica_set import ReplicaSet
+from .replica_set import TIER, ReplicaSet
 from .standing import OwnStanding
 
 _CATCH_UPS = 2
@@ -70,18 +70,19 @@ class PrimaryOrder:
         """
         This node's place in the failover order; the lowest place becomes the primary.
 
-        0 means no place: the node is stopping, has a full disk, or has not caught up.
+        0 means no place: the node is stopping, cannot commit, or has not caught up.
         """
-        if (
-            self._resigned
-            or not self._standing.serves
-            or self._replica_set.committer.full
-        ):
-            self._place = 0
-            self._step_down_everywhere()
-        elif not self._place:
+        committer = self._replica_set.committer
+        tier = 2 if committer.falls_behind else int(committer.is_short)
+        if self._resigned or not self._standing.serves or committer.full:
+            self.go_last()
+            return 0
+        if self._place and self._place // TIER != tier:
+            self.go_last()
+        if not self._place:
             places = [self._replica_set.of(peer).place for peer in self._members.peers]
-            self._place = 1 + max(places, default=0)
+            same = [place for place in places if place // TIER == tier]
+            self._place = 1 + max(same, default=tier * TIER)
         return self._place
 
     def queue(self) -> list[Name]:
@@ -245,7 +246,7 @@ class PrimaryOrder:
 class _SiteOrder(PrimaryOrder):
     """
     The failover order of one site: its own replicas, then those of other sites, which
-    stand in while it has none.
+    stand in while it has none with as much room on its disk.
     """
 
     def __init__(self, whole: PrimaryOrder, site: str) -> None:
@@ -258,8 +259,13 @@ class _SiteOrder(PrimaryOrder):
         return self._whole.place
 
     def queue(self) -> list[Name]:
-        site_of = self._members.sites.of
-        return sorted(self._by_place(), key=lambda name: site_of(name) != self.site)
+        members, of = self._members, self._replica_set.of
+
+        def rank(name: Name) -> tuple[int, bool]:
+            place = self.place if name == members.me else of(name).place
+            return place // TIER, members.sites.of(name) != self.site
+
+        return sorted(self._by_place(), key=rank)
 
     def return_if_needed(self) -> None:
         self._whole.return_if_needed()

@@ -34,6 +34,13 @@ from twisted_kvs.metrics import WriteAges
 from twisted_kvs.storage.api import Storage
 from twisted_kvs.storage.committer import Committer
 
+TIER = 2**30
+"""The places in the failover order come in tiers of this size: replicas with room,
+then those that can only delete, then those that cannot store their peers' writes."""
+LAG_MAX, STALLED_S = 2000, 10.0
+"""How many writes a replica with a full disk may lack before deletes wait for it, and
+for how long they wait while it stores none."""
+
 
 @dataclass(slots=True)
 class CaughtUp:
@@ -124,6 +131,9 @@ class PeerState:
     """The causally closed vector of all writes that the peer has heard of, received or
     not (R28)."""
 
+    awaited: tuple[int, float] | None = None
+    """While deletes wait for the peer: how many writes it has, and since when."""
+
     def restarted(self) -> None:
         """Forget what the peer may have lost by restarting."""
         self.standing, self.place = Standing.LAGGING, 0
@@ -190,6 +200,28 @@ class ReplicaSet:
         for state in self._states.values():
             state.report = None
             state.acknowledged, state.stored = CaughtUp(), CaughtUp()
+
+    def outruns_full_disk(self) -> bool:
+        """
+        Whether bulk deletes and seals must wait for a replica whose disk is full.
+
+        It would have to pull them as one delta, which takes room before it frees any.
+        """
+        now, waits = self._runtime.now(), False
+        for name, state in self._states.items():
+            # A replica has no place for a second after a commit has failed.
+            is_full = state.place > TIER or (state.awaited and not state.place)
+            if not (is_full and name in self._members.alive()):
+                state.awaited = None
+                continue
+            has = sum(state.vv.values())
+            if sum(self.replica.applied_vv.values()) - has <= LAG_MAX:
+                state.awaited = -1, now
+            elif state.awaited is None or state.awaited[0] != has:
+                state.awaited, waits = (has, now), True
+            else:
+                waits |= now - state.awaited[1] < STALLED_S
+        return waits
 
     def bypassed_by(self) -> Name | None:
         """

@@ -142,7 +142,7 @@ class OwnStanding:
         if any(replica_set.of(name).standing is _SERVING for name in replicas):
             return True
         # With a full disk this node cannot catch up, and it still answers reads.
-        if replica_set.committer.full and replica_set.replica.durable.vv:
+        if replica_set.committer.falls_behind and replica_set.replica.durable.vv:
             return False
         return any(
             self._may_answer(name) and members.reaches(name) for name in self._ahead()

@@ -36,7 +36,7 @@ from .exchange import Exchanges
 from .messenger import Messenger
 from .primary import PrimaryOrder
 from .probes import Probes
-from .replica_set import ReplicaSet
+from .replica_set import TIER, ReplicaSet
 
 
 @dataclass(eq=False, repr=False)
@@ -145,6 +145,8 @@ class Takeover:
         return (
             bool(order.site)
             and order.site == sites.own
+            # Else a replica of another site may have stood in until now.
+            and order.place < TIER
             and placed_s >= self.runtime.settings.dead_after_s
             and not any(map(sites.is_local, order.unreachable()))
         )

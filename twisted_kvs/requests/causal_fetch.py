@@ -274,7 +274,7 @@ class _Fetch:
             self._busy.discard(name)
         else:
             self._busy.add(name)
-            if not self._replica_set.committer.full:
+            if not self._replica_set.committer.falls_behind:
                 self._retry_later(name)
         self._continue()
 

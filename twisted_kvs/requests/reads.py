@@ -419,7 +419,7 @@ class ReadRequests:
         connection loses large messages.
         """
         is_barrier = request.operation is Operation.QUERY and not request.options.steps
-        if is_barrier and not self._replica_set.committer.full:
+        if is_barrier and not self._replica_set.committer.falls_behind:
             return None  # A barrier asks whether this very node has the writes (R39).
         targets = [
             name

@@ -277,7 +277,7 @@ _ROWS = (
         "full-disk",
         "commits fail because the disk is full",
         "commits refused",
-        (form("fill", NODE), form("full", NODE, YES_NO)),
+        (form("fill", NODE), form("short", NODE), form("full", NODE, YES_NO)),
         (*_WELL, *_of_all("full", True), *_WRITES, ("advance", 1100)),
     ),
     Fault(

@@ -250,6 +250,15 @@ class Storage(VersionReader, Protocol):
         """Return the free and the total bytes of the disk; None if there is none."""
         return None
 
+    @property
+    def missing_bytes(self) -> int:
+        """How much must be freed on a disk that has room for deletes only; else 0."""
+        return 0
+
+    def check_room(self) -> None:
+        """Update ``missing_bytes`` and the reserve; call it in each gossip round."""
+        return
+
     def by_counter(self, actor: Actor, above: int, upto: int) -> list[Outline]:
         """
         Return an actor's first versions with ``above < counter <= upto``, ascending.

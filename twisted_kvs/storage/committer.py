@@ -9,7 +9,8 @@ order in which the replica applied them.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import KW_ONLY, dataclass
 
 from twisted.internet.defer import Deferred, succeed
@@ -17,6 +18,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from twisted_kvs.core.causality import EMPTY, VersionVector, join, leq
 from twisted_kvs.core.errors import DiskFull, Overloaded, StoreLocked
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
@@ -46,6 +48,11 @@ GATHER_S = 0.02
 """The longest further delay of a group commit while each turn of the reactor brings
 more writes.  The node is not idle then, and the thread that commits would only compete
 with the reactor for the GIL."""
+DELTA_PAUSE_S = 5.0
+"""How long a node that is short of room takes no delta after one that did not fit.
+Each such failure keeps it from deleting and compacting for a second."""
+BEHIND_S = 60.0
+"""How long such a node counts as behind at most, if the delta does not come again."""
 
 
 @dataclass(eq=False, repr=False)
@@ -88,6 +95,10 @@ class Committer:
         """Whether the next commit must not wait for more writes."""
         self.prevented: DiskFull | None = None
         """Why commits fail for now: the disk is full, or the database is locked."""
+        self.is_short = False
+        """Whether the disk has room only for writes that add no data."""
+        self._refused: tuple[float, VersionVector] | None = None
+        """When a delta did not fit while the disk was short of room, and its claim."""
         self.result = self.storage.result
         self.commits = 0
         self.metrics = CommitMetrics()
@@ -167,7 +178,73 @@ class Committer:
 
     @property
     def disk_full(self) -> bool:
-        return self.full and not isinstance(self.prevented, StoreLocked)
+        return self.is_short or (
+            self.full and not isinstance(self.prevented, StoreLocked)
+        )
+
+    @property
+    def refuses_data(self) -> bool:
+        """Whether writes that add data must go to other replicas."""
+        return self.is_short or self.prevented is not None or self._refused is not None
+
+    @property
+    def falls_behind(self) -> bool:
+        """Whether this node cannot store the writes of its peers."""
+        return self.full or self._refused is not None
+
+    @property
+    def pauses_deltas(self) -> bool:
+        """Whether a delta has just failed to fit, so that none is taken."""
+        refused = self._refused
+        return refused is not None and self.clock.seconds() < refused[0] + DELTA_PAUSE_S
+
+    @contextmanager
+    def storing_delta(self, claim: VersionVector) -> Iterator[None]:
+        """
+        Note whether a peer's delta fits on the disk.
+
+        :raises DiskFull: at once, during ``pauses_deltas``.
+        """
+        if self.pauses_deltas:
+            raise DiskFull(DiskFull.means)
+        try:
+            yield
+        except DiskFull:
+            if self.is_short:
+                lacked = join(self._refused[1] if self._refused else EMPTY, claim)
+                self._refused = self.clock.seconds(), lacked
+            raise
+
+    def check_room(self) -> None:
+        """Look at the free space of the disk; call it in each gossip round."""
+        self.storage.check_room()
+        self._note_room()
+        self.early.check_room()
+
+    def _note_room(self) -> None:
+        storage, refused = self.storage, self._refused
+        if refused is not None and (
+            leq(refused[1], self.replica.durable.vv)
+            or self.clock.seconds() > refused[0] + BEHIND_S
+        ):
+            self._refused = None
+        if self.is_short == bool(storage.missing_bytes):
+            return
+        self.is_short = not self.is_short
+        if not self.is_short:
+            self._log.info("the disk has room again, this node accepts writes")
+            return
+        self._log.error(
+            "this node's disk is full: it accepts no writes that add data until you "
+            "delete keys or free {missing} bytes; its files have {files} bytes, for "
+            "{data} of keys and values, {tombstones} of tombstones that wait for "
+            "compaction, and {unfolded} writes from peers that are being merged",
+            missing=storage.missing_bytes,
+            files=storage.size_bytes,
+            data=storage.usage.data,
+            tombstones=storage.usage.tombstones,
+            unfolded=self.result.unfolded,
+        )
 
     def _kick_after(self, wait_s: float) -> None:
         if not self._dead:
@@ -283,6 +360,7 @@ class Committer:
         took_s = self.clock.seconds() - self._began
         self._count(commit, took_s)
         self.replica.committed(commit)
+        self._note_room()
         self.was_promised = self.early.committed(took_s)
         sizes = _counted(commit.minted)
         crowd, written = self.waiting, len(sizes)
@@ -320,7 +398,9 @@ class Committer:
         error = failure.value
         assert isinstance(error, DiskFull)
         self._flying = False
-        if type(error) is not type(self.prevented):
+        self._note_room()
+        # A delta that does not fit fails again and again.
+        if type(error) is not type(self.prevented) and self._refused is None:
             self._log.error(
                 "{means} ({error}): it accepts no writes until {ends}",
                 means=error.means,
@@ -350,14 +430,18 @@ class Committer:
         if self._dead:
             return
         replica, value_bytes = self.replica, self.settings.small_value_bytes_max
-        number = replica.staging.try_space(replica.actor, value_bytes)
+        # The reserve refuses what is too large, but must let deletes through.
+        number = replica.staging.try_space(
+            replica.actor, 1 if self.is_short else value_bytes
+        )
         self.durable(number).addCallbacks(self._has_space, lambda _: None)
 
     def _has_space(self, _: None) -> None:
         self.prevented = None
         self.replica.staging.drop_leftovers()
         self.kick()
-        self._log.info("commits succeed again, this node accepts writes")
+        if not self.is_short:
+            self._log.info("commits succeed again, this node accepts writes")
 
 
 def _counted(versions: Sequence[Version]) -> list[int]:

@@ -9,12 +9,16 @@ pass over the file, without a gap, and nothing of another store.
 from __future__ import annotations
 
 import os
+import secrets
+import shutil
 import struct
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from zlib import crc32
 
 import msgspec
+from twisted.logger import Logger
 
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.versions import Version
@@ -41,16 +45,30 @@ _decode = msgspec.msgpack.Decoder(JournalRecord).decode
 class Journal:
     """The journal of a store; use it only while the data directory is locked."""
 
-    def __init__(self, directory: Path, store_id: str) -> None:
-        """:raises StoreRefused: if the file exists, and cannot be read."""
+    _log = Logger()
+
+    def __init__(
+        self,
+        directory: Path,
+        store_id: str,
+        *,
+        on_size: Callable[[int], None] = lambda size: None,
+    ) -> None:
+        """
+        :param on_size: told how many bytes of records the file has at least.
+        :raises StoreRefused: if the file exists, and cannot be read.
+        """
+        self._on_size = on_size
         self.path = directory / JOURNAL_FILE
         self._seed = self._checksum = crc32(store_id.encode())
         self._descriptor: int | None = None
-        self.size = 0
+        self.size = self._used = 0
+        """The bytes of the records, and up to where the file may hold values."""
         self.left = JournalRecord(0, [])
         """All records that the last process has left, as one."""
         try:
             data = self.path.read_bytes()
+            self._used = len(data)
             while (start := self.size + _HEAD.size) < len(data):
                 length, checksum = _HEAD.unpack_from(data, self.size)
                 body = data[start : start + length]
@@ -68,6 +86,34 @@ class Journal:
         except (OSError, msgspec.MsgspecError) as error:
             raise StoreRefused(f"{self.path}: cannot be read: {error}") from error
 
+    def expect(self, size: int) -> None:
+        """Log the loss, and copy the file, if it has fewer bytes of records."""
+        if self.size < size:
+            kept = self.path.with_name(
+                f"{self.path.name}.damaged-{secrets.token_hex(4)}"
+            )
+            try:
+                copy = f"{shutil.copy(self.path, kept)} is a copy, for you to remove"
+            except FileNotFoundError:
+                copy = "there is no file to keep"
+            except OSError as error:
+                with suppress(OSError):
+                    kept.unlink()
+                raise StoreRefused(
+                    f"{self.path}: damaged, and cannot be copied ({error.strerror}); "
+                    "move it away to start without the last early answers"
+                ) from error
+            self._log.error(
+                "{path} is damaged or missing: {found} of {size} bytes could be read, "
+                "so the last Redis writes that this node has acknowledged may be lost; "
+                "{copy}. Check the disk",
+                path=self.path,
+                found=self.size,
+                size=size,
+                copy=copy,
+            )
+        self._on_size(self.size)
+
     @property
     def is_full(self) -> bool:
         return self.size >= JOURNAL_BYTES_MAX
@@ -78,6 +124,7 @@ class Journal:
         checksum = crc32(body, self._checksum)
         self.size = self._write(_HEAD.pack(len(body), checksum) + body, self.size)
         self._checksum = checksum
+        self._on_size(self.size)
 
     def _write(self, data: bytes, at: int) -> int:
         if self._descriptor is None:
@@ -85,15 +132,19 @@ class Journal:
         while data:
             written = os.pwrite(self._descriptor, data, at)
             data, at = data[written:], at + written
+            if at > self._used:
+                self._used = at
         return at
 
     def clear(self) -> None:
-        """Drop all records, which must be committed."""
-        if self.size:
+        """Erase all records, which must be committed."""
+        if self._used:
+            self._on_size(0)
             self.size, self._checksum, self.left = 0, self._seed, JournalRecord(0, [])
-            # To truncate the file could wait for a sync.  Old records do no harm.
+            # To truncate the file could wait for a sync.
             with suppress(OSError):
-                self._write(bytes(_HEAD.size), 0)
+                self._write(bytes(self._used), 0)
+                self._used = 0
 
     def close(self) -> None:
         """Close the file, and remove it if it has no records."""

@@ -4,9 +4,18 @@ from __future__ import annotations
 
 import os
 import subprocess
+import tempfile
+from pathlib import Path
 from unittest import SkipTest
 
-from tests.process.asking import Answer, early_count, get, put, status
+from tests.process.asking import (
+    Answer,
+    delete,
+    early_count,
+    get,
+    put,
+    status,
+)
 from tests.process.harness import (
     NodeProcess,
     free_names,
@@ -16,12 +25,14 @@ from tests.process.harness import (
 )
 from tests.process.ledger import Ledger, early_settings
 from twisted_kvs.storage.early_writes import FREE_BYTES_MIN
+from twisted_kvs.storage.sqlite.reserve import BALLAST_FILE, DISK_SHARE
 
 from .case import WorstCase
 from .registers import Registers, number_of
 
 DISK_BYTES = 24 * 2**20
 WRITES = 150
+VALUE = "x" * 200_000
 
 
 class SmallDiskCase(WorstCase):
@@ -29,8 +40,7 @@ class SmallDiskCase(WorstCase):
 
     def mount(self, disk_bytes: int) -> None:
         """Mount a file system in memory; unmounted after the nodes have ended."""
-        self.disk = self.directory / "disk"
-        self.disk.mkdir()
+        self.disk = Path(tempfile.mkdtemp(dir=self.directory))
         size = f"size={disk_bytes}"
         mounted = subprocess.run(
             ["mount", "-t", "tmpfs", "-o", size, "none", str(self.disk)],
@@ -39,13 +49,13 @@ class SmallDiskCase(WorstCase):
         )
         if mounted.returncode:
             raise SkipTest("cannot mount a file system here: must be root")
-        self.addCleanup(self.unmount)
+        self.addCleanup(self.unmount, self.disk)
 
-    def unmount(self) -> None:
+    def unmount(self, disk: Path) -> None:
         """End the nodes first: one that loses its files logs that as critical."""
         for node in self.nodes:
             node.discard()
-        subprocess.run(["umount", "-l", str(self.disk)], check=True)
+        subprocess.run(["umount", "-l", str(disk)], check=True)
 
     def fill(self) -> None:
         """Leave no byte on the disk."""
@@ -81,6 +91,15 @@ class FullDiskTests(SmallDiskCase):
             wait_serving(node.name)
         self.load = Registers(names[:1], writers=3)
 
+    def fill_until_full(self) -> None:
+        """Also take the space that the node frees by truncating its log."""
+
+        def is_full() -> bool:
+            self.fill()
+            return self.is_full()
+
+        wait_until("it is full", is_full)
+
     def wait_for_writes(self) -> None:
         """Wait until some more writes were acknowledged."""
         wanted = len(self.load.dots()) + WRITES
@@ -110,8 +129,7 @@ class FullDiskTests(SmallDiskCase):
         """Clients notice nothing of a full disk where another replica can be asked."""
         with self.load.running():
             self.wait_for_writes()
-            self.fill()
-            wait_until("it is full", self.is_full)
+            self.fill_until_full()
             self.wait_for_writes()
             self.assertTrue(self.is_full())
             # Which cannot take in what was written elsewhere, but reads go on.
@@ -133,7 +151,7 @@ class FullDiskTests(SmallDiskCase):
         self.other.kill()
         with self.load.running():
             self.wait_for_writes()
-            self.fill()
+            self.fill_until_full()
             refused = wait_until(
                 "507", lambda: [a for a in [self.try_write()] if a.status == 507]
             )
@@ -142,15 +160,13 @@ class FullDiskTests(SmallDiskCase):
             self.make_room()
             wait_until("room", lambda: self.try_write().status in (200, 201))
             self.wait_for_writes()
-        self.assertGreater(self.load.statuses[507], 0)
         self.restart_and_check()
 
     def test_a_start_on_a_full_disk(self) -> None:
         """A node that ends while its disk is full starts, and shows all it has."""
         with self.load.running():
             self.wait_for_writes()
-            self.fill()
-            wait_until("it is full", self.is_full)
+            self.fill_until_full()
         self.other.kill()
         # What it had handed on because it was full only the other one has.
         own = self.load.acknowledged_by(self.full.name)
@@ -175,8 +191,8 @@ class FullDiskTests(SmallDiskCase):
         self.assertIn("on a read-only file system", self.full.tail())
 
     def try_write(self) -> Answer:
-        """Write at the node whose disk is full."""
-        return put(self.full.name, "probe", "x" * 9000)
+        """Add a key at the node whose disk is full."""
+        return put(self.full.name, os.urandom(8).hex(), "x" * 9000)
 
     def restart_and_check(self, least: dict[str, int] | None = None) -> None:
         """After kill -9 the store is whole and has everything."""
@@ -212,21 +228,15 @@ class EarlyFullDiskTests(SmallDiskCase):
             ledger.check()
 
     def test_full_at_once(self) -> None:
-        """Writes whose commit fails stay, through a kill and a stop, until it works."""
+        """The reserve takes the last early writes, and the node starts again."""
         ledger = self.ledger
-
-        def fill_before_the_commit() -> bool:
+        with ledger.connected():
             ledger.write_early(20)
             self.full.pause()
             self.fill()
             self.full.resume()
-            if is_synced := ledger.ask("WAITAOF 1 0 0")[0][0] == (":", 1):
-                self.make_room()
-            return not is_synced
-
-        with ledger.connected():
-            wait_until("a commit fails", fill_before_the_commit)
-            self.assertFalse(ledger.write())
+            wait_until("a commit", lambda: ledger.ask("WAITAOF 1 0 0")[0][0][1] == 1)
+            wait_until("a refusal", lambda: not ledger.write())
             ledger.check()
         for end in self.full.kill, self.full.stop:
             end()
@@ -238,3 +248,108 @@ class EarlyFullDiskTests(SmallDiskCase):
         with ledger.connected():
             ledger.write_early()
             ledger.check()
+
+
+class WayOutTests(SmallDiskCase):
+    """Clients fill the disks of all replicas, and nothing else can be removed."""
+
+    def begin(self, count: int, **settings: str) -> None:
+        self.names, self.disks = free_names(count), []
+        for name in self.names:
+            self.mount(2 * DISK_BYTES)
+            self.disks.append(self.disk)
+            self.node(
+                name,
+                K=str(count),
+                VIEW=",".join(self.names),
+                KVS_DATA_DIR=str(self.disk / "store"),
+                **early_settings(name, window_ms=0) | settings,
+            )
+        start_all(self.nodes)
+        for name in self.names:
+            wait_serving(name)
+
+    def redis(self, *command: str) -> object:
+        with (ledger := Ledger(self.names[0])).connected():
+            return ledger.ask(" ".join(command))[0]
+
+    def write_until_full(self, *command: str) -> None:
+        """Send a command, with a new key for ``{}``, until it is refused."""
+        for n in range(2 * DISK_BYTES // len(VALUE)):
+            words = [word.format(f"k{n}") for word in command]
+            if "MISCONF" in str(self.redis(*words)):
+                return
+        raise AssertionError("the disk has taken more than fits")
+
+    def wait_for(self, *, is_full: bool) -> None:
+        wait_until(
+            f"disk_full is {is_full}",
+            lambda: all(status(name)["disk_full"] == is_full for name in self.names),
+            within_s=60,
+        )
+
+    def assert_recovers(self) -> None:
+        """Writes succeed, and the ballast is whole again."""
+        self.wait_for(is_full=False)
+        self.assertEqual(put(self.names[0], "again", VALUE).status, 201)
+
+        def held() -> set[int]:
+            found = [disk.rglob(BALLAST_FILE) for disk in self.disks]
+            return {sum(file.stat().st_size for file in files) for files in found}
+
+        wait_until("the ballast", lambda: held() == {2 * DISK_BYTES // DISK_SHARE})
+
+    def test_deletes(self) -> None:
+        """They work after a restart, too, when other files have taken the last byte."""
+        self.begin(3)
+        self.write_until_full("SET", "{}", VALUE)
+        self.assertEqual(put(self.names[1], "new", VALUE).status, 507)
+        for node, disk in zip(self.nodes, self.disks, strict=True):
+            self.disk = disk
+            node.kill()
+            self.fill()
+        start_all(self.nodes)
+        for name in self.names:
+            wait_serving(name)
+        self.wait_for(is_full=True)
+        self.assertEqual(delete(self.names[2], "k0").status, 200)
+        wait_until(
+            "FLUSHALL",
+            lambda: self.redis("FLUSHALL") and self.redis("DBSIZE") == 0,
+            within_s=60,
+        )
+        self.assert_recovers()
+
+    def test_pops(self) -> None:
+        """Workers drain a queue that has filled the disks."""
+        self.begin(3)
+        self.write_until_full("RPUSH", "jobs", VALUE)
+        wait_until(
+            "an empty queue",
+            lambda: self.redis("LPOP", "jobs", "5") == b"-1",
+            within_s=90,
+        )
+        self.assert_recovers()
+
+    def test_expiry(self) -> None:
+        """No client has to do anything."""
+        self.begin(3)
+        self.write_until_full("SET", "{}", VALUE, "EX", "40")
+        self.assert_recovers()
+
+    def test_eviction(self) -> None:
+        """A cache goes on although its cap exceeds the disks."""
+        self.begin(1, KVS_DATA_BYTES_MAX="1gb", KVS_EVICTION_POLICY="allkeys-lru")
+        self.write_until_full("SET", "{}", VALUE)
+        self.assert_recovers()
+
+    def test_groups(self) -> None:
+        """The processes of one machine leave each other their reserves."""
+        self.begin(1, KVS_GROUPS="2")
+        [name], keys = self.names, list[str]()
+        while put(name, key := f"k{len(keys)}", VALUE).status == 201:
+            keys.append(key)
+        self.fill()
+        for key in keys:
+            self.assertEqual(delete(name, key).status, 200)
+        self.assert_recovers()

@@ -35,8 +35,9 @@ from twisted_kvs.core.versions import Version, key_hash
 from twisted_kvs.storage.sqlite import file_space, heap
 from twisted_kvs.storage.sqlite.heap import trim_heap
 from twisted_kvs.storage.sqlite.queries import EXPIRING
+from twisted_kvs.storage.sqlite.resting import REST_S
 from twisted_kvs.storage.sqlite.schema import FORMAT_KEPT
-from twisted_kvs.storage.sqlite.store import REST_S, SqliteStorage
+from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.thread import CallersThread
 
 from . import test_store as test_sqlite
@@ -314,7 +315,7 @@ class UpgradeTests(_Room):
         self.assertEqual(self.query("PRAGMA page_size"), [(8192,)])
         size = self.storage.wal_bytes
         with closing(apsw.Connection(str(self.path / "kvs.sqlite"))) as connection:
-            measured = file_space.checkpoint_log(connection)
+            measured = file_space.FileSpace(connection, removed=0).checkpoint()
         self.assertApproximates(measured / size, 1, 0.01)
 
     def test_format_follows_the_protocol(self) -> None:

@@ -118,7 +118,7 @@ class Forwarder:
         able = (
             self._members.is_replica
             and standing is not Standing.LAGGING
-            and not (writing and self._replica_set.committer.full)
+            and not (writing and self._replica_set.committer.refuses_data)
         )
         spread = standing is Standing.SERVING and self.runtime.settings.spread
         if able and (stays or not spread):

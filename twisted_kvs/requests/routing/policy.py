@@ -163,7 +163,8 @@ class RoutingPolicy:
                 route.target = names[0]
                 return names
         is_refused = route.stage is Stage.REPLICAS and route.overloaded
-        route.stage, route.was_full = Stage.HERE, self.replica_set.committer.full
+        route.stage = Stage.HERE
+        route.was_full = self.replica_set.committer.refuses_data
         if is_refused and not route.request.waits:
             raise Overloaded(ALL_OVERLOADED)
         if route.damage is not None:

@@ -149,7 +149,7 @@ class WriteRequests:
         if (
             self._forwarder.answers_alone
             and not request.is_large
-            and self._replica_set.committer.prevented is None
+            and not self._replica_set.committer.refuses_data
             and (deadline is None or waits or self._has_just_begun(deadline))
             and options.id not in self._under_way
             and options.max_staleness_s is None

@@ -367,7 +367,7 @@ class Timeline:
         cluster, note = self._cluster, self.note
         for process in cluster.processes:
             disk = process.disk
-            if disk.full:
+            if disk.full or disk.short:
                 note(Cause.FULL_DISK, process.name)
             if disk.delay_s[1] > SLOW_S:
                 note(Cause.SLOW_DISK, process.name)

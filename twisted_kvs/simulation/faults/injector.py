@@ -397,7 +397,13 @@ class FaultInjector:
     def full(self, node: int, full: bool) -> None:
         """A disk fills up, or has room again."""
         for disk in self.testbed.disks(self.at(node)):
-            disk.full = full
+            disk.full, disk.short = full, disk.short and full
+
+    @operation
+    def short(self, node: int) -> None:
+        """A disk has room for deletes only, until ``full`` says that it has room."""
+        for disk in self.testbed.disks(self.at(node)):
+            disk.short = True
 
     @operation
     def slow(self, node: int, delay_ms: int) -> None:

@@ -110,6 +110,8 @@ class SimulatedDisk(SqliteStorage):
         """Shortest and longest time of a commit; can be raised for a while."""
         self._on_commit = on_commit
         self.full = False
+        self.short = False
+        """Whether the disk has room only for deletes, and for the writes of peers."""
         self.refused = 0
         """The number of commits that failed because the disk was full."""
         self.slow = 0
@@ -146,10 +148,9 @@ class SimulatedDisk(SqliteStorage):
 
     def crash(self) -> None:
         """Lose all snapshots, and the commit under way unless it is written."""
-        self.waiting, self._done, self._clock = None, Deferred(), None
-        if self._resting is not None:
-            self._resting.cancel()
-            self._resting = None
+        self.waiting, self._done = None, Deferred()
+        if self._writer is not None:
+            self._resting.stop()
         self._thread.release()
         self.close_snapshots()
 
@@ -158,6 +159,7 @@ class SimulatedDisk(SqliteStorage):
         data = self.journal.path.read_bytes()
         rest = bytes([data[at] ^ 0xFF]) + data[at + 1 :] if tears and data[at:] else b""
         self.journal.path.write_bytes(data[:at] + rest)
+        self._progress.journaled(0)  # The machine has restarted.
 
     def versions(self, key: str) -> Antichain:
         # Checkers read all keys after each step; SQLite answers once for each change.
@@ -171,6 +173,10 @@ class SimulatedDisk(SqliteStorage):
 
     def disk_space(self) -> None:
         return None
+
+    @property
+    def missing_bytes(self) -> int:
+        return int(self.short)
 
     def commit(self, commit: Commit) -> Deferred[CommitResult]:
         self._on_commit(commit)

@@ -9,7 +9,8 @@ It holds three files, and those that SQLite makes beside its database:
 * ``kvs.identity``: the node, the cluster and the site that the store belongs to.
 * ``kvs.sqlite``: the database.
 
-``storage/journal.py`` and ``service/open_cluster.py`` may each add another one.
+``reserve.py``, ``storage/journal.py``, ``storage/progress.py`` and
+``service/open_cluster.py`` may each add another one.
 
 Invariant: before anything is stored in the database, ``kvs.identity`` records that it
 exists.  So if one of the two files is missing, the store is known to be incomplete, and

@@ -8,6 +8,9 @@ from __future__ import annotations
 
 import enum
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
 
 import apsw
 
@@ -23,6 +26,9 @@ and again, so most of them are copied only once."""
 PIECE_WEIGHT = 8
 """The pieces of large values count this many times towards a checkpoint: each of their
 pages must be copied, and 16 MB of them would take 50 ms."""
+CUT_BUSY_MS = 20
+"""How long a truncation of the log waits for readers: the node's own are short."""
+_PAGES_MAX = 2**32 - 2
 WAL_BYTES_MAX = 2**30
 CAPPED_WAL_BYTES_MIN = 20 * 2**20
 """The lowest limit for the log of a store with a cap; above the log's usual size."""
@@ -69,6 +75,9 @@ class Due(enum.IntEnum):
     """Delete the pieces of large values that no row refers to."""
     MARKS = 9
     """Continue to renew the marks of keys that have a dead sibling."""
+    ERASE = 10
+    """Remove deleted values from the files of a busy store: flush the write buffer,
+    and schedule ``PIECES`` and ``CUT``."""
 
 
 class FileSpace:
@@ -92,7 +101,13 @@ class FileSpace:
         self._removed = removed
         """Rows that were removed or became smaller since the file was rewritten;
         decides whether a ``VACUUM`` is worth it."""
-        self._pack_wanted = self._cut = False
+        self._pack_wanted = self._cut = self._has_rested = False
+        self._checkpointed = 0
+        """The pages written before the last checkpoint, estimated."""
+        self._copied = -1
+        self.held_since: float | None = None
+        """Since when a reader has kept the log from being reused; None if none does."""
+        self.is_sparing = False
 
     def count(self, pages: int, *, removed: int = 0) -> None:
         """
@@ -111,12 +126,45 @@ class FileSpace:
         self._pages += PIECE_WEIGHT * size // self._page_bytes
 
     @property
+    def written(self) -> int:
+        """The bytes written to the write-ahead log since the start, estimated."""
+        return (self._checkpointed + self._pages) * self._page_bytes
+
+    def usage(self) -> tuple[int, int]:
+        """Return the bytes of the database's pages: those in use, and the free ones."""
+        free, pages = self._free_pages()
+        return (pages - free) * self._page_bytes, free * self._page_bytes
+
+    def set_sparing(self, is_sparing: bool) -> None:
+        """
+        Begin or end to keep transactions small, for a full disk.
+
+        Commits then bypass the write buffer, whose flush might not fit.  SQLite does
+        not overwrite the pages that it frees, which takes as much room in the log.  So
+        deleted values stay in the file until ``rest`` has vacuumed these pages.
+        """
+        if is_sparing != self.is_sparing:
+            self.is_sparing = is_sparing
+            self._connection.pragma("secure_delete", "FAST" if is_sparing else "ON")
+
+    @contextmanager
+    def growing_by(self, size: int) -> Iterator[None]:
+        """Let transactions find the disk full if the database grows by more bytes."""
+        pages = self._free_pages()[1] + size // self._page_bytes
+        self._connection.execute(f"PRAGMA max_page_count = {pages}").fetchall()
+        try:
+            yield
+        finally:
+            self._connection.execute(f"PRAGMA max_page_count = {_PAGES_MAX}").fetchall()
+
+    @property
     def due(self) -> Due:
         if self._pages * self._page_bytes >= CHECKPOINT_BYTES:
             return Due.CHECKPOINT
-        if self._free_max is not None:
+        # While a reader holds the log, a vacuum would only make it longer.
+        if self._free_max is not None and not self.held_since:
             return Due.GIVE_BACK
-        if self._pack_wanted:
+        if self._pack_wanted and not self.held_since:
             return Due.PACK
         return Due.CUT if self._cut else Due.NOTHING
 
@@ -127,12 +175,23 @@ class FileSpace:
         :returns: the size of the log in bytes, copied pages included.
         :raises DiskFull: if the disk is full.
         """
-        self._pages = 0
-        log_bytes = checkpoint_log(self._connection)
+        self._checkpointed, self._pages = self._checkpointed + self._pages, 0
+        logged, copied = checkpoint_log(self._connection)
+        if logged >= 0:
+            self._note_held(self._copied == copied < logged)
+            self._copied = copied
         free, pages = self._free_pages()
         if free > FREE_PAGES and free * FREE_SHARE > pages and self._free_max is None:
             self._free_max = FREE_PAGES // 2
-        return log_bytes
+        return logged * self._page_bytes
+
+    def _note_held(self, is_held: bool) -> None:
+        self.held_since = (self.held_since or time.monotonic()) if is_held else None
+
+    def erase(self) -> None:
+        """Schedule a checkpoint, which commits do not wait for, and a truncation."""
+        self._pages = max(self._pages, CHECKPOINT_BYTES // self._page_bytes + 1)
+        self._cut = True
 
     def rest(self, rows: int) -> None:
         """
@@ -142,7 +201,7 @@ class FileSpace:
         """
         self._free_max = 0
         self._pack_wanted = self._removed * PACKED_SHARE > rows
-        self._cut = True
+        self._cut = self._has_rested = True
 
     def give_back(self) -> None:
         """
@@ -154,6 +213,7 @@ class FileSpace:
         """
         wanted, (free, _) = self._free_max, self._free_pages()
         if wanted is None or free <= wanted:
+            self._cut |= wanted == 0
             self._free_max = None
             return
         pages = min(free - wanted, self._given_back_pages)
@@ -184,20 +244,32 @@ class FileSpace:
 
     def cut(self) -> None:
         """
-        Checkpoint and truncate the write-ahead log, unless a snapshot needs it.
-
-        It also returns the free heap memory of the process to the operating system.
+        End a clean-up with ``cut_log``; after ``rest``, also return free heap memory.
 
         :raises DiskFull: if the disk is full.
         """
         self._cut = False
-        with report_full_disk(self._connection):
-            self._connection.set_busy_timeout(0)
+        self.cut_log()
+        if self._has_rested:
+            self._has_rested = False
+            trim_heap()
+
+    def cut_log(self) -> None:
+        """
+        Checkpoint and truncate the write-ahead log, unless a reader needs it.
+
+        :raises DiskFull: if the disk is full.
+        """
+        connection = self._connection
+        with report_full_disk(connection):
+            connection.set_busy_timeout(CUT_BUSY_MS)
             try:
-                self._connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+                [(busy, _, _)] = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
             finally:
-                self._connection.set_busy_timeout(BUSY_MS)
-        trim_heap()
+                connection.set_busy_timeout(BUSY_MS)
+        self._note_held(bool(busy))
+        if not busy:
+            self._checkpointed, self._pages = self._checkpointed + self._pages, 0
 
     def _free_pages(self) -> tuple[int, int]:
         [(free,)] = self._connection.execute("PRAGMA freelist_count")
@@ -205,18 +277,27 @@ class FileSpace:
         return free, pages
 
 
-def checkpoint_log(connection: apsw.Connection) -> int:
+def checkpoint_log(connection: apsw.Connection) -> tuple[int, int]:
     """
     Copy the write-ahead log into the database file, except what snapshots still need.
 
     Commits on other connections can go on meanwhile.
 
-    :returns: the size of the log in bytes, copied pages included.
+    :returns: the pages in the log, and how many of them are copied; both -1 while
+        another checkpoint runs.
     :raises DiskFull: if the disk is full.
     """
     with report_full_disk(connection):
-        [(_, pages, _)] = connection.execute("PRAGMA wal_checkpoint(PASSIVE)")
-    return int(pages) * _page_bytes(connection)
+        [(_, logged, copied)] = connection.execute("PRAGMA wal_checkpoint(PASSIVE)")
+    return logged, copied
+
+
+def file_bytes(path: Path) -> int:
+    """Return the size of a file; 0 if it does not exist."""
+    try:
+        return path.stat().st_size
+    except FileNotFoundError:
+        return 0
 
 
 def _page_bytes(connection: apsw.Connection) -> int:

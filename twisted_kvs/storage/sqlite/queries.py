@@ -83,6 +83,11 @@ def from_key(*, values: bool, deleted: bool, by_liveness: bool) -> str:
 STAGED = "FROM version INDEXED BY version_stage WHERE stage = ? AND stage != 0"
 SLICE = f"SELECT dot {STAGED} ORDER BY dot LIMIT ?"
 SIZES = f"SELECT dot, length(value), key {STAGED} ORDER BY dot LIMIT ?"
+STAGE_BYTES = (
+    f"SELECT (SELECT ifnull(sum({LENGTH}), 0) {STAGED}), ifnull(sum({LENGTH}), 0)"  # noqa: S608  # constant
+    f" FROM version WHERE {ANY_LIVENESS} AND stage = 0 AND key IN (SELECT key {STAGED})"
+)
+"""The bytes of a stage's values, and of those that its keys have now."""
 DELETE_SLICE = f"DELETE FROM version WHERE dot IN ({SLICE})"  # noqa: S608  # constant
 SETTLE = (
     "UPDATE version INDEXED BY version_stage SET stage = 0"

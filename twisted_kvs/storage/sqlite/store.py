@@ -19,7 +19,7 @@ import os
 import shutil
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from itertools import accumulate, groupby, starmap
 from operator import itemgetter
@@ -28,7 +28,7 @@ from typing import Any, TypeVar
 
 import apsw
 from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred, fail, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -42,12 +42,13 @@ from twisted_kvs.core.versions import Antichain, Version, maximal
 from twisted_kvs.storage.api import END, Cursor, Expiry, Outline, Readable, Storage
 from twisted_kvs.storage.faults import explain, is_damage
 from twisted_kvs.storage.journal import Journal
+from twisted_kvs.storage.progress import Progress
 from twisted_kvs.storage.tally import Tally
 
 from .columns import ActorNumbers, Columns
 from .damage import DamagedValues, reads
 from .directory import StoreDirectory
-from .file_space import WAL_BYTES_MAX, Due, checkpoint_log
+from .file_space import WAL_BYTES_MAX, Due, checkpoint_log, file_bytes
 from .hiding import has_unhidden
 from .pieces import Prefetched, read_values_of
 from .queries import (
@@ -60,6 +61,8 @@ from .queries import (
     FoundRow,
     from_key,
 )
+from .reserve import Reserve
+from .resting import RestTimer
 from .scans import BY_DOT, BY_EXPIRY, BY_KEY, scan, with_usage
 from .schema import (
     BUSY_MS,
@@ -87,9 +90,6 @@ LOG_SHARE_MAX = 1.5
 for the checkpoint.  On a busy machine they could else outrun it."""
 IDLE_SNAPSHOTS_MAX = 4
 """How many connections of closed snapshots are kept for reuse."""
-REST_S = 5.0
-"""After this long without a commit the store is idle, and returns all free disk space
-to the file system."""
 
 
 class SqliteStorage(Storage):
@@ -107,6 +107,7 @@ class SqliteStorage(Storage):
         clock: IReactorTime | None = None,
         wal_bytes_max: int = WAL_BYTES_MAX,
         site: str = "",
+        groups: int = 0,
     ) -> None:
         """
         Prepare a store; the directory is not accessed before ``open``.
@@ -120,14 +121,15 @@ class SqliteStorage(Storage):
             ``rest``.
         :param wal_bytes_max: if the log grows larger, all snapshots are closed.
         :param site: the node's site, which ``open`` records.
+        :param groups: how many stores share the disk; 0: keep no reserve on it.
         """
         self._directory = StoreDirectory(
             Path(directory), name=name, fingerprints=fingerprints, site=site
         )
         self._thread = thread
         self._clock = clock
-        self._resting: IDelayedCall | None = None
-        self._wrote = False
+        self._is_tending = False
+        self._groups = groups
         self._wal_bytes_max = wal_bytes_max
         self._log_share = 0.0
         """The size of the log relative to its limit; 0 in a store without a cap."""
@@ -151,7 +153,8 @@ class SqliteStorage(Storage):
         opened: list[apsw.Connection] = []
         try:
             _, record = look_over(path, identity.store)
-            self._journal = Journal(self._directory.path, identity.store)
+            self._progress = Progress(self._directory.path, identity.store)
+            self._journal = self._progress.open(record.serial if record else 0)
             opened.append(connect(path, busy_ms=START_BUSY_MS))
             bring_up_to_date(opened[0])
             opened.append(connect(path))
@@ -162,6 +165,8 @@ class SqliteStorage(Storage):
             self._unsettled = UnsettledRows(self._reader, self._actors)
             self._directory.adopt(identity)
             opened[0].set_busy_timeout(BUSY_MS)
+            self._reserve = Reserve(self._writer, path, groups=self._groups)
+            due = self._reserve.tend()
         except BaseException as error:
             self._writer = None
             for connection in opened:
@@ -179,8 +184,15 @@ class SqliteStorage(Storage):
         # stage which the commit in progress makes valid.
         self._fences = self._writer.fences
         self._tally = Tally() if record is None else record.tally(self._fences)
-        self._maintain(self._writer.due)
-        self._schedule_rest()
+        self._resting = RestTimer(
+            self._clock,
+            self._writer,
+            snapshots=self._snapshots,
+            is_maintaining=lambda: self._maintaining,
+            rest=self.rest,
+        )
+        self._maintain(due)
+        self._resting.start()
         if record is None:
             return None
         return complete_state(self._reader, record)
@@ -189,9 +201,7 @@ class SqliteStorage(Storage):
         writer, self._writer = self._writer, None
         if writer is None:
             return succeed(None)
-        if self._resting is not None:
-            self._resting.cancel()
-            self._resting = None
+        self._resting.stop()
         for snapshot in list(self._snapshots):
             snapshot.close()
         for connection in (*self._idle, self._reader):
@@ -208,7 +218,10 @@ class SqliteStorage(Storage):
             # does not happen on the reactor's thread.
             await self._thread.run(writer.close)
             await self._thread.stop()
+            if not (self.wal_bytes or self._journal.size):
+                self._progress.remove()
         finally:
+            self._progress.close()
             self._directory.release()
 
     # Reading.
@@ -219,13 +232,13 @@ class SqliteStorage(Storage):
 
     @property
     def size_bytes(self) -> int:
-        return _size(self._directory.database) + self.wal_bytes
+        return file_bytes(self._directory.database) + self.wal_bytes
 
     @property
     def wal_bytes(self) -> int:
         """Size of the write-ahead log file, including parts that are checkpointed."""
         database = self._directory.database
-        return _size(database.with_name(database.name + "-wal"))
+        return file_bytes(database.with_name(database.name + "-wal"))
 
     @property
     def damaged(self) -> int:
@@ -253,6 +266,25 @@ class SqliteStorage(Storage):
         except OSError:
             return None
         return free, total
+
+    @property
+    def missing_bytes(self) -> int:
+        return self._reserve.missing_bytes
+
+    def check_room(self) -> None:
+        writer, reserve = self._writer, self._reserve
+        if writer is None or self._is_tending or not self._groups:
+            return
+        if reserve.is_tight and writer.space.held_since and self._snapshots:
+            self._lose_snapshots(self.wal_bytes)
+        if reserve.is_near or (self.disk_space() or (0, 0))[0] < reserve.near_bytes:
+            self._is_tending = True
+            tending = self._thread.run(reserve.tend).addCallback(self._tended)
+            tending.addErrback(self._maintenance_failed)
+
+    def _tended(self, due: Due) -> None:
+        self._is_tending = False
+        self._maintain(due)
 
     @reads
     def by_counter(self, actor: Actor, above: int, upto: int) -> list[Outline]:
@@ -453,8 +485,7 @@ class SqliteStorage(Storage):
                 self._fences = {
                     s: x.fence for s, x in self._tally.active_fences.items()
                 }
-            self._wrote = True
-            self._schedule_rest()
+            self._resting.start(wrote=True)
             # The writer only estimates the log, too roughly for a store with a cap.
             limit = self._wal_bytes_max
             self._log_share = self.wal_bytes / limit if limit < WAL_BYTES_MAX else 0
@@ -464,7 +495,7 @@ class SqliteStorage(Storage):
         def fail_with(failure: Failure) -> None:
             done.errback(self._explained(failure))
 
-        write = partial(_write_commit, writer, commit, self._directory)
+        write = partial(self._write_commit, writer, commit)
         if self._log_share > LOG_SHARE_MAX:
             writing = self._checkpointing.run(self._thread.run, write)
         else:
@@ -473,6 +504,18 @@ class SqliteStorage(Storage):
             writing.addBoth(self._release_reads)
         writing.addCallbacks(publish, fail_with)
         return done
+
+    def _write_commit(self, writer: CommitWriter, commit: Commit) -> tuple[Record, Due]:
+        """On the store's thread: return the commit's record, and what is due."""
+        record = self._reserve.run(partial(writer.apply, commit), commit)
+        self._progress.committed(record.serial)
+        # If a file was removed, SQLite goes on writing to it without an error, and
+        # everything is lost when the process ends.
+        self._directory.check_in_place()
+        return record, writer.due
+
+    def _run_slice(self, work: Callable[[], T]) -> Deferred[T]:
+        return self._thread.run(partial(self._reserve.run, work))
 
     @reads
     def _hold_reads(self) -> None:
@@ -486,7 +529,7 @@ class SqliteStorage(Storage):
         return outcome
 
     async def preload(self, value: bytes) -> None:
-        if (writer := self._writer) is None:
+        if (writer := self._writer) is None or self.missing_bytes:
             return
         step, more = partial(writer.write_piece, writer.pieces.preload(value)), True
         try:
@@ -501,7 +544,7 @@ class SqliteStorage(Storage):
 
     def end_preload(self, value: bytes) -> None:
         if self._writer is not None:
-            self._schedule_rest()
+            self._resting.start()
             self._actors.offer({})
             end = partial(self._writer.pieces.end_preload, value)
             self._thread.run(end).addErrback(self._maintenance_failed)
@@ -521,13 +564,13 @@ class SqliteStorage(Storage):
         self._hidden_us, self._is_hiding = END if is_back else goal.expires, True
         try:
             while writer.front != goal and self._writer is writer and not self._broken:
-                self._maintain(await self._thread.run(partial(writer.move_front, goal)))
+                self._maintain(await self._run_slice(partial(writer.move_front, goal)))
         except DiskFull:
             pass  # Listings are only slower, and the next call tries again.
         finally:
             self._hidden_us, self._is_hiding = writer.front.expires, False
         if self._writer is writer:
-            self._schedule_rest()
+            self._resting.start()
 
     def rest(self) -> None:
         """
@@ -537,18 +580,6 @@ class SqliteStorage(Storage):
         still uses is not returned.
         """
         self._maintain(Due.REST)
-
-    def _schedule_rest(self) -> None:
-        if self._clock is not None and self._resting is None:
-            self._resting = self._clock.callLater(REST_S, self._rest_if_idle)
-
-    def _rest_if_idle(self) -> None:
-        self._resting = None
-        if self._wrote or self._maintaining or self._snapshots:
-            self._wrote = False
-            self._schedule_rest()
-        else:
-            self.rest()
 
     def _maintain(self, due: Due) -> None:
         if due and not self._maintaining:
@@ -566,7 +597,9 @@ class SqliteStorage(Storage):
                         due = await self._checkpoint(writer)
                         self._log_share = 0
                 else:
-                    due = await self._thread.run(partial(_maintain_slice, writer, due))
+                    due = await self._run_slice(partial(_maintain_slice, writer, due))
+            if self._writer is not None and self._writer.space.held_since:
+                self._resting.start()
         finally:
             self._maintaining = False
 
@@ -575,19 +608,21 @@ class SqliteStorage(Storage):
         # the writing thread has little left to do.
         path = self._directory.database
         await self._thread.run_beside(partial(_checkpoint_beside, path))
-        log_bytes, due = await self._thread.run(partial(_checkpoint_slice, writer))
+        log_bytes, due = await self._run_slice(partial(_checkpoint_slice, writer))
         for _ in range(CUT_TRIES):
             if log_bytes <= self._wal_bytes_max or not self._snapshots:
                 break
             self._lose_snapshots(log_bytes)
             # At once: the snapshot of a resumed transfer would hold the old log again.
-            await self._thread.run(writer.space.cut)
+            await self._run_slice(writer.space.cut_log)
             log_bytes = self.wal_bytes
         return due
 
     def _maintenance_failed(self, failure: Failure) -> None:
         failure = self._explained(failure)
         if isinstance(error := failure.value, DiskFull):
+            if self.missing_bytes:
+                return  # The committer has logged that.
             self._log.warn(
                 "{means} ({error}): the database files are not cleaned up until {ends}",
                 means=error.means,
@@ -654,25 +689,7 @@ class SqliteStorage(Storage):
             snapshot.close()
 
 
-def _size(path: Path) -> int:
-    try:
-        return path.stat().st_size
-    except FileNotFoundError:
-        return 0
-
-
 # These functions block, and run outside the reactor's thread.
-
-
-def _write_commit(
-    writer: CommitWriter, commit: Commit, directory: StoreDirectory
-) -> tuple[Record, Due]:
-    """Make a commit durable; return its record, and the maintenance that is due."""
-    record = writer.apply(commit)
-    # If a file was removed, SQLite goes on writing to it without an error, and
-    # everything is lost when the process ends.
-    directory.check_in_place()
-    return record, writer.due
 
 
 def _maintain_slice(writer: CommitWriter, due: Due) -> Due:
@@ -694,7 +711,8 @@ def _checkpoint_beside(path: Path) -> None:
         if path.exists() and not is_damage(error):
             return  # The process may be out of files; the writing thread needs none.
         raise
-    with closing(connection):
+    # On a full disk the writing thread tries again, with the reserve.
+    with closing(connection), suppress(DiskFull):
         checkpoint_log(connection)
 
 

@@ -55,7 +55,13 @@ from .listed import drop_listed, listed_stages, read_fence, store_listed
 from .marks import KeyMarks
 from .pieces import PieceWriter, row_label
 from .scans import stored_stages
-from .schema import PAGE_BYTES, Record, follow_protocol, make_record
+from .schema import (
+    PAGE_BYTES,
+    Record,
+    follow_protocol,
+    make_record,
+    store_meta,
+)
 from .unsettled import UnsettledRows
 
 T = TypeVar("T")
@@ -75,7 +81,7 @@ _COMMIT_PAGES = 3
 _FRESH_PAGES = 10
 """For estimating the size of the write-ahead log: a small commit writes a page for each
 of its rows, but about this many at most."""
-_ROW_BYTES = 100
+ROW_BYTES = 100
 _HASHED_BYTES = 512
 _KEYS_OF_LEAF = 100
 ROWS_AT_ONCE = 500
@@ -126,6 +132,7 @@ class CommitWriter:
         prepare_arrivals(connection)
         self.marks = KeyMarks(connection)
         self.front = read_front(connection)
+        self._must_erase = False
 
     def apply(self, commit: Commit) -> Record:
         """
@@ -170,6 +177,8 @@ class CommitWriter:
             return due
         if self._garbage:
             return Due.SWEEP
+        if self._must_erase:
+            return Due.ERASE
         if is_move_due(self._fresh):
             return Due.MOVE
         if self.pieces.has_excess:
@@ -187,7 +196,7 @@ class CommitWriter:
         """
         match due:
             case Due.SWEEP:
-                self.sweep()
+                self._in_transaction(self._sweep)
             case Due.GIVE_BACK:
                 self.space.give_back()
             case Due.PACK:
@@ -200,18 +209,27 @@ class CommitWriter:
                 self.marks.renew_slice()
             case Due.PIECES:
                 self._in_transaction(self.pieces.sweep)
-            case Due.REST:
+            case Due.REST | Due.ERASE:
+                self._must_erase = False
                 self.pieces.keep_no_spare()
                 self._in_transaction(self._move_fresh)
-                self.space.rest(self._tally.versions)
+                if due is Due.REST:
+                    self.space.rest(self._tally.versions)
+                else:
+                    self.space.erase()
 
-    def sweep(self) -> None:
-        """
-        Delete up to ``SWEEP_ROWS`` rows that dropped stages have left.
+    def erase_soon(self) -> None:
+        """Make ``Due.ERASE`` due; any thread may call this."""
+        self._must_erase = True
 
-        :raises DiskFull: if the disk is full.
-        """
-        self._in_transaction(self._sweep)
+    def value_bytes(self, commit: Commit) -> tuple[int, int]:
+        """Return the bytes of the values that a commit shows, and that it replaces."""
+        added = sum([len(version.value or b"") for version in commit.insert])
+        freed = sum([row[4] for row in self._present(self._stored_dots(commit.remove))])
+        # No row is staged as 0.
+        stage = self.first_stage + commit.validate.stage if commit.validate else 0
+        [(staged, replaced)] = self._connection.execute(sql.STAGE_BYTES, (stage, stage))
+        return added + staged, freed + replaced
 
     # Transactions.
 
@@ -282,7 +300,7 @@ class CommitWriter:
         self.space.count(_COMMIT_PAGES)
         record = make_record(commit.state, tally)
         self._actors.store_new()
-        self._store_meta("record", msgspec.msgpack.encode(record))
+        store_meta(self._connection, "record", msgspec.msgpack.encode(record))
         self._store_rest(commit.state)
         return record
 
@@ -357,10 +375,11 @@ class CommitWriter:
     def _store_rest(self, state: ReplicaState) -> None:
         """Store the parts of the state that are not in the record, if they differ."""
         if self._differs(state):
-            self._store_meta("retired", state.retired)
+            store_meta(self._connection, "retired", state.retired)
             if self._state is None or state.forgotten != self._state.forgotten:
-                self._store_meta("forgotten", state.forgotten)
-            self._store_meta("membership", msgspec.msgpack.encode(state.membership))
+                store_meta(self._connection, "forgotten", state.forgotten)
+            membership = msgspec.msgpack.encode(state.membership)
+            store_meta(self._connection, "membership", membership)
             follow_protocol(self._connection, state.membership.protocol)
 
     def _can_wait(self, commit: Commit) -> bool:
@@ -370,6 +389,7 @@ class CommitWriter:
             max(len(commit.insert), removed) <= SMALL_ROWS
             and sum([len(v.value or b"") for v in commit.insert]) <= SMALL_BYTES
             and self._is_ordinary(commit)
+            and not self.space.is_sparing
             # Beside an eviction a past decides the winner, and so the count of keys.
             and (commit.lone or not (commit.forget_pasts or commit.forget_ranges))
         )
@@ -402,10 +422,6 @@ class CommitWriter:
     def _renew_marks(self) -> None:
         if not self._tally.filling:
             self.marks.renew()
-
-    def _store_meta(self, name: str, value: bytes) -> None:
-        row = name, value
-        self._connection.execute("INSERT OR REPLACE INTO meta VALUES (?, ?)", row)
 
     def _change(self, commit: Commit) -> None:
         if self._tally.active_fences:
@@ -475,17 +491,17 @@ class CommitWriter:
             with self._tally.recounting(lambda: (0, self._readable.shown(keys, until))):
                 smaller += self._unsettled.forget(encoded)
         if smaller:
-            pages = 1 + 2 * smaller * _ROW_BYTES // PAGE_BYTES
+            pages = 1 + 2 * smaller * ROW_BYTES // PAGE_BYTES
             self.space.count(pages, removed=smaller)
 
     def _bury(self, burials: GraveyardChanges) -> None:
         if burials.emptied:
             self._connection.execute("DELETE FROM gone")
             gone = self._connection.changes()
-            self.space.count(1 + gone * _ROW_BYTES // PAGE_BYTES)
+            self.space.count(1 + gone * ROW_BYTES // PAGE_BYTES)
         graves = [(self._actors.dot(dot), key) for dot, key in burials.graves]
         sql.insert_rows(self._connection, sql.BURY, graves, ROWS_AT_ONCE)
-        self.space.count(1 + len(graves) * _ROW_BYTES // PAGE_BYTES)
+        self.space.count(1 + len(graves) * ROW_BYTES // PAGE_BYTES)
 
     def _covered(self, stage: int, covered: VersionVector) -> list[_Present]:
         found: list[_Present] = []
@@ -502,7 +518,7 @@ class CommitWriter:
             self._remove_doomed(stage, count)
             return
         slice_ = self._first_staged(stage, count)
-        last, size = slice_[-1][0], sum([row[1] + _ROW_BYTES for row in slice_])
+        last, size = slice_[-1][0], sum([row[1] + ROW_BYTES for row in slice_])
         # All visible versions of the keys in this slice, in one statement.
         self._drop_dominated(
             f"{self._visible()} AND key IN (SELECT key {sql.STAGED} AND dot <= ?)",
@@ -686,9 +702,9 @@ class CommitWriter:
 
 def _fitting(lengths: list[int]) -> int:
     """Return how many of these values a slice takes: at least one."""
-    sizes = list(accumulate(length + _ROW_BYTES for length in lengths))
+    sizes = list(accumulate(length + ROW_BYTES for length in lengths))
     return min(bisect_left(sizes, SLICE_BYTES) + 1, len(sizes))
 
 
 def _pages(rows: list[AllColumns]) -> int:
-    return sum([len(row[1]) + len(row[2]) + _ROW_BYTES for row in rows]) // PAGE_BYTES
+    return sum([len(row[1]) + len(row[2]) + ROW_BYTES for row in rows]) // PAGE_BYTES

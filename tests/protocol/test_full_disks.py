@@ -1,0 +1,106 @@
+"""R6: replicas whose disks have room for deletes only."""
+
+from __future__ import annotations
+
+from tests.resp.test_failover import FailoverCase
+from tests.resp.test_sites import SitesCase
+from twisted_kvs.core.errors import StorageFull
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.replication import replica_set
+from twisted_kvs.web.answers import Answers
+
+
+class ShortTests(FailoverCase):
+    """Three replicas and a proxy."""
+
+    def begin(self, *short: int, **tuned: object) -> None:
+        self.start(4, k=3, **tuned)
+        self.cluster.advance(3)
+        self.lines = [self.connect(at) for at in range(4)]
+        for command in "MSET a 1 b 2 c 3", "RPUSH q x y", "HSET h f 1 g 2":
+            self.lines[0].ask(*command.split())
+        for at in short:
+            self.simulation.injector.short(at)
+        self.cluster.advance(3)
+
+    def test_all_replicas(self) -> None:
+        """Every node removes data, and refuses to add some."""
+        self.begin(0, 1, 2)
+        for line in self.lines:
+            for command in "SET new 1", "RPUSH q z", "HSET h new 1":
+                self.assert_refused(line.ask(*command.split()), "MISCONF")
+        self.assertEqual(self.lines[1].ask("LPOP", "q"), b"x")
+        self.assertEqual(self.lines[2].ask("HDEL", "h", "f"), 1)
+        self.assertEqual(self.lines[3].ask("DEL", "a"), 1)
+        answers = Answers(self.node(1))
+        with self.assertRaises(StorageFull):
+            self.cluster.wait(answers.put("new", b"1", EMPTY_PAYLOAD))
+        deleted = self.cluster.wait(answers.delete("b", EMPTY_PAYLOAD))
+        self.assertEqual(deleted.status, 200)
+        self.assertEqual(self.lines[0].ask("FLUSHALL"), "OK")
+        self.cluster.advance(20)
+        self.assertEqual([self.process(at).disk.rows() for at in range(3)], [[]] * 3)
+
+    def test_a_replica_with_room_is_the_primary(self) -> None:
+        """So clients notice nothing while one is left, or as soon as one is back."""
+        self.begin(0, 1)
+        self.assertEqual(self.primaries(), [2])
+        self.assertEqual(self.lines[0].ask("INCR", "n"), 1)
+        self.simulation.injector.short(2)
+        self.cluster.advance(3)
+        self.simulation.injector.full(1, False)
+        self.cluster.advance(3)
+        self.assertEqual(self.primaries(), [1])
+        self.assertEqual(self.lines[0].ask("INCR", "n"), 2)
+
+    def test_a_replica_that_is_behind_is_not(self) -> None:
+        """A replica that could not store some writes must not answer without them."""
+        self.begin(0, 1)
+        for at in 0, 1:
+            self.process(at).disk.full = True
+        self.lines[2].ask("SET", "a", "new")
+        self.cluster.advance(1.5)
+        self.simulation.injector.short(2)
+        for at in 0, 1:
+            self.process(at).disk.full = False
+        self.cluster.advance(2.5)
+        self.assertEqual(self.primaries(), [2])
+        self.cluster.advance(8)
+        self.assertTrue(self.cluster.converged())
+
+    def test_deletes_wait_for_a_slow_replica(self) -> None:
+        """It could not take them all at once.  They do not wait for it forever."""
+        self.patch(replica_set, "LAG_MAX", 20)
+        self.begin()
+        parts = [[f"k{part}:{n}" for n in range(30)] for part in range(2)]
+        self.lines[0].ask("MSET", *[w for keys in parts for k in keys for w in (k, 1)])
+        self.simulation.injector.short(2)
+        self.cluster.advance(3)
+        self.process(2).disk.delay_s = 30, 30
+        self.assertEqual(self.lines[0].ask("DEL", *parts[0]), 30)
+        self.lines[0].send("DEL", *parts[1])
+        self.cluster.advance(5)
+        self.assertEqual(self.lines[0].received(), [])
+        self.assertEqual(self.lines[0].answer(limit_s=10), 30)
+
+    def test_a_cache_evicts(self) -> None:
+        """It does so below its cap, but only when no replica has room."""
+        self.begin(0, 1, data_bytes_max=2**30, eviction_policy="allkeys-lru")
+        self.assertEqual(self.lines[0].ask("DBSIZE"), 5)
+        self.simulation.injector.short(2)
+        self.cluster.advance(5)
+        self.assertIn(self.lines[0].ask("DBSIZE"), range(5))
+
+
+class SiteTests(SitesCase):
+    """Each site has one replica."""
+
+    def test_another_site_stands_in(self) -> None:
+        """It takes the writes while it has room."""
+        self.spread("ab", k=2)
+        self.simulation.injector.short(0)
+        self.cluster.advance(5)
+        self.assertEqual(self.lines[0].ask("SET", "k", 1, limit_s=3), "OK")
+        self.simulation.injector.short(1)
+        self.cluster.advance(5)
+        self.assertEqual(self.lines[0].ask("DEL", "k", limit_s=3), 1)

@@ -1,0 +1,194 @@
+"""What the files of a store show after a crash, and what they keep after a delete."""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import apsw
+from twisted.internet.task import Clock
+from twisted.logger import capturedLogs, formatEvent
+
+from tests.storage.commits import A, version
+from twisted_kvs.core.errors import StoreRefused
+from twisted_kvs.storage import progress
+from twisted_kvs.storage.journal import JOURNAL_FILE, JournalRecord
+from twisted_kvs.storage.progress import PROGRESS_FILE
+from twisted_kvs.storage.sqlite.reserve import BALLAST_FILE
+from twisted_kvs.storage.sqlite.resting import ERASE_S, HELD_TOLD_S
+from twisted_kvs.storage.sqlite.store import SqliteStorage
+from twisted_kvs.storage.sqlite.thread import CallersThread
+
+from .test_store import SqliteCase
+
+LOG, SECRET = "kvs.sqlite-wal", b"card-number-"
+
+
+def flip(path: Path, share: float) -> None:
+    """Change one byte of a file."""
+    content = bytearray(path.read_bytes())
+    content[int(share * len(content))] ^= 0xFF
+    path.write_bytes(content)
+
+
+class FilesCase(SqliteCase):
+    """A store with a clock."""
+
+    written = 0
+
+    def make(self) -> SqliteStorage:
+        self.clock = Clock()
+        return SqliteStorage(
+            self.path,
+            name=self.name,
+            fingerprints=self.fingerprints,
+            thread=CallersThread(),
+            clock=self.clock,
+            groups=1,
+        )
+
+    def kill(self) -> None:
+        """Go on with what ``kill -9`` leaves; the store is not open."""
+        found = self.crash()
+        assert isinstance(found, SqliteStorage)
+        self.storage = found
+
+    def write(self, value: bytes = b"1", **more: Any) -> None:
+        self.written += 1
+        one = version(A, self.written, key=f"k{self.written}", value=value)
+        self.successResultOf(self.storage.commit(self.commits.of(insert=[one], **more)))
+
+    def journal_some(self) -> None:
+        for n in range(1, 11):
+            self.storage.journal.append(JournalRecord(n, [version(A, n, value=SECRET)]))
+
+    def logged_at_start(self) -> str:
+        with capturedLogs() as events:
+            self.storage.open()
+        return "".join(map(formatEvent, events))
+
+
+class DamageTests(FilesCase):
+    """A start notices that acknowledged writes are gone."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        for _ in range(20):
+            self.write()
+
+    def test_damaged_log(self) -> None:
+        """The node does not start, and changes nothing, until the operator says so."""
+        for share in 0, 0.3, 0.9999:
+            with self.subTest(share=share):
+                self.write()
+                self.kill()
+                flip(self.path / LOG, share)
+                before = (self.path / LOG).read_bytes()
+                error = self.assertRaises(StoreRefused, self.storage.open)
+                self.assertIn(f"{LOG}: damaged", str(error))
+                self.assertEqual((self.path / LOG).read_bytes(), before)
+                (self.path / PROGRESS_FILE).unlink()
+                self.storage.open()
+                self.storage.rest()  # Else the log keeps its unused end.
+
+    def test_missing_log(self) -> None:
+        """Nor does it start without its log."""
+        self.kill()
+        for name in LOG, "kvs.sqlite-shm":
+            (self.path / name).unlink()
+        error = self.assertRaises(StoreRefused, self.storage.open)
+        self.assertIn(f"{LOG}: missing", str(error))
+
+    def test_torn_commit(self) -> None:
+        """A commit that a crash has interrupted was not acknowledged."""
+        earlier = Path(self.mktemp())
+        shutil.copy(self.path / PROGRESS_FILE, earlier)
+        self.write()
+        self.kill()
+        shutil.copy(earlier, self.path / PROGRESS_FILE)
+        flip(self.path / LOG, 0.9999)
+        self.assertEqual(self.logged_at_start(), "")
+        self.assertEqual(self.storage.count(), 20)
+
+    def test_damaged_progress(self) -> None:
+        """That alone is no reason for an alarm."""
+        self.kill()
+        flip(self.path / PROGRESS_FILE, 0.1)
+        self.assertEqual(self.logged_at_start(), "")
+
+    def test_damaged_journal(self) -> None:
+        """The node says so once, keeps a copy, and uses the records that it can."""
+        self.journal_some()
+        self.kill()
+        flip(self.path / JOURNAL_FILE, 0.55)
+        damaged = (self.path / JOURNAL_FILE).read_bytes()
+        self.assertIn("kvs.journal is damaged", self.logged_at_start())
+        [kept] = self.path.glob("*.damaged-*")
+        self.assertEqual(kept.read_bytes(), damaged)
+        self.assertEqual(len(self.storage.journal.left.versions), 5)
+        self.kill()
+        self.assertEqual(self.logged_at_start(), "")
+
+    def test_missing_journal(self) -> None:
+        """The node says so, unless a power cut explains it."""
+        for boot_id, says in (progress._boot_id(), True), (b"another", False):
+            self.journal_some()
+            self.kill()
+            (self.path / JOURNAL_FILE).unlink()
+            self.patch(progress, "_boot_id", lambda found=boot_id: found)
+            self.assertEqual("missing" in self.logged_at_start(), says)
+
+
+class ErasureTests(FilesCase):
+    """No file keeps a deleted value."""
+
+    def holders(self) -> list[str]:
+        image = Path(self.mktemp())
+        shutil.copytree(self.path, image)
+        return [file.name for file in image.iterdir() if SECRET in file.read_bytes()]
+
+    def keep_busy(self, seconds: float) -> None:
+        for _ in range(int(seconds)):
+            self.write()
+            self.clock.advance(1)
+
+    def test_journal(self) -> None:
+        """Committed records are overwritten."""
+        self.journal_some()
+        self.storage.journal.clear()
+        self.assertEqual(self.holders(), [])
+
+    def test_busy_store(self) -> None:
+        """Values of all sizes go within a minute, although the store never rests."""
+        for size in 1, 10_000, 300_000:
+            self.write(SECRET * size)
+        self.write(remove=[(A, n) for n in (1, 2, 3)])
+        self.assertNotEqual(self.holders(), [])
+        self.keep_busy(ERASE_S + 2)
+        self.assertEqual(self.holders(), [])
+
+    def test_long_reader(self) -> None:
+        """The log names a program that keeps it from that, until the program ends."""
+        self.write(SECRET)
+        with closing(apsw.Connection(str(self.path / "kvs.sqlite"))) as reader:
+            reader.execute("BEGIN; SELECT * FROM meta").fetchall()
+            self.write(remove=[(A, 1)])
+            with capturedLogs() as events:
+                self.clock.pump([1] * int(3 * HELD_TOLD_S))
+        [line] = map(formatEvent, events)
+        self.assertIn("another program reads", line)
+        self.clock.pump([1] * 10)
+        self.assertEqual(self.holders(), [])
+
+
+class BallastTests(FilesCase):
+    """For full disks, see ``tests/process/worst/test_full_disk.py``."""
+
+    def test_none_on_an_empty_disk(self) -> None:
+        """It would only make the directory larger."""
+        if shutil.disk_usage(self.path).free < 2**32:
+            self.skipTest("this disk is nearly full")
+        self.storage.check_room()
+        self.assertFalse((self.path / BALLAST_FILE).exists())

@@ -1,0 +1,77 @@
+"""
+Time the clean-up that removes deleted values from the files of a store.
+
+Until then such a value stays in the write buffer, in spare pieces and in the
+write-ahead log.  An idle store *rests*, which also returns its free disk space.  A busy
+store only *erases*.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sized
+from dataclasses import KW_ONLY, dataclass
+
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
+
+from .writing import CommitWriter
+
+REST_S = 5.0
+"""After this long without a commit the store is idle."""
+ERASE_S = 60.0
+"""How often a busy store erases.  Commits are slower while the log grows again."""
+HELD_TOLD_S = 3 * REST_S
+"""A reader that has kept the log from being reused for this long is logged."""
+
+
+@dataclass(eq=False, repr=False)
+class RestTimer:
+    """Runs while an open store has something to clean up."""
+
+    _log = Logger()
+
+    clock: IReactorTime | None
+    """None: the timer never runs."""
+    writer: CommitWriter
+    _: KW_ONLY
+    snapshots: Sized
+    is_maintaining: Callable[[], bool]
+    rest: Callable[[], None]
+
+    def __post_init__(self) -> None:
+        self._timer: IDelayedCall | None = None
+        self._wrote = False
+        self._unerased_s = self._held_s = 0.0
+
+    def start(self, *, wrote: bool = False) -> None:
+        """:param wrote: whether there was a commit, so that the store is not idle."""
+        self._wrote |= wrote
+        if self.clock is not None and self._timer is None:
+            self._timer = self.clock.callLater(REST_S, self._tick)
+
+    def stop(self) -> None:
+        self.clock = None
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _tick(self) -> None:
+        self._timer = None
+        self._unerased_s += REST_S
+        self._held_s = self._held_s + REST_S if self.writer.space.held_since else 0.0
+        if self._held_s == HELD_TOLD_S:
+            self._log.warn(
+                "the write-ahead log grows, and keeps deleted values, because {reader} "
+                "reads the database; that began at least {seconds:.0f} s ago",
+                reader="a transfer to a peer" if self.snapshots else "another program",
+                seconds=HELD_TOLD_S - REST_S,
+            )
+        if not (self._wrote or self.is_maintaining() or self.snapshots):
+            self._unerased_s = 0.0
+            self.rest()
+            return
+        if (self._unerased_s >= ERASE_S or self._held_s) and not self.snapshots:
+            self._unerased_s = 0.0
+            self.writer.erase_soon()
+        self._wrote = False
+        self.start()
