@@ -57,7 +57,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} has a full disk and takes no writes"
+          summary: "{{ $labels.instance }} has a full disk and takes no new data"
           see: docs/operations/troubleshooting.md#the-disk-is-full
       - alert: KvsDiskNearlyFull
         expr: min without (group) (kvs_disk_free_bytes / kvs_disk_bytes) < 0.15

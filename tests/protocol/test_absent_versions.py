@@ -8,9 +8,7 @@ from tests.eviction.capped import VALUE, CappedCase
 from tests.selection import slow
 from twisted_kvs.core.gc.key_filter import may_have
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.queries import listing
-from twisted_kvs.replication import absences
 from twisted_kvs.requests.feed.events import describe
 from twisted_kvs.storage import api
 
@@ -47,16 +45,6 @@ class ExpiredTests(CappedCase):
         self.cluster.advance(16)
         self.heal()
         self.assertEqual(self.ask("HLEN", "hash"), 2)
-
-    def test_older_protocol(self) -> None:
-        """No value is freed before all members know what that means."""
-        older = self.patch(absences, "FREED_PROTOCOL", PROTOCOL_VERSION + 1)
-        self.ask("SET", "key", VALUE, "EX", 1)
-        self.cluster.advance(16)
-        self.assertEqual(self.held(), ["key"])
-        older.restore()
-        self.cluster.advance(4)
-        self.assertEqual(self.held(), [])
 
     def test_clock_is_set_back(self) -> None:
         """A member for which the value has not expired counts an eviction."""

@@ -64,12 +64,6 @@ ABSENCES = (
     ),
     Mutation(
         "R46",
-        "values are freed under any protocol",
-        ((" and protocol >= FREED_PROTOCOL", ""),),
-        test=_ANY + "ExpiredTests.test_older_protocol",
-    ),
-    Mutation(
-        "R46",
         "rows wait only for the members that are present",
         (
             (

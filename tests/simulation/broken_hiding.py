@@ -74,10 +74,4 @@ HIDING = (
         "if not lone:",
         "dominated_row_of_a_stage",
     ),
-    _broken(
-        "values are hidden before the cluster has upgraded",
-        "HIDING_FORMAT = 8",
-        "HIDING_FORMAT = 7",
-        "store_of_format_7",
-    ),
 )

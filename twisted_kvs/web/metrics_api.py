@@ -256,7 +256,7 @@ class NodeCollector(Collector):
         )
         yield GaugeMetricFamily(
             "kvs_disk_full",
-            "1 while the disk is full and this node takes no writes.",
+            "1 while the disk is full and this node takes no new data.",
             figures.store.disk_full,
         )
 
