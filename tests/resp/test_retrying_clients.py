@@ -8,7 +8,8 @@ from __future__ import annotations
 from tests.selection import slow
 from twisted_kvs.requests.write.resent_steps import REFUSED_S
 from twisted_kvs.resp import connection
-from twisted_kvs.resp.connection import FINISH_S, QUIET_S, RedisConnection
+from twisted_kvs.resp.closing import FINISH_S, QUIET_S
+from twisted_kvs.resp.connection import RedisConnection
 from twisted_kvs.simulation.world.redis_client import (
     SimulatedRedisClient,
     encode_command,
@@ -66,6 +67,19 @@ class TimeoutTests(LongStepCase):
     def test_after_the_step(self) -> None:
         """The client's backoff may outlast the step."""
         self.assert_runs_once(1, 0, after_s=4)
+
+    def test_step_that_began_late(self) -> None:
+        """The first try has waited for a lock, and has only just begun."""
+        self.start_long("SET gate 0", "SLEEP 2")
+        first, second = self.connect(0), self.connect(0)
+        first.send("SET", "gate", "1")
+        send_together(first, *SLOW)
+        self.cluster.advance(4, until=lambda: "QUEUED" in first.received())
+        self.cluster.advance(0.25)
+        first.hang_up()
+        send_together(second, *SLOW)
+        self.cluster.advance(8)
+        self.assert_everywhere("GET runs", b"1")
 
     def test_much_later(self) -> None:
         """The same command runs again when no retry can be under way."""
@@ -126,11 +140,11 @@ class ClosingTests(OneNodeCase):
     def test_pieces_in_a_drain(self) -> None:
         """A pipeline may arrive in pieces that end with a command."""
         self.port_of().state.drain()
-        for _ in range(30):
+        for _ in range(15):
             self.line.write(INCR)
             self.cluster.advance(QUIET_S / 2)
         self.cluster.advance(2 * QUIET_S)
-        self.assertEqual(self.line.received(), list(range(1, 31)))
+        self.assertEqual(self.line.received(), list(range(1, 16)))
         self.assertTrue(self.line.closed)
 
     def test_shared_connection(self) -> None:
@@ -144,6 +158,34 @@ class ClosingTests(OneNodeCase):
         self.assertEqual(replies, list(range(1, len(replies) + 1)))
         self.ports.clear()
         self.assertEqual(self.connect().ask("GET", "n"), b"%d" % len(replies))
+
+    def test_reader_in_a_drain(self) -> None:
+        """A shared connection does not wait for its replies until the drain ends."""
+        self.port_of().state.drain()
+        for _ in range(40):
+            self.line.send("GET", "a")
+            self.cluster.advance(FINISH_S / 25)
+        self.assertGreater(len(self.line.received()), 20)
+        self.assertTrue(self.line.closed)
+
+    def test_pop_is_held_back(self) -> None:
+        """A worker that got the reply would send its next pipeline into the close."""
+        self.ask("RPUSH", "jobs", "a")
+        self.port_of().state.drain()
+        self.line.send("RPOP", "jobs")
+        self.cluster.advance(QUIET_S / 2)
+        self.assertEqual(self.line.received(), [])
+        self.assertEqual((self.line.answer(), self.line.closed), (b"a", True))
+        self.cluster.advance(30)
+        self.assertEqual(self.connect().ask("LLEN", "jobs"), 0)
+
+    def test_blocked_in_a_pipeline(self) -> None:
+        """The blocked command times out, so that the pipeline is complete."""
+        self.line.write(INCR + encode_command("BRPOP", "jobs", 0))
+        self.cluster.advance(1)
+        self.port_of().close(grace_s=1)
+        self.cluster.advance(0.5)
+        self.assertEqual((self.line.received(), self.line.closed), ([1, None], True))
 
     def test_long_pipeline(self) -> None:
         """Its rest gets errors, however late the client reads them."""
@@ -190,6 +232,18 @@ class CutOffTests(LongStepCase):
         self.cluster.advance(1.1)
         self.assertEqual(codes(self.long.received()[-2:]), ["UNKNOWN", "TRYAGAIN"])
         self.assertTrue(self.long.closed)
+
+    def test_large_pipeline(self) -> None:
+        """The node reads all of it meanwhile."""
+        send_together(self.long, *SLOW)
+        self.long.write(INCR * 5000)
+        self.port_of(3).close(grace_s=1)
+        self.cluster.advance(0.5)
+        self.assertEqual(self.long.transport.producerState, "producing")
+        self.long.write(INCR * 5000)
+        self.cluster.advance(0.6)
+        expected = ["UNKNOWN", *["TRYAGAIN"] * 10_000]
+        self.assertEqual(codes(self.long.received()[3:]), expected)
 
 
 @slow

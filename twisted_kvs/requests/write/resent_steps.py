@@ -1,8 +1,8 @@
 """
 Keeps a long step from running again when its client has timed out and resent it (R52).
 
-A Redis command has no id.  So a *copy* is a step with the same commands as a slow one.
-It waits until that has ended.  It is refused if the client of the slow step has left
+A Redis command has no id.  So a *copy* is a step with the same commands as a long one.
+It waits until that has ended.  It is refused if the client of the long step has left
 without the reply, and otherwise runs like any other step.
 """
 
@@ -61,12 +61,12 @@ class ResentSteps:
             raise
         finally:
             step.until = now()
-            if has_run and step.until - step.began > SLOW_S:
+            if has_run:
                 self._has_ended(step, request)
         return result
 
     def _has_ended(self, step: _LongStep, request: KeyRequest) -> None:
-        if request.asker_left is not None:
+        if request.asker_left is not None and step.until - step.began > SLOW_S:
             step.until += NOTICE_S + 2 * self._members.longest_delay_s()
         # A sender that no longer waits has stopped, and its client got no reply.
         left = request.asker_left or request.client_left
@@ -93,8 +93,7 @@ class ResentSteps:
         copied = [
             step
             for step in self.steps
-            if now - step.began > SLOW_S
-            and not (options.id and options.id == step.request_id)
+            if not (options.id and options.id == step.request_id)
             and any(one.commands == step.commands for one in options.steps)
         ]
         if not (copied and request.waits):
