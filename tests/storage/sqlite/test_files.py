@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from contextlib import closing
 from pathlib import Path
@@ -190,5 +191,22 @@ class BallastTests(FilesCase):
         """It would only make the directory larger."""
         if shutil.disk_usage(self.path).free < 2**32:
             self.skipTest("this disk is nearly full")
+        self.storage.check_room()
+        self.assertFalse((self.path / BALLAST_FILE).exists())
+
+    def test_enlarged_disk(self) -> None:
+        """The store is as before, also if a commit is the first to find the room."""
+        free_blocks = 100
+
+        def statvfs(path: Path) -> os.statvfs_result:
+            blocks = free_blocks + 2000, free_blocks, free_blocks
+            return os.statvfs_result((4096, 4096, *blocks, 0, 0, 0, 0, 255))
+
+        self.patch(os, "statvfs", statvfs)
+        self.storage.check_room()
+        self.write(SECRET * 1000)
+        self.assertTrue(self.storage.missing_bytes)
+        free_blocks = 2**22
+        self.write()
         self.storage.check_room()
         self.assertFalse((self.path / BALLAST_FILE).exists())

@@ -70,6 +70,8 @@ class Reserve:
         """With less free space ``tend`` has work to do."""
         self.is_near = self.is_tight = False
         """Whether there is a ballast, and whether the log is too long for the disk."""
+        self.was_near = False
+        """``is_near`` at the last ``tend``; a commit may have found room since."""
         self.missing_bytes = 0
         """By how much the room must grow; above 0 while the store is short."""
         self._size = self._room = self._had = 0
@@ -96,6 +98,7 @@ class Reserve:
                     self.run(lambda: self._writer.maintain(Due.REST))
                 self._rested_at = self._space.written
             self._space.set_sparing(bool(self.missing_bytes))
+        self.was_near = self.is_near
         return self._writer.due
 
     def run(self, write: Callable[[], T], commit: Commit | None = None) -> T:

@@ -277,7 +277,7 @@ class SqliteStorage(Storage):
             return
         if reserve.is_tight and writer.space.held_since and self._snapshots:
             self._lose_snapshots(self.wal_bytes)
-        if reserve.is_near or (self.disk_space() or (0, 0))[0] < reserve.near_bytes:
+        if reserve.was_near or (self.disk_space() or (0, 0))[0] < reserve.near_bytes:
             self._is_tending = True
             tending = self._thread.run(reserve.tend).addCallback(self._tended)
             tending.addErrback(self._maintenance_failed)
