@@ -91,6 +91,15 @@ class ShortTests(FailoverCase):
         self.cluster.advance(5)
         self.assertIn(self.lines[0].ask("DBSIZE"), range(5))
 
+    def test_a_cache_that_is_cut_off_does_not(self) -> None:
+        """Its evictions would reach the replicas that have room."""
+        self.begin(0, data_bytes_max=2**30, eviction_policy="allkeys-lru")
+        self.simulation.injector.partition(0b0001)
+        self.cluster.advance(40)
+        self.simulation.injector.heal()
+        self.cluster.advance(10)
+        self.assertEqual(self.lines[1].ask("DBSIZE"), 5)
+
 
 class SiteTests(SitesCase):
     """Each site has one replica."""

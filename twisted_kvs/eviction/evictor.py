@@ -236,6 +236,8 @@ class Evictor:
             replica_set.committer.is_short
             and self._settings.evicts
             and self.standing.serves
+            # Most replicas may have room, on the other side of a partition.
+            and 2 * len(members.replicas()) >= len(members.first)
             and all(
                 replica_set.of(name).place > TIER
                 for name in members.replicas()
