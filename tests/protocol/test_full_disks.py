@@ -68,6 +68,23 @@ class ShortTests(FailoverCase):
         self.cluster.advance(8)
         self.assertTrue(self.cluster.converged())
 
+    def test_a_replica_that_is_behind_does_not_flush(self) -> None:
+        """It would miss keys, so it refuses even while the primary is silent."""
+        self.begin(0, 1)
+        for at in 0, 1:
+            self.process(at).disk.full = True
+        self.lines[2].ask("SET", "new", "1")
+        self.cluster.advance(1.5)
+        for at in 0, 1:
+            self.process(at).disk.full = False
+        self.cluster.advance(1.5)
+        committer = self.node(0).committer
+        self.assertEqual((committer.falls_behind, committer.full), (True, False))
+        self.simulation.injector.pause(2, 3000)
+        self.assert_refused(self.lines[0].ask("FLUSHALL", limit_s=15), "MISCONF")
+        self.cluster.advance(15)
+        self.assertEqual(self.lines[2].ask("DBSIZE"), 6)
+
     def test_deletes_wait_for_a_slow_replica(self) -> None:
         """It could not take them all at once.  They do not wait for it forever."""
         self.patch(replica_set, "LAG_MAX", 20)
