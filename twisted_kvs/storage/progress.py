@@ -4,9 +4,9 @@ The file that lets a start notice lost writes: it says how far the last process 
 SQLite takes damage in its write-ahead log for the end of that log, and so does the
 reader of the journal.  Both then show an older state, as after a torn last write.
 
-The file is mapped into memory and never synced, so a commit needs no system call for
-it.  It is exact after ``kill -9``.  After a power cut it is as old as the kernel's last
-write-back, usually up to half a minute.
+The file is never synced.  It is exact after ``kill -9``.  After a power cut it is as
+old as the kernel's last write-back, usually up to half a minute.  It is not mapped into
+memory: on a full disk that copies on write, that would kill the process.
 
 Invariant: the file never names a commit that is not synced.  The journal is never
 synced, so its size counts only while the machine has not restarted.
@@ -14,7 +14,6 @@ synced, so its size counts only while the machine has not restarted.
 
 from __future__ import annotations
 
-import mmap
 import os
 import struct
 from contextlib import suppress
@@ -31,7 +30,6 @@ PROGRESS_FILE = "kvs.progress"
 _FIELD = struct.Struct("<QQ")
 """A number, and its XOR with a seed.  A field that is damaged, half written or has
 another seed reads as 0."""
-_FILE_BYTES = 2 * _FIELD.size
 
 
 class Reached(NamedTuple):
@@ -50,16 +48,14 @@ class Progress:
         self._path, self._store_id = directory / PROGRESS_FILE, store_id
         self._seed = 1 + crc32(store_id.encode())
         self._boot_seed = self._seed | crc32(_boot_id()) << 32
-        self._map: mmap.mmap | bytearray = bytearray(_FILE_BYTES)
+        self._descriptor: int | None = None
+        data = bytearray(2 * _FIELD.size)
         with suppress(OSError), self._path.open("rb") as file:
-            file.readinto(self._map)
-        self.left = Reached(
-            self._read(0, self._seed), self._read(_FIELD.size, self._boot_seed)
+            file.readinto(data)
+        fields = zip(
+            _FIELD.iter_unpack(data), (self._seed, self._boot_seed), strict=True
         )
-
-    def _read(self, at: int, seed: int) -> int:
-        number, check = _FIELD.unpack_from(self._map, at)
-        return int(number) if number ^ seed == check else 0
+        self.left = Reached(*[n if n ^ seed == xor else 0 for (n, xor), seed in fields])
 
     def check(self, log: Path, serial: int) -> None:
         """
@@ -82,29 +78,25 @@ class Progress:
         :raises StoreRefused: if the journal cannot be read, or kept.
         """
         journal = Journal(self._path.parent, self._store_id, on_size=self.journaled)
-        self._map_file()
+        # If the disk has no room for the file, the node goes on without it.
+        with suppress(OSError):
+            self._descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600)
         # After further commits, an older release has run, and has used the journal.
         journal.expect(self.left.journal_bytes if serial <= self.left.serial + 1 else 0)
         return journal
 
-    def _map_file(self) -> None:
-        # If the disk has no room for the file, the node goes on without it.
-        with suppress(OSError):
-            descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)
-            try:
-                # A write to a mapped page without room on the disk kills the process.
-                os.pwrite(descriptor, self._map, 0)
-                self._map = mmap.mmap(descriptor, _FILE_BYTES)
-            finally:
-                os.close(descriptor)
-
     def committed(self, serial: int) -> None:
         """Record a commit that is synced."""
-        _FIELD.pack_into(self._map, 0, serial, serial ^ self._seed)
+        self._write(0, serial, self._seed)
 
     def journaled(self, size: int) -> None:
         """Record how many bytes of the journal are in use."""
-        _FIELD.pack_into(self._map, _FIELD.size, size, size ^ self._boot_seed)
+        self._write(_FIELD.size, size, self._boot_seed)
+
+    def _write(self, at: int, number: int, seed: int) -> None:
+        if self._descriptor is not None:
+            with suppress(OSError):
+                os.pwrite(self._descriptor, _FIELD.pack(number, number ^ seed), at)
 
     def remove(self) -> None:
         """Remove the file, because the database is closed and has all writes."""
@@ -112,9 +104,9 @@ class Progress:
             self._path.unlink()
 
     def close(self) -> None:
-        mapped, self._map = self._map, bytearray(_FILE_BYTES)
-        if isinstance(mapped, mmap.mmap):
-            mapped.close()
+        descriptor, self._descriptor = self._descriptor, None
+        if descriptor is not None:
+            os.close(descriptor)
 
 
 @lru_cache(maxsize=1)

@@ -131,6 +131,7 @@ class SimulatedDisk(SqliteStorage):
         self._clock = self.clock
         self.state = super().open()
         weakref.finalize(self, self.journal.close)
+        weakref.finalize(self, self._progress.close)
         self._connection.pragma("synchronous", "OFF")
         return self.state
 

@@ -188,8 +188,8 @@ class Reserve:
             disk = os.statvfs(self._database)
         except OSError:
             return 0, 0  # The next commit reports what is wrong.
-        free = disk.f_bavail if os.geteuid() else disk.f_bfree
-        return free * disk.f_frsize, disk.f_blocks * disk.f_frsize
+        # Not the blocks that are reserved for root: in a container, root may lack them.
+        return disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize
 
     def _admit(self, commit: Commit | None, size: int) -> None:
         """:raises DiskFull: if a commit would leave too little room."""

@@ -151,9 +151,9 @@ class SqliteStorage(Storage):
         identity = self._directory.acquire()
         path = self._directory.database
         opened: list[apsw.Connection] = []
+        self._progress = Progress(self._directory.path, identity.store)
         try:
             _, record = look_over(path, identity.store)
-            self._progress = Progress(self._directory.path, identity.store)
             self._journal = self._progress.open(record.serial if record else 0)
             opened.append(connect(path, busy_ms=START_BUSY_MS))
             bring_up_to_date(opened[0])
@@ -171,6 +171,7 @@ class SqliteStorage(Storage):
             self._writer = None
             for connection in opened:
                 connection.close()
+            self._progress.close()
             self._directory.release()
             if isinstance(error, apsw.Error):
                 unknown = StoreRefused(f"{path}: cannot be used: {error}")
