@@ -49,7 +49,7 @@ class TableTests(SynchronousTestCase):
 
     def test_programs(self) -> None:
         """Each row has a program, and each program a row that says that it works."""
-        faults = find_programs("*/partition.*", "collections/*")
+        faults = find_programs("*/partition.*", "collections/*", "defaults/*")
         programs = [path for path in find_programs("*/*") if path not in faults]
         self.assertEqual(
             {(row.program, row.works) for row in read_table()},
