@@ -366,6 +366,17 @@ def failover(session: nox.Session) -> None:
 
 
 @with_tools
+def clients(session: nox.Session) -> None:
+    """Run Redis clients with no option set through restarts, pauses and scripts."""
+    python = install_applications(session)
+    oldest = Path(".nox/oldest-redis-py").absolute()
+    package = ("--target", oldest, "redis==6.0.0")  # The oldest that setup.cfg allows.
+    session.run(TOOLS / "uv", "pip", "install", "-q", "-p", python, *package)
+    switch = ("env", "KVS_APP_TESTS=1", f"KVS_OLDEST_REDIS_PY={oldest}")
+    run_tests(session, *switch, python, *TRIAL, "tests.apps.test_defaults")
+
+
+@with_tools
 def apps(session: nox.Session) -> None:
     """Run PHP, Ruby and tools against three nodes, and all programs against Redis."""
     programs = "php/* ruby/* tools/*"
