@@ -267,6 +267,18 @@ class UpdateTests(ReleasedCase):
         )
         self.assert_all_well()
 
+    def test_with_early_answers_and_majority_keys(self) -> None:
+        """Both keep working while the primary and the voters are of either release."""
+        for node in self.nodes:
+            node.settings["KVS_REDIS_COMMIT_MS"] = "50"
+            node.settings["KVS_MAJORITY_KEYS"] = "pushed,zset"
+        self.begin(self.start_released)
+        with self.load.running():
+            for node in self.nodes:
+                self.replace(node, self.start_current)
+            wait_until("all are updated", lambda: self.uses(PROTOCOL_VERSION))
+        self.assert_all_well()
+
     def test_a_new_cluster_with_the_last_release(self) -> None:
         """It uses the newest version until a member starts with the older program."""
         *new, older = self.nodes
