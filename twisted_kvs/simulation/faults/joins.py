@@ -70,7 +70,8 @@ class Joins:
         name = injector.at(node)
         if name in self.testbed.new_nodes:
             return
-        side = [name]
+        # The number of a node wraps around, and a new name changes where.
+        node, side = self.names.index(name), [name]
         if new := injector.new_name():
             side.append(new)
             cluster.seeds[new] = tuple(self.names[:-1])
