@@ -9,15 +9,16 @@ from __future__ import annotations
 import enum
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import apsw
 
-from twisted_kvs.storage.faults import report_full_disk
+from twisted_kvs.core.errors import DiskFull
+from twisted_kvs.storage.faults import is_damage, report_full_disk
 
 from .heap import trim_heap
-from .schema import BUSY_MS
+from .schema import BUSY_MS, connect
 
 CHECKPOINT_BYTES = 16_000_000
 """The write-ahead log is checkpointed at about this size, which takes 10 to 30 ms if
@@ -290,6 +291,19 @@ def checkpoint_log(connection: apsw.Connection) -> tuple[int, int]:
     with report_full_disk(connection):
         [(_, logged, copied)] = connection.execute("PRAGMA wal_checkpoint(PASSIVE)")
     return logged, copied
+
+
+def checkpoint_beside(path: Path) -> None:
+    """Checkpoint the log on a connection of its own, while commits go on."""
+    try:
+        connection = connect(path)
+    except apsw.Error as error:
+        if path.exists() and not is_damage(error):
+            return  # The process may be out of files; the writing thread needs none.
+        raise
+    # On a full disk the writing thread tries again, with the reserve.
+    with closing(connection), suppress(DiskFull):
+        checkpoint_log(connection)
 
 
 def file_bytes(path: Path) -> int:

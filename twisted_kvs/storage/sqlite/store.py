@@ -19,7 +19,7 @@ import os
 import shutil
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial
 from itertools import accumulate, groupby, starmap
 from operator import itemgetter
@@ -48,7 +48,7 @@ from twisted_kvs.storage.tally import Tally
 from .columns import ActorNumbers, Columns
 from .damage import DamagedValues, reads
 from .directory import StoreDirectory
-from .file_space import WAL_BYTES_MAX, Due, checkpoint_log, file_bytes
+from .file_space import WAL_BYTES_MAX, Due, checkpoint_beside, file_bytes
 from .hiding import has_unhidden
 from .pieces import Prefetched, read_values_of
 from .queries import (
@@ -608,7 +608,7 @@ class SqliteStorage(Storage):
         # This takes too long to let commits wait for it.  Afterwards the checkpoint on
         # the writing thread has little left to do.
         path = self._directory.database
-        await self._thread.run_beside(partial(_checkpoint_beside, path))
+        await self._thread.run_beside(partial(checkpoint_beside, path))
         log_bytes, due = await self._run_slice(partial(_checkpoint_slice, writer))
         for _ in range(CUT_TRIES):
             if log_bytes <= self._wal_bytes_max or not self._snapshots:
@@ -702,19 +702,6 @@ def _maintain_slice(writer: CommitWriter, due: Due) -> Due:
 def _checkpoint_slice(writer: CommitWriter) -> tuple[int, Due]:
     """Checkpoint the log; return its size, and the maintenance that is due."""
     return writer.space.checkpoint(), writer.due
-
-
-def _checkpoint_beside(path: Path) -> None:
-    """Checkpoint the log on a connection of its own, while commits go on."""
-    try:
-        connection = connect(path)
-    except apsw.Error as error:
-        if path.exists() and not is_damage(error):
-            return  # The process may be out of files; the writing thread needs none.
-        raise
-    # On a full disk the writing thread tries again, with the reserve.
-    with closing(connection), suppress(DiskFull):
-        checkpoint_log(connection)
 
 
 def _read_beside(path: Path, key: str) -> Prefetched:
