@@ -147,8 +147,14 @@ class ClosingTests(OneNodeCase):
         self.assertEqual(self.line.received(), list(range(1, 16)))
         self.assertTrue(self.line.closed)
 
+    def test_new_connection(self) -> None:
+        """It closes at once, since none of its commands has run."""
+        self.port_of().close(grace_s=1)
+        self.assertTrue(self.connect().closed)
+
     def test_shared_connection(self) -> None:
         """A client that never stops sending gets the reply of all that has run."""
+        self.ask("GET", "n")
         self.port_of().close(grace_s=1)
         for _ in range(90):
             self.line.write(INCR)
