@@ -5,6 +5,8 @@ and after ``TRYAGAIN``.  Nothing that has run is then run again.
 
 from __future__ import annotations
 
+import math
+
 from tests.selection import slow
 from twisted_kvs.requests.write.resent_steps import REFUSED_S
 from twisted_kvs.resp import connection
@@ -63,6 +65,15 @@ class TimeoutTests(LongStepCase):
     def test_at_other_nodes(self) -> None:
         """Behind a balancer, each try may reach another node."""
         self.assert_runs_once(3, 1)
+
+    def test_before_the_report(self) -> None:
+        """The copy reaches the primary before it knows that the client has left."""
+        self.give_up(3)
+        [step] = self.node(0)._resent.steps
+        self.cluster.advance(3, until=lambda: step.until < math.inf)
+        send_together(self.lines[0], *SLOW)
+        self.cluster.advance(4.5)
+        self.assert_refused(outcome(self.lines[0]), "BUSY this command")
 
     def test_after_the_step(self) -> None:
         """The client's backoff may outlast the step."""

@@ -26,7 +26,7 @@ LONG_STEPS = (
         "a copy runs before the first client's node has reported",
         "step.until += NOTICE_S + 2 * self._members.longest_delay_s()",
         "pass",
-        "test_at_other_nodes",
+        "test_before_the_report",
     ),
     _broken(
         "a staged batch waits for the next round of gossip",
