@@ -41,7 +41,7 @@ class Row(NamedTuple):
 
 def read_table() -> dict[str, Row]:
     """Return the row of each library, by its name in lower case."""
-    page = (PROJECT / "docs/guide/sites.md").read_text("utf-8")
+    page = (PROJECT / "docs/guide/jobs.md").read_text("utf-8")
     section = page.partition("## Settings for queues\n")[2].partition("\n## ")[0]
     rows: dict[str, Row] = {}
     for line in re.findall(r"^\|.*", section, re.MULTILINE)[2:]:
