@@ -31,8 +31,8 @@ from .causal_fetch import CausalFetch
 from .feed.watching import Watches
 from .majority.keys import MajorityKeys
 from .outlook import Outlook, full_in_s
+from .pattern_advice import PatternAdvice
 from .queues.redelivery import Redelivery
-from .site_advice import SiteAdvice
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -117,7 +117,7 @@ class Reports:
         watches: Watches,
         redelivery: Redelivery,
         outlook: Outlook,
-        advice: SiteAdvice,
+        advice: PatternAdvice,
         majority: MajorityKeys,
     ) -> None:
         self._runtime, self._members, self._replica_set = runtime, members, replica_set

@@ -48,6 +48,7 @@ from twisted_kvs.core.messages.results import Changed, Rejected, Replied, Result
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.replication.primary import PrimaryOrder
 
+from .pattern_advice import PatternAdvice
 from .queues.confirmations import Confirmations, Settle
 from .reads import ReadRequests
 from .request import ClientLeft, KeyRequest
@@ -55,7 +56,6 @@ from .rests import Rests
 from .routing.forwarding import Forwarder
 from .routing.policy import RETRY_S
 from .routing.repeats import SENT_BACK, Repeated
-from .site_advice import SiteAdvice
 from .site_rules import SiteRules
 from .unsettled import Unsettled
 from .write.writes import WriteRequests
@@ -179,7 +179,7 @@ class StepRequests:
         *,
         sites: Sites,
         site_rules: SiteRules,
-        advice: SiteAdvice,
+        advice: PatternAdvice,
         forwarder: Forwarder,
         reads: ReadRequests,
         writes: WriteRequests,

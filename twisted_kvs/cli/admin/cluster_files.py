@@ -27,11 +27,10 @@ from datetime import datetime
 from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import Annotated
 
 import msgspec
 
-from twisted_kvs.commands.key_patterns import parse_patterns, setting_lines
+from twisted_kvs.commands.key_patterns import parse_patterns
 from twisted_kvs.core.auth.access_tokens import (
     RIGHTS,
     AccessToken,
@@ -45,11 +44,10 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration, KVSError, Unauthorized
 from twisted_kvs.core.names import PORT_MAX, is_loopback, parse_name, split_name
 from twisted_kvs.groups.layout import check_names
-from twisted_kvs.service.addresses import REDIS_PORT
 from twisted_kvs.service.env_file import find_repeats, read_env_file, replace_settings
 from twisted_kvs.service.env_values import unquoted
-from twisted_kvs.service.options import REPLICAS_MAX, directory_name, parse_site
-from twisted_kvs.slots import COUNTS, SlotRange
+from twisted_kvs.service.options import directory_name, parse_site
+from twisted_kvs.slots import COUNTS
 from twisted_kvs.text import decode
 
 from .certificate_authority import (
@@ -60,11 +58,23 @@ from .certificate_authority import (
     make_ca,
     make_key,
 )
+from .cluster_plan import (
+    AUTH,
+    CA_CERT,
+    CA_KEY,
+    CLIENT_ENV,
+    GITIGNORE,
+    NODE_CERT,
+    NODE_ENV,
+    NODE_KEY,
+    PLAN,
+    SECRET,
+    ClusterPlan,
+    join_lines,
+    node_settings,
+)
 from .haproxy import GENERATED, haproxy_config
 
-PLAN, CLIENT_ENV, NODE_ENV = "cluster.json", "client.env", "node.env"
-SECRET, AUTH, GITIGNORE = "secret", "auth", ".gitignore"
-CA_CERT, CA_KEY, NODE_CERT, NODE_KEY = "ca.crt", "ca.key", "node.crt", "node.key"
 PRIVATE = frozenset({SECRET, AUTH, CA_KEY, NODE_KEY, CLIENT_ENV})
 COPIED = SECRET, AUTH, CA_CERT
 """The cluster-wide files of which each node's directory gets a copy."""
@@ -76,54 +86,6 @@ MEMBERS_MAX = 16
 """The guarantees cover no more members."""
 NAME_BYTES_MAX = 255
 """The longest name of a directory in common file systems."""
-LINE_BYTES_MAX = 64 * 1024 - 1
-"""The longest line that ``docker run --env-file`` reads."""
-
-
-class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """
-    The content of ``cluster.json``: the options of the first ``kvs init``.
-
-    Later calls reuse them when they add nodes.
-    """
-
-    view: Annotated[tuple[Name, ...], msgspec.Meta(min_length=1)]
-    """The nodes that found the cluster; all others join it."""
-    replicas: Annotated[int, msgspec.Meta(ge=1, le=REPLICAS_MAX)] = 3
-    redis_port: Annotated[int, msgspec.Meta(ge=0, le=PORT_MAX)] = REDIS_PORT
-    """The first port for Redis clients; 0: the nodes have no Redis port."""
-    names: tuple[str, ...] = ()
-    """Extra host names for every node's certificate, such as a load balancer's."""
-    groups: int = 1
-    id_keys: tuple[str, ...] = ()
-    ordered_keys: tuple[str, ...] = ()
-    majority_keys: tuple[str, ...] = ()
-
-    def encode(self) -> bytes:
-        return msgspec.json.format(msgspec.json.encode(self)) + b"\n"
-
-    def founding_lines(self) -> list[str]:
-        """Return the lines of ``node.env`` by which a node founds the cluster."""
-        return [f"K={self.replicas}", f"VIEW={','.join(self.view)}"]
-
-    def seeds_of(self, founder: Name, nodes: Sequence[Name]) -> list[Name]:
-        """
-        Return the nodes that a founder asks after the loss of its disk (R37); none as
-        long as ``VIEW`` names all.
-        """
-        has_grown = not {*nodes} <= {*self.view}
-        return [node for node in nodes if has_grown and node != founder]
-
-    def http_ports(self, node: Name) -> range:
-        """Return all HTTP ports of a node: the one in its name, and one per group."""
-        _, port = split_name(node)
-        return range(
-            port, port + 1 + SlotRange(self.groups - 1, self.groups).port_offset
-        )
-
-    def redis_ports(self, first: int) -> range:
-        """Return a node's Redis ports, one per group; none if ``first`` is 0."""
-        return range(first, first + self.groups if first else 0)
 
 
 class ClusterFiles:
@@ -208,7 +170,7 @@ class ClusterFiles:
             if node not in redis_ports:
                 redis_ports[node] = port = reserved[node]
                 seeds = plan.seeds_of(node, present) if node in plan.view else members
-                self._new[self.path_of(node)] = _settings(
+                self._new[self.path_of(node)] = node_settings(
                     plan, node, port, seeds, site=sites.get(node, "")
                 )
         self._make(top / CLIENT_ENV, lambda: self._client_settings(list(redis_ports)))
@@ -231,7 +193,9 @@ class ClusterFiles:
         given = unquoted(read_env_file(str(path)).get("KVS_JOIN", ""))
         known = {*plan.view, *map(str.strip, given.split(","))}
         if node in plan.view and not known.issuperset(seeds):
-            self._new[path] = replace_settings(str(path), ["KVS_JOIN"], _join(seeds))
+            self._new[path] = replace_settings(
+                str(path), ["KVS_JOIN"], join_lines(seeds)
+            )
             self._replaced.add(path)
             self.seeded.append(path)
 
@@ -627,56 +591,3 @@ def _is_in_use(host: str, port: int) -> bool:
     except (OSError, OverflowError) as error:
         return getattr(error, "errno", None) == errno.EADDRINUSE
     return False
-
-
-def _join(seeds: Sequence[Name]) -> list[str]:
-    return [f"KVS_JOIN={','.join(seeds)}"] if seeds else []
-
-
-def _pattern_lines(plan: ClusterPlan) -> list[str]:
-    """Return the lines with key patterns; refuse those that a reader would change."""
-    lines = setting_lines(plan.id_keys, plan.ordered_keys, plan.majority_keys)
-    for line in lines:
-        name = line.partition("=")[0]
-        if line.endswith(" '"):
-            raise BadConfiguration(
-                f"{name} would end with a space, which a node ignores; write it as [ ]"
-            )
-        if len(line.encode()) > LINE_BYTES_MAX:
-            raise BadConfiguration(
-                f"{name} would be too long for Docker; expected patterns of less than "
-                "64 KiB in all"
-            )
-    return lines
-
-
-def _settings(
-    plan: ClusterPlan,
-    node: Name,
-    redis_port: int,
-    seeds: Sequence[Name],
-    *,
-    site: str,
-) -> bytes:
-    """
-    Return the content of a node's ``node.env``.
-
-    Docker keeps quotes, so only key patterns have them: systemd would drop backslashes.
-    """
-    lines = [
-        "# For kvs serve --env-file, systemd's EnvironmentFile and docker --env-file.",
-        "# With the latter two, the working directory must be that of this file.",
-        f"IPPORT={node}",
-        *(plan.founding_lines() if node in plan.view else []),
-        *_join(seeds),
-        *([f"KVS_SITE={site}"] if site else []),
-        *_pattern_lines(plan),
-        *([f"KVS_GROUPS={plan.groups}"] if plan.groups > 1 else []),
-        *([f"KVS_REDIS_LISTEN={redis_port}"] if redis_port else []),
-        f"KVS_SECRET_FILE={SECRET}",
-        f"KVS_AUTH_FILE={AUTH}",
-        f"KVS_TLS_CERT={NODE_CERT}",
-        f"KVS_TLS_KEY={NODE_KEY}",
-        f"KVS_TLS_CA={CA_CERT}",
-    ]
-    return "\n".join([*lines, ""]).encode()

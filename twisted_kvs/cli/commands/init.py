@@ -25,7 +25,7 @@ from twisted_kvs.service.site_names import similar_sites
 from twisted_kvs.slots import COUNTS
 
 if TYPE_CHECKING:
-    from twisted_kvs.cli.admin.cluster_files import ClusterPlan
+    from twisted_kvs.cli.admin.cluster_plan import ClusterPlan
 
 PORT_DEFAULT = 8080
 
@@ -137,10 +137,8 @@ def init(
     if nodes and start_over:
         raise click.UsageError("--start-over takes no NODE; add new nodes before it")
     # Imported late, since this loads Twisted and cryptography, which is slow.
-    from twisted_kvs.cli.admin.cluster_files import (
-        CLIENT_ENV,
-        ClusterFiles,
-    )
+    from twisted_kvs.cli.admin.cluster_files import ClusterFiles
+    from twisted_kvs.cli.admin.cluster_plan import CLIENT_ENV
 
     with one_line_errors():
         # An empty --dir most often comes from a shell variable that is not set.
@@ -198,7 +196,8 @@ def _choose_plan(
     directory: str,
 ) -> ClusterPlan:
     """Return the plan of the first call; options of a later one must agree with it."""
-    from twisted_kvs.cli.admin.cluster_files import PLAN, ClusterPlan, parse_host
+    from twisted_kvs.cli.admin.cluster_files import parse_host
+    from twisted_kvs.cli.admin.cluster_plan import PLAN, ClusterPlan
     from twisted_kvs.service.options import REPLICAS_MAX
 
     options = options | {
@@ -302,7 +301,7 @@ def _parse_nodes(given: Sequence[str]) -> tuple[Name, ...]:
 def _next_steps(
     directory: str, settings: Sequence[Path], of_sites: Sequence[Path]
 ) -> Iterator[str]:
-    from twisted_kvs.cli.admin.cluster_files import AUTH, CLIENT_ENV
+    from twisted_kvs.cli.admin.cluster_plan import AUTH, CLIENT_ENV
 
     def quoted(name: str) -> str:
         return shlex.quote(os.path.join(directory, name))

@@ -22,7 +22,7 @@ from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.databases import NAME_BYTES_MAX
 from twisted_kvs.core.settings import EVICTION_POLICIES, MIB, NO_EVICTION
 from twisted_kvs.core.values import VALUE_BYTES_MAX
-from twisted_kvs.requests.site_advice import LIBRARIES
+from twisted_kvs.requests.pattern_advice import LIBRARIES
 from twisted_kvs.resp.commands.table import COMMANDS
 
 from .migration import LeftOut

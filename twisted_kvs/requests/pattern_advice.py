@@ -70,7 +70,7 @@ _KEYS_MAX = 20
 """Only so many keys of a step are looked at."""
 
 
-class SiteAdvice:
+class PatternAdvice:
     """Looks at the keys that this node's clients write, and at its peers' patterns."""
 
     _log = Logger()
