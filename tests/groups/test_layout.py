@@ -162,12 +162,12 @@ class FirstViewTests(SynchronousTestCase):
 
     def test_replicas_are_spread(self) -> None:
         """All machines are replicas of equally many groups."""
-        for k in (1, 2, 3):
+        for k in (1, 2, 3, None):
             views = [
                 first_view(NAMES, slot_range, k) for slot_range in SlotRange.all_of(4)
             ]
-            replicas = Counter(name for view in views for name in view.order[:k])
-            self.assertEqual(replicas, dict.fromkeys(NAMES, k))
+            replicas = Counter(name for view in views for name in view.order[: k or 3])
+            self.assertEqual(replicas, dict.fromkeys(NAMES, k or 3))
 
     def test_numbers_stay(self) -> None:
         """A machine has the same number in all groups."""

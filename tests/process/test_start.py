@@ -107,7 +107,6 @@ class RefusalTests(ProcessCase):
         self.assert_refused(
             ("K ", {**good, "K": "0"}),
             ("K ", {**good, "K": "x"}),
-            ("K ", {"VIEW": one, "IPPORT": one}),
             ("IPPORT ", {"IPPORT": "127.0.0.1"}),
             ("IPPORT ", {"IPPORT": "127.0.0.1:080"}),
             ("IPPORT ", {**good, "VIEW": other}),

@@ -469,10 +469,9 @@ class BadConfiguration(SynchronousTestCase):
         self.assertIn("twice", line)
 
     def test_view_without_k(self) -> None:
-        """A view without the number of replicas is no configuration."""
-        line = self.refused(VIEW=VIEW, IPPORT="10.0.0.22:8080")
-        self.assertIn("K (--replicas)", line)
-        self.assertIn("VIEW", line)
+        """K may be left out; the cluster then keeps its own, or takes the default."""
+        given = parsed(VIEW=VIEW, IPPORT="10.0.0.22:8080")
+        self.assertEqual((given.replica_count, len(given.first_view)), (None, 2))
 
     def test_join_without_a_member(self) -> None:
         """The node would wait forever."""

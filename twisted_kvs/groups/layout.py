@@ -17,7 +17,7 @@ from typing import NamedTuple
 from twisted.internet.interfaces import IReactorCore
 
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.cluster.view import Member, View
+from twisted_kvs.core.cluster.view import Member, ReplicaCount, View
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.names import PORT_MAX, split_name
 from twisted_kvs.core.settings import MIB, Settings
@@ -194,7 +194,8 @@ def _divided(settings: Settings, groups: int) -> Settings:
 
 def first_view(names: Sequence[Name], slot_range: SlotRange, k: int | None) -> View:
     """Return a group's first view: VIEW, rotated to spread the groups' replicas."""
-    if k is None or k >= len(names):
+    k = ReplicaCount.given(k).k
+    if k >= len(names):
         return View.start(names)
     entries = View.start(names).entries
     turn = slot_range.number * k % len(names)

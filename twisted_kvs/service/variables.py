@@ -60,7 +60,7 @@ def _limit(field: str, doc: str, least: float, most: float) -> Limit:
     return Limit(option, name, f"{doc} (default: {default})", least, most)
 
 
-K = Variable("replicas", "K", "number of replicas, 1 or more; required with VIEW")
+K = Variable("replicas", "K", "number of replicas, 1 or more (default: 3)")
 VIEW = Variable(
     "view",
     "VIEW",
