@@ -15,8 +15,12 @@
 #                 Redis clients must support Redis Cluster and reach the nodes' network
 #   KVS_DATA_BYTES_MAX, KVS_EVICTION_POLICY
 #                 for a cache, such as 512mb and allkeys-lru
+#   KVS_ID_KEYS, KVS_MAJORITY_KEYS
+#                 for job queues, see docs/guide/jobs.md
 #   KVS_NET       the first three numbers of the nodes' network, default 10.77.0
 #   KVS_PUBLISH   the address of this machine at which they can be asked; 0.0.0.0 is all
+#   KVS_ANNOUNCE  the host that Sentinel and CLUSTER name, with the published ports; default KVS_PUBLISH,
+#                 or 127.0.0.1 for 0.0.0.0.  Set it to "none" if these clients are in the nodes' network
 #   BASE          the image to build on, see Dockerfile
 
 x-node: &node
@@ -25,6 +29,17 @@ x-node: &node
     context: .
     args:
       BASE: ${BASE:-python:3.14-slim}
+  # With groups, the nodes have Redis ports that are not published.
+  command:
+    - sh
+    - -c
+    - |
+      host=$${ANNOUNCED_HOST:-$$PUBLISHED_HOST}
+      case $$host in 0.0.0.0 | :: | "[::]") host=127.0.0.1 ;; esac
+      if [ "$$host" != none ] && [ "$${KVS_GROUPS:-1}" = 1 ]; then
+        export KVS_REDIS_ANNOUNCE="$${KVS_REDIS_ANNOUNCE:-$$host:$$PUBLISHED_PORT}"
+      fi
+      exec twistd --nodaemon --pidfile= kvs
   restart: unless-stopped
   # They end within 5 s.
   stop_grace_period: 10s
@@ -36,6 +51,8 @@ x-settings: &settings
   K: "3"
   VIEW: "${KVS_NET:-10.77.0}.21:8080,${KVS_NET:-10.77.0}.22:8080,${KVS_NET:-10.77.0}.23:8080,${KVS_NET:-10.77.0}.24:8080"
   KVS_REDIS_LISTEN: "6379"
+  PUBLISHED_HOST: "${KVS_PUBLISH:-127.0.0.1}"
+  ANNOUNCED_HOST: "${KVS_ANNOUNCE:-}"
   # Handed on from where compose is run, or from the file .env, if they are set there.
   KVS_SECRET:
   KVS_SECRET_FILE:
@@ -43,6 +60,8 @@ x-settings: &settings
   KVS_GROUPS:
   KVS_DATA_BYTES_MAX:
   KVS_EVICTION_POLICY:
+  KVS_ID_KEYS:
+  KVS_MAJORITY_KEYS:
 
 # A directory, not single files: a container does not see that a mounted file was replaced.
 # Without KVS_FILES it is an empty volume.
@@ -54,6 +73,7 @@ services:
     environment:
       <<: *settings
       IPPORT: "${KVS_NET:-10.77.0}.21:8080"
+      PUBLISHED_PORT: "6381"
     ports:
       - "${KVS_PUBLISH:-127.0.0.1}:8081:8080"
       - "${KVS_PUBLISH:-127.0.0.1}:6381:6379"
@@ -66,6 +86,7 @@ services:
     environment:
       <<: *settings
       IPPORT: "${KVS_NET:-10.77.0}.22:8080"
+      PUBLISHED_PORT: "6382"
     ports:
       - "${KVS_PUBLISH:-127.0.0.1}:8082:8080"
       - "${KVS_PUBLISH:-127.0.0.1}:6382:6379"
@@ -78,6 +99,7 @@ services:
     environment:
       <<: *settings
       IPPORT: "${KVS_NET:-10.77.0}.23:8080"
+      PUBLISHED_PORT: "6383"
     ports:
       - "${KVS_PUBLISH:-127.0.0.1}:8083:8080"
       - "${KVS_PUBLISH:-127.0.0.1}:6383:6379"
@@ -90,6 +112,7 @@ services:
     environment:
       <<: *settings
       IPPORT: "${KVS_NET:-10.77.0}.24:8080"
+      PUBLISHED_PORT: "6384"
     ports:
       - "${KVS_PUBLISH:-127.0.0.1}:8084:8080"
       - "${KVS_PUBLISH:-127.0.0.1}:6384:6379"

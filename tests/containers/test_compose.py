@@ -62,6 +62,10 @@ class ComposeTests(ContainerCase):
         for port in range(6381, 6385):
             with redis.Redis(host, port) as client:
                 self.assertEqual(client.get("key"), b"value")
+            sentinel = redis.Sentinel([(host, port)])
+            self.assertEqual(sentinel.discover_master("kvs")[0], host)
+            with sentinel.master_for("kvs") as client:
+                self.assertEqual(client.get("key"), b"value")
         self.compose("restart", "kvs2")
         self.wait_ready()
         self.compose("kill")
