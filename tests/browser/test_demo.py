@@ -116,7 +116,7 @@ class DemoPageTests(BrowserCase):
         self.browser.click("Cut node 2 off")
         self.shows("h1", CUT)
         for node in (0, 2, 2, 0, 2):
-            self.browser.click(f"Count at node {node}")
+            self.browser.click(f"Count via node {node}")
         self.shows(".side", "count \u20682")
         self.shows(".gap + .side", "count \u20683")
         self.browser.click("Heal the network")

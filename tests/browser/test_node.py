@@ -293,7 +293,7 @@ class NodePageTests(OneNodeCase):
         """Where clients need a token, the page asks for it."""
         self.open_with_token("read", "admin")
         self.shows("#keys", "There are no keys yet")
-        self.shows("#nodes", "replica")
+        self.shows("#nodes", "primary replica")
         self.shows("#count", "0 keys")
         self.assertEqual(self.browser.barriers(), [])
 

@@ -77,7 +77,7 @@ function drawDemo(nodes) {
     button.disabled = counter.disabled = node === undefined;
     if (node !== undefined) {
       say(button.id, `Write at node ${node}`);
-      say(counter.id, `Count at node ${node}`);
+      say(counter.id, `Count via node ${node}`);
     }
     button.classList.toggle("main", !isDown && isCut && !differ);
   });
@@ -88,7 +88,7 @@ function drawDemo(nodes) {
 function hintOf(nodes) {
   const isCut = demo.cut.length > 0;
   const counts = opened?.current?.kind === "counter";
-  if (isCut && doDiffer(nodes) && counts) return "Each side goes on counting. Heal the network, and all nodes will have the sum.";
+  if (isCut && doDiffer(nodes) && counts) return "Each side counts at its own primary. Heal the network, and all nodes will have the increments of both.";
   if (isCut && doDiffer(nodes)) return "Each side goes on with its own value. Heal the network, and they will agree without your help.";
   if (isCut) return `${capitalize(listNodes(demo.cut))} cannot reach the others, and need${demo.cut.length > 1 ? "" : "s"} no permission from them. Write or count on both sides.`;
   if (demo.running.length < nodes.length) return "Write at the others, then start it again: it gets what it has missed.";

@@ -137,7 +137,7 @@ function howMerged(versions) {
   const names = (some) => some.map((one) => `${nameOf(one)} (node ${one.node_id})`).join(" and ");
   const lost = versions.filter((one) => opened.etag && !one.shown && !one.deleted);
   return `${capitalize(names(versions.filter((one) => !lost.includes(one))))} merged into ${
-    opened.etag ? opened.current.shownAs.name : "no value"}: each change counts once.` +
+    opened.etag ? opened.current.shownAs.name : "no value"}: what they had in common counts once.` +
     (lost.length ? ` Not part of it: ${names(lost)}.` : "");
 }
 

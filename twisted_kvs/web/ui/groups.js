@@ -1,6 +1,6 @@
 // The groups of a machine: one row for each.  A node without groups has none.
 
-const GROUP_COLUMNS = ["Group", "This machine", "Stored", "Replicas"];
+const GROUP_COLUMNS = ["Group", "This machine", "Stored", "Replicas", "Primary"];
 
 const describeShare = (name) => (!mine.groups ? ""
   : ` of ${mine.groups.filter(({ replicas }) => replicas?.includes(name)).length} of ${mine.groups.length} groups`);
@@ -21,11 +21,11 @@ function drawGroups() {
     html("tbody", {}, ...mine.groups.map(drawGroup)));
 }
 
-function drawGroup({ group, error, role, standing, peers, replicas, size_bytes: bytes }) {
+function drawGroup({ group, error, role, standing, peers, primary, replicas, size_bytes: bytes }) {
   const describeReplica = (name) =>
     `node ${mine.numbers[name]}${(peers[name]?.standing ?? standing) === "serving" ? "" : " (catching up)"}`;
   const cells = error ? [html("td", { class: "message", colspan: GROUP_COLUMNS.length - 1 }, error)]
-    : [role, role === "replica" ? sizeOf(bytes).join("\u00a0") : "-", replicas.map(describeReplica).join(", ")]
-      .map((text) => html("td", {}, text));
+    : [role, role === "replica" ? sizeOf(bytes).join("\u00a0") : "-", replicas.map(describeReplica).join(", "),
+      primary ? `node ${mine.numbers[primary]}` : "-"].map((text) => html("td", {}, text));
   return html("tr", {}, html("th", { scope: "row" }, String(group)), ...cells);
 }

@@ -67,6 +67,7 @@ function describeNode(name) {
     name, number, isUp, inDemo,
     isApart: inDemo ? demo.cut.includes(number) : Boolean(peer) && !peer.alive,
     isReplica: (report ?? mine).replicas.includes(name),
+    isPrimary: (report ?? mine).primary === name,
     answer: report?.answer,
     release: (peer ?? mine).release,
   };
@@ -167,7 +168,7 @@ function drawOutlook({ compaction, disk, key_patterns: patterns, no_primary_s: n
   const sentences = isLost || removed ? [] : [
     typeof noPrimaryS === "number" && `This node has had no primary for ${span(noPrimaryS)}: conditional writes fail.`,
     ...(patterns?.other_patterns ?? []).map((name) => `Node ${numbers[name]} has other key patterns.`),
-    ...(patterns?.libraries_at_risk ?? []).map((name) => `Jobs of ${name} are at risk at several sites: see kvs status.`),
+    ...(patterns?.libraries_at_risk ?? []).map((name) => `Jobs of ${name} are at risk: kvs status names the missing setting.`),
     ...blocking,
     blocking.length && `That costs ${inMiB(compaction.waiting_bytes)}\u00a0MiB so far.`,
     fullInS < (blocking.length ? Infinity : FULL_SOON_S) && `At this rate the disk is full in ${span(fullInS)}.`,
@@ -192,7 +193,7 @@ function drawSide(nodes, answers) {
   return side;
 }
 
-function drawNode({ name, number, answer, isUp, isReplica, state, inDemo, release }, answers) {
+function drawNode({ name, number, answer, isUp, isReplica, isPrimary, state, inDemo, release }, answers) {
   const isViewed = name === mine.name;
   const { name: whole, short = whole, kind, colour } = answer?.shown ?? (answer ? DELETED : { name: "ready" });
   // A bare count would look like the node's number beside it.
@@ -213,6 +214,7 @@ function drawNode({ name, number, answer, isUp, isReplica, state, inDemo, releas
   ...(inDemo ? [html("bdi", { class: "answer" }, isUp ? value : "no answer")] : []),
   html("span", { class: inDemo ? "quiet" : "address" }, name),
   html("span", { class: "quiet state" },
-    [siteOf(name), state || (isReplica ? `replica${describeShare(name)}` : "proxy")].filter(Boolean).join(": ")),
+    [siteOf(name), state || (isReplica ? `${isPrimary ? "primary " : ""}replica${describeShare(name)}` : "proxy")]
+      .filter(Boolean).join(": ")),
   ...(inDemo ? [] : [html("span", { class: "quiet" }, `release ${release ?? "unknown"}`)]));
 }
