@@ -20,6 +20,12 @@ from .report import shown
 PROJECT = Path(__file__).parent.parent
 PAGES = PROJECT / "docs/reference/performance.md", PROJECT / "README.md"
 TEMPLATES = PROJECT / "bench/tables.md"
+RATES = PROJECT / "twisted_kvs/cli/transfer/node_rates.py"
+RATE_FIELDS = {
+    "READS_PER_S": "redis.get_32_1:measured.per_s",
+    "WRITES_PER_S": "redis.set_32_1:measured.per_s",
+}
+"""The figures that ``kvs import --check`` quotes."""
 BLOCK = re.compile(r"^<!-- bench: ([^\n]+) -->\n(.*?)^<!-- end -->$", re.M | re.S)
 FIELD = re.compile(r"\{(.+?)\}")
 
@@ -51,6 +57,15 @@ def rewrite(page: str, templates: dict[str, str], run: dict[str, Any]) -> str:
         return f"<!-- bench: {names} -->\n{text}<!-- end -->"
 
     return BLOCK.sub(filled, page)
+
+
+def rewrite_rates(module: str, run: dict[str, Any]) -> str:
+    """Return the text of ``RATES`` with the figures of a run, if it has them."""
+    if "redis" in run["measurements"]:
+        for name, field in RATE_FIELDS.items():
+            figure = _text(field, "redis", run).replace(",", "_")
+            module = re.sub(rf"(?m)^{name} = .*", f"{name} = {figure}", module)
+    return module
 
 
 def _text(field: str, names: str, run: dict[str, Any]) -> str:
@@ -85,6 +100,7 @@ def main() -> None:
     try:
         run = json.loads(file.read_text("utf-8"))
         new = {page: rewrite(page.read_text("utf-8"), templates, run) for page in PAGES}
+        new[RATES] = rewrite_rates(RATES.read_text("utf-8"), run)
     except (OSError, ValueError, Unpublishable) as error:
         sys.exit(f"bench: {file}: {error}")
     for page, text in new.items():

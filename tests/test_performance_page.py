@@ -10,8 +10,19 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from bench.load import Outcome
 from bench.pairs import Pairs
-from bench.publish import FIELD, PAGES, TEMPLATES, Unpublishable, blocks, rewrite
+from bench.publish import (
+    FIELD,
+    PAGES,
+    RATE_FIELDS,
+    RATES,
+    TEMPLATES,
+    Unpublishable,
+    blocks,
+    rewrite,
+    rewrite_rates,
+)
 from bench.report import Row, as_json, without
+from twisted_kvs.cli.transfer import node_rates
 
 PERFORMANCE, README = PAGES
 PAGE = """\
@@ -73,6 +84,15 @@ class PublishTests(SynchronousTestCase):
             rewrite(PAGE, TEMPLATE, self.measured), PAGE.replace("old", new)
         )
 
+    def test_rates(self) -> None:
+        """The package gets the rates that ``kvs import --check`` quotes."""
+        rows = [
+            Pairs(outcomes(rate), outcomes(1), "Redis").rate(f"redis.{name}_32_1", name)
+            for name, rate in (("get", 31_234), ("set", 7000))
+        ]
+        new = rewrite_rates(RATES.read_text(), self.measured | {"rows": as_json(rows)})
+        self.assertIn("\nREADS_PER_S = 31_200\nWRITES_PER_S = 7_000\n", new)
+
     def test_quick_run(self) -> None:
         """The figures of a quick run are not published."""
         with self.assertRaisesRegex(Unpublishable, "--quick"):
@@ -103,3 +123,9 @@ class PageTests(SynchronousTestCase):
         [names] = blocks(README)
         fields, page = FIELD.findall(blocks(TEMPLATES)[names]), figures(PERFORMANCE)
         self.assertEqual(figures(README), {field: page[field] for field in fields})
+
+    def test_check(self) -> None:
+        """``kvs import --check`` quotes the figures of the page."""
+        page = figures(PERFORMANCE)
+        for name, field in RATE_FIELDS.items():
+            self.assertEqual(f"{getattr(node_rates, name):,}", page[field])

@@ -21,6 +21,10 @@ splitSeconds: 3600
 # Whether a job removes nodes from the cluster when "nodes" falls, and adds them again when it rises.
 membersJob: true
 
+# The job libraries of the application, such as [bullmq, prefect].  The nodes get the settings that these
+# need, as with "kvs init --for": docs/guide/jobs.md.
+for: []
+
 # For a cluster at several sites, install one release at each.
 site:
   # KVS_SITE of all pods.
@@ -32,12 +36,12 @@ site:
   join: []
   # The nodes of other sites, as peers of a network policy: ipBlock, namespaceSelector, podSelector.
   peers: []
-  # KVS_ID_KEYS and KVS_ORDERED_KEYS, the same at all sites: docs/guide/sites.md.  For BullMQ they
-  # are ["bull:*:id"] and ["bull:*"].
+  # Patterns for KVS_ID_KEYS and KVS_ORDERED_KEYS beside those of "for"; the same at all sites.  They
+  # need no site name.
   idKeys: []
   orderedKeys: []
 
-# KVS_MAJORITY_KEYS, with or without sites: docs/guide/sites.md.  For Docket it is ["docket:*"].
+# Patterns for KVS_MAJORITY_KEYS beside those of "for".
 majorityKeys: []
 
 # The secret with the entries "secrets" (signs the messages of nodes) and "auth" (signs access tokens).
@@ -89,7 +93,7 @@ env:
   # With these limits a node needs at most 0.9 GiB for each group.
   KVS_BODY_BYTES_IN_FLIGHT_MAX: 67108864
   KVS_CONNECTIONS_MAX: 2000
-  # For a cache, at most half of the volume: docs/operations/eviction.md.
+  # For a cache, at most a third of the volume: docs/operations/eviction.md.
   # KVS_DATA_BYTES_MAX: 512mb
   # KVS_EVICTION_POLICY: allkeys-lru
 

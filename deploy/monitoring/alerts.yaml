@@ -112,7 +112,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has seen a queue library that lacks its settings for several sites"
+          summary: "{{ $labels.instance }} has seen a queue library that lacks its key patterns"
           see: docs/guide/jobs.md#settings-for-queues
       - alert: KvsMajorityKeysWait
         expr: max without (group) (kvs_majority_keys_waiting) == 1

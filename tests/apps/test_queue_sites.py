@@ -1,24 +1,25 @@
 """
-Runs job queues at two distant sites, with the settings that the manual names.
+Runs job queues at two distant sites, with the settings of ``kvs init --for``.
 
 ``KVS_QUEUE_TESTS`` chooses the libraries, as in ``test_queues.py``.
 """
 
 from __future__ import annotations
 
-import re
 import subprocess
 import sys
 import time
 from collections.abc import Sequence
 from functools import partial
-from itertools import chain, count
+from itertools import count
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 from tests.process.asking import status
-from tests.process.harness import PROJECT, NodeProcess
+from tests.process.harness import NodeProcess
 from tests.process.redis_servers import converse
+from twisted_kvs.commands.key_patterns import PatternSettings
+from twisted_kvs.commands.libraries import BY_NAME, patterns_for
 
 from .test_queues import ON_STREAMS, QueueCase, without
 
@@ -29,32 +30,6 @@ NEED_SETTINGS = "arq", "bullmq", "gitea"
 JOINING = "celery", "rq"
 CAP_BYTES, PAGE_BYTES, USERS = 4 * 2**20, 50_000, 20
 on_lists = partial(without, *ON_STREAMS)
-
-
-class Row(NamedTuple):
-    """What the table "Settings for queues" says about a library."""
-
-    ordered_keys: list[str]
-    id_keys: list[str]
-    majority_keys: list[str]
-
-
-def read_table() -> dict[str, Row]:
-    """Return the row of each library, by its name in lower case."""
-    page = (PROJECT / "docs/guide/jobs.md").read_text("utf-8")
-    section = page.partition("## Settings for queues\n")[2].partition("\n## ")[0]
-    rows: dict[str, Row] = {}
-    for line in re.findall(r"^\|.*", section, re.MULTILINE)[2:]:
-        _, names, *cells, _, _ = line.split("|")
-        row = Row(*(re.findall(r"(?<=[`,])[^`, ]+", cell) for cell in cells))
-        rows |= dict.fromkeys(names.strip().lower().split(", "), row)
-    return rows
-
-
-def patterns_for(libraries: Sequence[str]) -> Row:
-    """Join the rows of some libraries."""
-    rows = [read_table()[library] for library in libraries]
-    return Row(*[sorted(chain(*[row[at] for row in rows])) for at in range(3)])
 
 
 def advice(node: NodeProcess) -> Any:
@@ -115,7 +90,7 @@ class SiteTests(SitesCase):
 
     def test_with_the_settings(self) -> None:
         """Each job runs once; through a cut and a kill, none is lost or stuck."""
-        ordered, ids, _ = map(",".join, patterns_for(on_lists()))
+        ids, ordered, _ = map(",".join, patterns_for(on_lists()))
         self.run_at_both(on_lists(), KVS_ORDERED_KEYS=ordered, KVS_ID_KEYS=ids)
         for node in self.nodes[1:]:
             self.run_joined(node)
@@ -141,12 +116,12 @@ class SiteTests(SitesCase):
         self.assert_no_risk()
 
     def test_without_settings(self) -> None:
-        """A node advises the manual's patterns, and a job that is popped runs once."""
+        """A node advises the same patterns, and a job that is popped runs once."""
         self.begin(SITES)
         _, near, far = self.nodes
         self.connect(near, on_lists())
         self.run_joined(near)
-        wanted = [name for name in on_lists() if any(read_table()[name])]
+        wanted = [name for name in on_lists() if any(BY_NAME[name])]
 
         def unnamed() -> list[str]:
             named = " ".join(advice(near)["libraries_at_risk"]).lower().split()
@@ -155,8 +130,8 @@ class SiteTests(SitesCase):
         self.wait_for(unnamed)
         found = advice(near)
         self.assertEqual(len(found["libraries_at_risk"]), len(wanted), found)
-        advised = [found[f"advised_{name}"] for name in Row._fields]
-        self.assertEqual(Row(*map(sorted, advised)), patterns_for(wanted))
+        advised = [found[f"advised_{name}"] for name in PatternSettings._fields]
+        self.assertEqual(list(map(set, advised)), list(map(set, patterns_for(wanted))))
         if popping := on_lists(*NEED_SETTINGS):
             self.connect(far, popping)
         self.run_jobs("plain", [0] * 6)

@@ -1,13 +1,14 @@
 """Ids that no two members share, and keys with one order at all sites (R48)."""
 
 from dataclasses import replace
-from typing import Any, cast
+from typing import cast
 
 from twisted.logger import capturedLogs, formatEvent
 
 from tests.resp.test_sites import LOCAL_S, PLAIN, SitesCase
 from tests.selection import slow
 from twisted_kvs.cli.admin.status_table import status_table
+from twisted_kvs.commands.libraries import patterns_for
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.view import ID_STEP, View
 
@@ -203,7 +204,7 @@ class AdviceTests(SitesCase):
         with capturedLogs() as events:
             for command in commands * 2:
                 self.lines[0].ask(*command)
-        return [line for line in map(formatEvent, events) if "several sites" in line]
+        return [line for line in map(formatEvent, events) if "repeat jobs" in line]
 
     def test_a_library_at_risk(self) -> None:
         """The log says it once, and the status has the lines with the old patterns."""
@@ -214,16 +215,37 @@ class AdviceTests(SitesCase):
         self.assertIn("KVS_ID_KEYS='bull:*:id' KVS_ORDERED_KEYS='3/*,bull:*'", bull)
         self.assertIn("Sidekiq", sidekiq)
         self.assertIn(
-            "JOBS ARE AT RISK at several sites (Bull or BullMQ, Sidekiq): set at all "
+            "JOBS ARE AT RISK (Bull or BullMQ, Sidekiq): set at all "
             "nodes: KVS_ID_KEYS='bull:*:id' "
             "KVS_ORDERED_KEYS='3/*,bull:*,schedule,retry'",
             status_table(self.node(0).reports.status()),
         )
 
+    def test_one_site(self) -> None:
+        """A failover needs ids and majority keys, for each prefix; but no order."""
+        self.spread("aa", k=2)
+        bull, _, prefect = self.warnings(
+            (*BULL_ADDS, *BULL_KEYS),
+            ("INCR", "stat:processed"),
+            ("SADD", "docket:worker-tasks:a", "t"),
+            ("SADD", "prefect-server:worker-tasks:a", "t"),
+        )
+        self.assertRegex(bull, r"after a failover.*: KVS_ID_KEYS='bull:\*:id'$")
+        self.assertIn("KVS_MAJORITY_KEYS='docket:*,prefect-server:*'", prefect)
+        status = self.node(0).reports.status()
+        table = status_table(status)
+        self.assertIn("AT RISK (Bull or BullMQ, Docket or Prefect)", table)
+        self.assertIn(f"\nprimary: {status['primary']}\n", table)
+
     def test_no_risk(self) -> None:
-        """There is none with the settings, or at one site."""
-        patterns: dict[str, Any] = {"id_keys": ("*:id",), "ordered_keys": ("0/*",)}
-        for letters, settings in ("ab", patterns), ("aa", {}):
+        """There is none with the settings, or at a node that is alone."""
+        for letters, settings in (
+            ("ab", {"id_keys": ("*:id",), "ordered_keys": ("0/*",)}),
+            ("ab", patterns_for(["bullmq"])._asdict()),
+            ("aa", {"id_keys": ("*:id",)}),
+            ("aa", {"majority_keys": ("0/*",)}),
+            ("a", {}),
+        ):
             self.spread(letters, k=2, **settings)
             self.assertEqual(self.warnings((*BULL_ADDS, *BULL_KEYS)), [])
 

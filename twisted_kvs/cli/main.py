@@ -35,6 +35,7 @@ COMMANDS = {
     "remove": "cluster",
     "balance": "cluster",
     "token": "token",
+    "revoke": "token",
     "init": "init",
     "serve": "serve",
     "demo": "local",

@@ -11,12 +11,14 @@ import re
 import shlex
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
+from typing import NamedTuple
 
 from twisted_kvs.core.databases import DATABASES, database_and_name
 from twisted_kvs.core.errors import BadConfiguration
 
 from .globs import PATTERN_BYTES_MAX, expression
 
+VARIABLES = "KVS_ID_KEYS", "KVS_ORDERED_KEYS", "KVS_MAJORITY_KEYS"
 PATTERNS_MAX = 100
 _WORD = r"(?:\\.|[^,\s])+"
 _LISTED = re.compile(rf"{_WORD}(?:\s+{_WORD})*", re.DOTALL)
@@ -129,15 +131,26 @@ def compiled(patterns: tuple[str, ...]) -> KeyPatterns | None:
     return KeyPatterns(patterns) if patterns else None
 
 
-def setting_lines(
-    id_keys: Sequence[str], ordered_keys: Sequence[str], majority_keys: Sequence[str]
-) -> list[str]:
-    """Return the lines that set these patterns, for a shell or a file of settings."""
-    settings = {
-        "KVS_ID_KEYS": id_keys,
-        "KVS_ORDERED_KEYS": ordered_keys,
-        "KVS_MAJORITY_KEYS": majority_keys,
-    }
-    return [
-        f"{name}={shlex.quote(','.join(one))}" for name, one in settings.items() if one
-    ]
+class PatternSettings(NamedTuple):
+    """The values of the three settings, in the order of ``VARIABLES``."""
+
+    id_keys: Sequence[str] = ()
+    ordered_keys: Sequence[str] = ()
+    majority_keys: Sequence[str] = ()
+
+    def __or__(self, other: PatternSettings) -> PatternSettings:
+        """Return the patterns of both, each once."""
+        pairs = zip(self, other, strict=True)
+        return self._make(tuple(dict.fromkeys([*a, *b])) for a, b in pairs)
+
+    def at_one_site(self) -> PatternSettings:
+        """Leave out the ordered keys, which matter only with several sites."""
+        return self._replace(ordered_keys=())
+
+    def lines(self) -> list[str]:
+        """Return the lines that set the patterns, for a shell or a file of settings."""
+        return [
+            f"{name}={shlex.quote(','.join(patterns))}"
+            for name, patterns in zip(VARIABLES, self, strict=True)
+            if patterns
+        ]

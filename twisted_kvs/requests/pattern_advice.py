@@ -1,6 +1,6 @@
 """
-Warns of settings with which several sites lose or repeat jobs (R48): a known library
-whose keys no pattern chooses, and members whose patterns differ.
+Warns of key patterns (R48) with which a cluster loses or repeats jobs: a known library
+lacks its patterns, or the patterns of two members differ.
 
 Nothing here changes how the node routes or answers.
 """
@@ -9,65 +9,23 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import NamedTuple
 
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
-from twisted_kvs.commands.key_patterns import compiled, quote, setting_lines
+from twisted_kvs.commands.key_patterns import PatternSettings, compiled
+from twisted_kvs.commands.libraries import LIBRARIES, Library
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.databases import is_marked
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.replication.replica_set import ReplicaSet
 
-
-class Library(NamedTuple):
-    """A queue library.  In its patterns, ``{}`` stands for the group in ``marker``."""
-
-    name: str
-    marker: str
-    """A regular expression for a key that only this library writes."""
-    ordered: tuple[str, ...]
-    sample: str = "{key}"
-    """A key that must be ordered."""
-    needs_only_locks: bool = True
-    """Whether ``KVS_REDIS_LOCAL`` is enough for it."""
-    ids: str = ""
-    majority: tuple[str, ...] = ()
-    """In place of ``ordered``, if the changes of two sides must not merge."""
-
-
-LIBRARIES = (
-    Library(
-        "Bull or BullMQ",
-        r"([^:]{1,60}):.+:(?:meta-paused|stalled-check|marker)",
-        ("{}:*",),
-        needs_only_locks=False,
-        ids="{}:*:id",
-    ),
-    Library("Sidekiq", r"()stat:processed", ("schedule", "retry"), "schedule"),
-    Library("RQ", r"()rq:queues", ("rq:*",)),
-    Library("Huey", r"()huey\.schedule\..+", ("huey.*",)),
-    Library("arq", r"()arq:in-progress:.+", ("arq:*",)),
-    Library("Laravel", r"().{0,60}queues:.+:reserved", ("*queues:*",)),
-    Library(
-        "Celery with chords",
-        r"()celery-taskset-meta-.+\.j",
-        ("celery-taskset-meta-*",),
-        needs_only_locks=False,
-    ),
-    Library("Gitea", r"().+_queue_unique", ("*_queue_unique",), needs_only_locks=False),
-    Library(
-        "Docket or Prefect",
-        r"([^:]{1,60}):(?:worker-tasks|task-workers):.+",
-        (),
-        majority=("{}:*",),
-    ),
-)
 _MARKERS = re.compile("|".join([one.marker for one in LIBRARIES])).fullmatch
 _KEYS_MAX = 20
 """Only so many keys of a step are looked at."""
+_WARNINGS_MAX = 20
+"""Clients choose the prefixes of keys, so there may be any number of them."""
 
 
 class PatternAdvice:
@@ -81,18 +39,20 @@ class PatternAdvice:
         self._settings, self._members, self._peer = settings, members, replica_set.of
         self.at_risk: list[str] = []
         """The libraries that were seen without their settings."""
-        self.id_keys = list(settings.id_keys)
-        self.ordered_keys = list(settings.ordered_keys)
-        self.majority_keys = list(settings.majority_keys)
-        """With the other two: this node's patterns, and those that they lack."""
-        self._has_sites = False
+        self.advised = PatternSettings(
+            settings.id_keys, settings.ordered_keys, settings.majority_keys
+        )
+        """This node's patterns, and those that the libraries at risk lack."""
+        self._warnings = 0
+        self._has_peers = self._has_sites = False
         self._logged: list[Name] = []
 
     def beat(self) -> None:
         """Log the members whose patterns differ; call it in each gossip round."""
         members = self._members
-        self._has_sites = bool(members.sites.own) and any(
-            members.sites.of(peer) not in (None, members.sites.own)
+        self._has_peers = not members.alone
+        self._has_sites = any(
+            members.sites.of(peer) is not None and not members.sites.is_local(peer)
             for peer in members.peers
         )
         logged, self._logged = self._logged, self.others()
@@ -115,45 +75,48 @@ class PatternAdvice:
         ]
 
     def look_at(self, plans: Sequence[StepPlan]) -> None:
-        """Warn once of each library among the steps that lacks a setting."""
-        for plan in plans if self._has_sites else ():
+        """Warn once of each pattern that a library among the steps lacks."""
+        for plan in plans if self._has_peers else ():
             for key in plan.declared_keys()[:_KEYS_MAX]:
                 mark = key[0] if is_marked(key) else ""
                 if (found := _MARKERS(key, len(mark))) and found.lastindex:
                     library = LIBRARIES[found.lastindex - 1]
                     # Bull uses its keys in scripts; others may have such names, too.
-                    is_real = plan.uses_others or not library.ids
-                    if is_real and library.name not in self.at_risk:
+                    is_real = plan.uses_others or not library.templates.id_keys
+                    if is_real and self._warnings < _WARNINGS_MAX:
                         self._judge(library, mark, found)
 
     def _judge(self, library: Library, mark: str, found: re.Match[str]) -> None:
         settings, key = self._settings, found[0]
-        prefix = quote(found[found.lastindex or 0])
         counter = mark + key.rpartition(":")[0] + ":id"
         sample = mark + library.sample.format(key=key)
-        if sample in (compiled(settings.majority_keys) or ()):
+        if _matches(settings.majority_keys, sample):
             return
-        ids, ordered = list[str](), list[str]()
-        majority = [one.format(prefix) for one in library.majority]
-        if library.ids and counter not in (compiled(settings.id_keys) or ()):
-            ids.append(library.ids.format(prefix))
-        is_safe = library.needs_only_locks and settings.redis_local
-        if not (is_safe or sample in (compiled(settings.ordered_keys) or ())):
-            ordered += [one.format(prefix) for one in library.ordered]
-        if ids or ordered or majority:
-            self.at_risk.append(library.name)
-            self.id_keys += ids
-            self.ordered_keys += ordered
-            self.majority_keys += majority
-            lines = setting_lines(
-                self.id_keys if ids else (),
-                self.ordered_keys if ordered else (),
-                self.majority_keys if majority else (),
-            )
-            self._log.warn(
-                "clients write keys of {library}, which can lose or repeat jobs at "
-                "several sites; set at all nodes: {lines} (kvs status has the lines "
-                "for all libraries)",
-                library=library.name,
-                lines=" ".join(lines),
-            )
+        missing = library.patterns(found[found.lastindex or 0])
+        if _matches(settings.id_keys + settings.majority_keys, counter):
+            missing = missing._replace(id_keys=())
+        if (
+            not self._has_sites
+            or (library.needs_only_locks and settings.redis_local)
+            or _matches(settings.ordered_keys, sample)
+        ):
+            missing = missing._replace(ordered_keys=())
+        if not any(missing) or self.advised | missing == self.advised:
+            return
+        self.advised |= missing
+        self._warnings += 1
+        if library.title not in self.at_risk:
+            self.at_risk.append(library.title)
+        self._log.warn(
+            "clients write keys of {library}, which can lose or repeat jobs {when}; "
+            "set at all nodes: {lines}",
+            library=library.title,
+            when="after a failover"
+            if any(missing.at_one_site())
+            else "at several sites",
+            lines=" ".join(self.advised.lines()),
+        )
+
+
+def _matches(patterns: tuple[str, ...], key: str) -> bool:
+    return key in (compiled(patterns) or ())

@@ -325,9 +325,9 @@ class Reports:
             "majority_keys_wait": self._majority_obstacle(),
             "other_patterns": advice.others(),
             "libraries_at_risk": list(advice.at_risk),
-            "advised_id_keys": list(advice.id_keys),
-            "advised_ordered_keys": list(advice.ordered_keys),
-            "advised_majority_keys": list(advice.majority_keys),
+            "advised_id_keys": list(advice.advised.id_keys),
+            "advised_ordered_keys": list(advice.advised.ordered_keys),
+            "advised_majority_keys": list(advice.advised.majority_keys),
         }
 
     def _majority_obstacle(self) -> str | None:

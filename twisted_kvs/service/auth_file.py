@@ -128,7 +128,7 @@ class AuthFile(Service):
         Return the token in the header ``Authorization``; it may have expired.
 
         :returns: None if clients need no token.
-        :raises Unauthorized: if there is none, or no line of the file has signed it.
+        :raises Unauthorized: if there is none, or it is invalid or revoked.
         """
         return None if self._is_open else self._decode(header)
 
@@ -140,12 +140,13 @@ class AuthFile(Service):
 
     def _use(self, content: AuthSecrets) -> None:
         self._used = content
-        self._marks = self._mark(content.secrets)
+        revoked = [f"revoked {one}".encode() for one in content.revoked]
+        self._marks = self._mark([*content.secrets, *revoked])
         # lru_cache does not cache errors, so invalid tokens cannot displace valid ones.
         self._decode = lru_cache(TOKENS_MAX)(self._verify)
 
     def _verify(self, header: bytes) -> AccessToken:
-        token = decode_header(header, self._used.secrets)
+        token = decode_header(header, self._used.secrets, self._used.revoked)
         ends_soon = DAY_S < token.expires_s - self._wall_us() / 1e6 <= EXPIRY_WARNING_S
         is_new = token.name not in self._warned and len(self._warned) < TOKENS_MAX
         if ends_soon and is_new:
@@ -192,8 +193,9 @@ class AuthFile(Service):
             self._is_open = False
             self._remember(False)
             self._log.info(
-                "the auth file has changed; secrets: {count}",
+                "the auth file has changed; secrets: {count}, revocations: {revoked}",
                 count=len(content.secrets),
+                revoked=len(content.revoked),
             )
             self._warn_of_content()
 

@@ -89,11 +89,11 @@ def find_repeats(path: str) -> Iterator[str]:
                 )
 
 
-def replace_settings(path: str, names: Collection[str], lines: Sequence[str]) -> bytes:
+def replace_settings(text: str, names: Collection[str], lines: Sequence[str]) -> bytes:
     """Return the content of a file, with these lines in place of some variables."""
     kept = [
         line
-        for line in split_lines(read_text(path).rstrip())
+        for line in split_lines(text.rstrip())
         if not ((setting := _LINE.fullmatch(line)) and setting[1] in names)
     ]
     # A comment may be in any encoding.

@@ -308,7 +308,7 @@ class NodeCollector(Collector):
         )
         yield GaugeMetricFamily(
             "kvs_libraries_at_risk",
-            "Queue libraries that this node has seen without their settings for sites.",
+            "Queue libraries that this node has seen without their key patterns.",
             figures.libraries_at_risk,
         )
         free, total = store.disk or (0, 0)

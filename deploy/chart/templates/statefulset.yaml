@@ -20,17 +20,25 @@
 - name: KVS_SITE
   value: {{ quote . }}
 {{- end }}
-{{- with (.Values.site).idKeys }}
-- name: KVS_ID_KEYS
-  value: {{ join "," . | quote }}
+{{- $known := .Files.Get "files/libraries.json" | fromJson }}
+{{- $given := dict "KVS_ID_KEYS" (.Values.site).idKeys "KVS_ORDERED_KEYS" (.Values.site).orderedKeys "KVS_MAJORITY_KEYS" .Values.majorityKeys }}
+{{- range $variable := list "KVS_ID_KEYS" "KVS_ORDERED_KEYS" "KVS_MAJORITY_KEYS" }}
+{{- $patterns := get $given $variable | default list }}
+{{- range $library := $.Values.for }}
+{{- if not (hasKey $known (lower $library)) }}
+{{- fail (printf "for: got %q, expected one of: %s" $library (keys $known | sortAlpha | join ", ")) }}
 {{- end }}
-{{- with (.Values.site).orderedKeys }}
-- name: KVS_ORDERED_KEYS
-  value: {{ join "," . | quote }}
+{{- with dig (lower $library) $variable list $known }}
+{{- if hasKey ($.Values.env | default dict) $variable }}
+{{- fail (printf "env.%s would replace the patterns for %s; move yours to site.idKeys, site.orderedKeys or majorityKeys" $variable $library) }}
 {{- end }}
-{{- with .Values.majorityKeys }}
-- name: KVS_MAJORITY_KEYS
-  value: {{ join "," . | quote }}
+{{- $patterns = concat $patterns . }}
+{{- end }}
+{{- end }}
+{{- with $patterns }}
+- name: {{ $variable }}
+  value: {{ uniq . | join "," | quote }}
+{{- end }}
 {{- end }}
 {{- if gt (int .Values.groups) 1 }}
 # Each group adds its number to the two Redis ports below.

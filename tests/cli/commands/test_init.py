@@ -11,6 +11,7 @@ import textwrap
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
+from urllib.parse import parse_qs, urlsplit
 
 import trustme
 from click.testing import CliRunner
@@ -89,6 +90,67 @@ class InitTests(SynchronousTestCase):
         self.assertEqual("".join(name[0] for name in node.first_view), "adbec")
         self.assertIn("nothing written", self.init("a", "paris=d"))
         self.assertIn("resembles paris", self.init("pariss=f"))
+
+    def test_libraries(self) -> None:
+        """Their patterns join the given ones, and the same call can be repeated."""
+        arguments = "--for", "BullMQ, prefect", "--for=django", "--id-keys=n", "a"
+        self.init(*arguments)
+        self.assertIn("nothing written", self.init(*arguments))
+        self.init("b")
+        for name in "a_8080", "b_8080":
+            settings = self.node(name).settings
+            self.assertEqual(settings.id_keys, ("n", "bull:*:id"))
+            self.assertEqual(settings.ordered_keys, ("bull:*",))
+            self.assertEqual(settings.majority_keys, ("prefect-server:*",))
+
+    def test_added_library(self) -> None:
+        """Old and new nodes get its patterns, and keep what the operator has added."""
+        self.init("a")
+        with (self.top / "a_8080/node.env").open("a") as file:
+            file.write("KVS_MAJORITY_KEYS=lock:*\n")
+        self.assertIn("restart the nodes", self.init("--for=docket", "b"))
+        self.assertIn("nothing written", self.init("--for=docket"))
+        self.init("c")
+        first = self.node("a_8080")
+        self.assertEqual(first.settings.majority_keys, ("lock:*", "docket:*"))
+        self.assertEqual(first.join, ("b:8080", "c:8080"))
+        for name in "b_8080", "c_8080":
+            self.assertEqual(self.node(name).settings.majority_keys, ("docket:*",))
+
+    def test_mistyped_library(self) -> None:
+        """Nothing is written, and the error lists the names."""
+        for name in "bulmq", "":
+            self.assertIn("bull, bullmq", self.init("--for", name, "a", status=2))
+        self.assertIn("commas", self.init("--for", "celery,", "rq", "a", status=2))
+        self.assertFalse(self.top.exists())
+
+    def test_url(self) -> None:
+        """It names the balancer if one is needed, the CA, and a token without admin."""
+        for arguments, address in (
+            (["a", "b"], "127.0.0.1:6378"),
+            (["[fd00::1]"], "[fd00::1]:6379"),
+            (["a", "b", "--groups=2"], "a:6379"),
+        ):
+            self.setUp()
+            printed = self.init(*arguments)
+            [url] = map(urlsplit, re.findall(r"rediss:\S+", printed))
+            self.assertEqual(url.netloc.partition("@")[2], address)
+            self.assertEqual("haproxy -f" in printed, url.port == 6378)
+            [ca] = parse_qs(url.query)["ssl_ca_certs"]
+            self.assertEqual(Path(ca), self.top / "ca.crt")
+            secrets = read_auth_file(str(self.top / "auth"))[:1]
+            token = decode_header(f"Bearer {url.password}".encode(), secrets)
+            self.assertEqual(token.rights, {"read", "write"})
+            end = datetime.fromtimestamp(token.expires_s, UTC).date()
+            self.assertIn(f"expires on {end}", printed)
+        self.setUp()
+        self.assertNotIn("rediss", self.init("a", "--redis-port=0"))
+
+    def test_announced_name(self) -> None:
+        """As a Sentinel, a node names the host that its certificate has."""
+        self.init("a", "10.0.0.1")
+        self.assertEqual(self.node("a_8080").redis_announce, "a:6379")
+        self.assertIsNone(self.node("10.0.0.1_8080").redis_announce)
 
     def test_balancers(self) -> None:
         """Each site's file for HAProxy names only its nodes, with both their ports."""

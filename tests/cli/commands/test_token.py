@@ -1,15 +1,19 @@
-"""``kvs token``: tokens as an operator issues them."""
+"""``kvs token`` and ``kvs revoke``, as an operator uses them."""
 
 from __future__ import annotations
 
 from datetime import UTC, datetime
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from click.testing import CliRunner, Result
+from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.cli.main import main
 from twisted_kvs.core.auth.access_tokens import decode_token
+from twisted_kvs.core.errors import Unauthorized
+from twisted_kvs.service.auth_file import AuthFile
 
 FIRST, SECOND = "a" * 32, "b" * 32
 
@@ -84,3 +88,72 @@ class TokenTests(SynchronousTestCase):
             self.assertNotEqual(result.exit_code, 0)
             self.assertEqual(result.stdout, "")
             self.assertIn(reason, result.stderr)
+
+
+class RevokeTests(SynchronousTestCase):
+    """The files of ``kvs init``, and a node that reads its copy of the auth file."""
+
+    def setUp(self) -> None:
+        self.top, self.clock = Path(self.mktemp()), Clock()
+        self.kvs("init", f"--dir={self.top}", "a")
+        self.node = AuthFile(
+            str(self.top / "a_8080/auth"), clock=self.clock, mark=tuple
+        )
+        self.node.startService()
+
+    def kvs(self, *arguments: str, status: int = 0) -> Result:
+        environ = {"KVS_AUTH_FILE": str(self.top / "auth")}
+        result = CliRunner().invoke(main, arguments, env=environ)
+        self.assertEqual(result.exit_code, status, result.output)
+        return result
+
+    def issue(self, name: str, *more: str) -> str:
+        result = self.kvs("token", f"--name={name}", "--rights=read", *more)
+        self.assertNotIn("eyJ", result.stderr)
+        return result.stdout.strip()
+
+    def accepts(self, token: str | None) -> bool:
+        self.clock.pump([1, 1])
+        try:
+            return bool(self.node.decode(f"Bearer {token}".encode()))
+        except Unauthorized as error:
+            self.assertIn("is revoked", str(error))
+            return False
+
+    def test_one_token(self) -> None:
+        """Other tokens with its name stay valid, and peers can see the change."""
+        url, other = self.issue("shop", "--url"), self.issue("shop", "--days=1")
+        token, marks = urlsplit(url).password, self.node.marks()
+        self.assertTrue(self.accepts(token))
+        self.kvs("revoke", url)
+        self.assertFalse(self.accepts(token))
+        self.assertTrue(self.accepts(other))
+        self.assertTrue(self.accepts(self.issue("shop")))
+        self.assertNotEqual(self.node.marks(), marks)
+
+    def test_name(self) -> None:
+        """All its tokens end, also if the file was saved on Windows."""
+        tokens = self.issue("shop"), self.issue("shop", "--line=4"), self.issue("blog")
+        for path in self.top.rglob("auth"):
+            path.write_text(path.read_text().strip(), "utf-16", newline="\r\n")
+        self.kvs("revoke", "shop")
+        self.kvs("revoke", "shop")
+        self.assertEqual(list(map(self.accepts, tokens)), [False, False, True])
+        self.assertEqual((self.top / "auth").read_text().count("revoked"), 1)
+        refused = self.kvs("token", "--name=shop", "--rights=read", status=2)
+        self.assertIn("choose another", refused.stderr)
+
+    def test_operator(self) -> None:
+        """``kvs init`` notices, and can issue a valid token again."""
+        self.kvs("revoke", "operator")
+        init = "init", f"--dir={self.top}", "a"
+        self.assertIn("is revoked", self.kvs(*init).stderr)
+        (self.top / "client.env").unlink()
+        self.assertEqual(self.kvs(*init).stderr, "")
+
+    def test_incomplete_token(self) -> None:
+        """A part of a token is not taken for a name."""
+        before, token = (self.top / "auth").read_bytes(), self.issue("shop")
+        for given in token[:-1], token[:30], "", "two words":
+            self.kvs("revoke", given, status=2)
+        self.assertEqual((self.top / "auth").read_bytes(), before)

@@ -144,6 +144,17 @@ class Authority:
         return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own.value)
 
 
+def names_host(pem: bytes, host: str) -> bool:
+    """Whether a certificate is valid for a host; False if it cannot be read."""
+    try:
+        certificate = x509.load_pem_x509_certificate(repaired_pem(pem) or pem)
+        extensions = certificate.extensions
+        names = extensions.get_extension_for_class(x509.SubjectAlternativeName)
+    except (ValueError, x509.ExtensionNotFound):
+        return False
+    return _general_name(host) in list(names.value)
+
+
 def _begin(subject: x509.Name, key: Key, now: datetime) -> x509.CertificateBuilder:
     public = key.public_key()
     return (

@@ -5,8 +5,8 @@ Invariants:
 
 * A file is only ever created.  So a second call completes an interrupted one, and a
   file that the operator has deleted is made anew.  Only ``update_copies`` and
-  ``start_over`` replace files, apart from those marked as ``GENERATED``, and the seeds
-  of the founders.
+  ``start_over`` replace files, apart from those marked as ``GENERATED``, the seeds of
+  the founders, and the key patterns of added libraries.
 * Once ``cluster.json`` exists, only ``start_over`` makes a new secret, and no new CA is
   made: a node with a new one could not talk to the others.
 * Nothing is written before all files are made, so bad input leaves nothing behind.
@@ -27,15 +27,15 @@ from datetime import datetime
 from functools import partial
 from itertools import count
 from pathlib import Path
+from urllib.parse import quote
 
 import msgspec
 
-from twisted_kvs.commands.key_patterns import parse_patterns
+from twisted_kvs.commands.key_patterns import VARIABLES, PatternSettings, parse_patterns
 from twisted_kvs.core.auth.access_tokens import (
     RIGHTS,
     AccessToken,
     decode_token,
-    encode_token,
     parse_auth_file,
 )
 from twisted_kvs.core.auth.secret_lines import secret_lines
@@ -57,6 +57,7 @@ from .certificate_authority import (
     load_key,
     make_ca,
     make_key,
+    names_host,
 )
 from .cluster_plan import (
     AUTH,
@@ -72,8 +73,9 @@ from .cluster_plan import (
     ClusterPlan,
     join_lines,
     node_settings,
+    pattern_lines,
 )
-from .haproxy import GENERATED, haproxy_config
+from .haproxy import BALANCER_HOST, BALANCER_PORT, GENERATED, haproxy_config
 
 PRIVATE = frozenset({SECRET, AUTH, CA_KEY, NODE_KEY, CLIENT_ENV})
 COPIED = SECRET, AUTH, CA_CERT
@@ -102,6 +104,8 @@ class ClusterFiles:
         self._replaced: set[Path] = set()
         self.seeded: list[Path] = []
         """The existing settings of founders to which ``add`` gives new seeds."""
+        self.restarting: list[Path] = []
+        """The existing settings to which ``add_patterns`` has added."""
 
     def read_plan(self) -> ClusterPlan | None:
         """
@@ -124,9 +128,8 @@ class ClusterFiles:
                 )
             view = tuple(map(parse_name, plan.view))
             names = tuple(map(parse_host, plan.names))
-            parse_patterns(",".join(plan.id_keys))
-            parse_patterns(",".join(plan.ordered_keys))
-            parse_patterns(",".join(plan.majority_keys))
+            for patterns in plan.patterns:
+                parse_patterns(",".join(patterns))
         return msgspec.structs.replace(plan, view=view, names=names)
 
     def add(
@@ -193,18 +196,37 @@ class ClusterFiles:
         given = unquoted(read_env_file(str(path)).get("KVS_JOIN", ""))
         known = {*plan.view, *map(str.strip, given.split(","))}
         if node in plan.view and not known.issuperset(seeds):
-            self._new[path] = replace_settings(
-                str(path), ["KVS_JOIN"], join_lines(seeds)
-            )
-            self._replaced.add(path)
+            self._edit(path, ["KVS_JOIN"], join_lines(seeds))
             self.seeded.append(path)
+
+    def add_patterns(self, plan: ClusterPlan, added: PatternSettings) -> ClusterPlan:
+        """Prepare more key patterns for all nodes, and return the plan with them."""
+        for path in map(self.path_of, self._read_nodes()):
+            given = read_env_file(str(path))
+            with _blaming(path):
+                own = PatternSettings._make(
+                    parse_patterns(unquoted(given.get(name, ""))) for name in VARIABLES
+                )
+            if own | added != own:
+                self._edit(path, VARIABLES, pattern_lines(own | added))
+                self.restarting.append(path)
+        new = msgspec.structs.replace(plan, **(plan.patterns | added)._asdict())
+        if new != plan and (self._directory / PLAN).exists():
+            self._replace(self._directory / PLAN, new.encode())
+        return new
+
+    def _edit(self, path: Path, names: Sequence[str], lines: Sequence[str]) -> None:
+        self._replace(path, replace_settings(decode(self._read(path)), names, lines))
+
+    def _replace(self, path: Path, content: bytes) -> None:
+        self._new[path] = content
+        self._replaced.add(path)
 
     def _generate(self, path: Path, content: bytes) -> None:
         """Write a file, unless it is current or the operator has taken it over."""
         old = path.read_bytes() if path.exists() else GENERATED
         if old != content and old.startswith(GENERATED):
-            self._new[path] = content
-            self._replaced.add(path)
+            self._replace(path, content)
 
     def start_over(self, plan: ClusterPlan) -> ClusterPlan:
         """
@@ -227,27 +249,49 @@ class ClusterFiles:
         plan = msgspec.structs.replace(
             plan, view=by_turns(nodes, sites), replicas=replicas
         )
-        new = {top / SECRET: _make_secret(), top / PLAN: plan.encode()}
+        secret = _make_secret()
+        self._replace(top / SECRET, secret)
+        self._replace(top / PLAN, plan.encode())
         for path in map(self.path_of, nodes):
-            membership = "K", "VIEW", "KVS_JOIN"
-            new[path] = replace_settings(str(path), membership, plan.founding_lines())
-            new[path.with_name(SECRET)] = new[top / SECRET]
-        self._new |= new
-        self._replaced |= new.keys()
+            self._edit(path, ("K", "VIEW", "KVS_JOIN"), plan.founding_lines())
+            self._replace(path.with_name(SECRET), secret)
         return plan
 
     def client_file(self, site: str) -> Path:
         """Return the path of the settings for the applications at a site."""
         return self._directory / f"client-{site}.env"
 
+    def balancers(self) -> list[Path]:
+        """Return the HAProxy files that Redis clients need; none if they do without."""
+        issued = [path.read_bytes() for path in self.copies_of(NODE_CERT)]
+        # An operator's own CA may be unable to certify the balancer's address.
+        if len(issued) > 1 and all(names_host(one, BALANCER_HOST) for one in issued):
+            return sorted(self._directory.glob("haproxy*.cfg"))
+        return []
+
+    def redis_url(self, token: str) -> str | None:
+        """Return the URL of the balancer or a node; None if none has a Redis port."""
+        addresses = _redis_addresses(self._read_nodes())
+        if not addresses:
+            return None
+        balancer = f"{BALANCER_HOST}:{BALANCER_PORT}"
+        address = balancer if self.balancers() else addresses[0]
+        ca = quote(os.fsencode(self._directory.absolute() / CA_CERT))
+        # Celery verifies the certificate only with ssl_cert_reqs.
+        return f"rediss://:{token}@{address}/0?ssl_cert_reqs=required&ssl_ca_certs={ca}"
+
+    def copies_of(self, name: str) -> list[Path]:
+        """Return the files with this name in the directories of the nodes."""
+        paths = (self.path_of(node).with_name(name) for node in self._read_nodes())
+        return [path for path in paths if path.exists()]
+
     def outdated_copies(self) -> list[Path]:
         """Return the nodes' copies of secret, auth and ca.crt that are out of date."""
         return [
             copy
-            for node in self._read_nodes()
             for name in COPIED
-            if (copy := self.path_of(node).with_name(name)).exists()
-            and (self._directory / name).exists()
+            for copy in self.copies_of(name)
+            if (self._directory / name).exists()
             and copy.read_bytes() != self._read(self._directory / name)
         ]
 
@@ -258,18 +302,17 @@ class ClusterFiles:
         :raises BadConfiguration: if an original is invalid.
         """
         for copy in self.outdated_copies():
-            self._new[copy] = self._original(copy.name)
-            self._replaced.add(copy)
+            self._replace(copy, self._original(copy.name))
 
     def has_revoked_token(self) -> bool:
-        """Whether no secret of the auth file has signed the token in ``client.env``."""
+        """Whether the nodes would refuse the token in ``client.env``."""
         # The operator may have turned client.env into another script, or may keep
         # ``auth`` elsewhere.
         with suppress(BadConfiguration, KeyError):
             token = read_env_file(str(self._directory / CLIENT_ENV))["KVS_TOKEN"]
-            signing = parse_auth_file(decode(self._original(AUTH))).secrets
+            auth = parse_auth_file(decode(self._original(AUTH)))
             try:
-                decode_token(unquoted(token).encode(), signing)
+                decode_token(unquoted(token).encode(), auth.secrets, auth.revoked)
             except Unauthorized:
                 return "$" not in token
         return False
@@ -397,21 +440,28 @@ class ClusterFiles:
             parse(decode(content))
         return content
 
-    def _client_settings(self, nodes: Sequence[Name]) -> bytes:
+    def issue(self, name: str, rights: Sequence[str]) -> tuple[AccessToken, str]:
+        """Return a token that lasts as long as a new certificate, and its text."""
         text = decode(self._original(AUTH))
-        signing = parse_auth_file(text).by_line
+        auth = parse_auth_file(text)
+        signing = list(auth.by_line)
         if not signing:
             raise BadConfiguration(
                 f"{self._directory / AUTH} has only comments, expected a secret to "
                 "sign a token"
             )
-        line = _operator_line(text, list(signing))
+        line = _operator_line(text, signing) if "admin" in rights else signing[0]
+        names = (f"{name}-{number}" if number > 1 else name for number in count(1))
+        free = next(one for one in names if one not in auth.revoked)
         expires_s = int((self._now + NODE_LIFE).timestamp())
-        token = AccessToken("operator", frozenset(RIGHTS), "", expires_s)
+        token = AccessToken(free, frozenset(rights), "", expires_s)
+        return token, auth.sign(token, line)
+
+    def _client_settings(self, nodes: Sequence[Name]) -> bytes:
         settings = {
             "KVS_NODE": ",".join(nodes),
             "KVS_CA": str(self._directory.absolute() / CA_CERT),
-            "KVS_TOKEN": encode_token(token, signing[line]),
+            "KVS_TOKEN": self.issue("operator", RIGHTS)[1],
         }
         head = "# For the shell of an operator: the token has all rights."
         return _exports(head, settings)
@@ -421,11 +471,7 @@ class ClusterFiles:
             "KVS_NODE": ",".join(redis_ports),
             "KVS_CA": str(self._directory.absolute() / CA_CERT),
         }
-        if redis := [
-            f"{node.rpartition(':')[0]}:{port}"
-            for node, port in redis_ports.items()
-            if port
-        ]:
+        if redis := _redis_addresses(redis_ports):
             settings["REDIS_NODES"] = ",".join(redis)
         head = f"# For the applications at {site}; each also needs its own KVS_TOKEN."
         return _exports(head, settings)
@@ -452,6 +498,10 @@ def by_turns(nodes: Iterable[Name], sites: Mapping[Name, str]) -> tuple[Name, ..
     """Order nodes round-robin by site, so that the first K span the sites."""
     turns: defaultdict[str, count[int]] = defaultdict(count)
     return tuple(sorted(nodes, key=lambda node: next(turns[sites.get(node, "")])))
+
+
+def _redis_addresses(ports: Mapping[Name, int]) -> list[str]:
+    return [f"{node.rpartition(':')[0]}:{port}" for node, port in ports.items() if port]
 
 
 def _exports(head: str, settings: Mapping[str, str]) -> bytes:

@@ -7,10 +7,10 @@ from typing import Annotated
 
 import msgspec
 
-from twisted_kvs.commands.key_patterns import setting_lines
+from twisted_kvs.commands.key_patterns import PatternSettings, parse_patterns
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration
-from twisted_kvs.core.names import PORT_MAX, split_name
+from twisted_kvs.core.names import PORT_MAX, is_ip, split_name
 from twisted_kvs.service.addresses import REDIS_PORT
 from twisted_kvs.service.options import REPLICAS_MAX
 from twisted_kvs.slots import SlotRange
@@ -40,6 +40,10 @@ class ClusterPlan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     id_keys: tuple[str, ...] = ()
     ordered_keys: tuple[str, ...] = ()
     majority_keys: tuple[str, ...] = ()
+
+    @property
+    def patterns(self) -> PatternSettings:
+        return PatternSettings(self.id_keys, self.ordered_keys, self.majority_keys)
 
     def encode(self) -> bytes:
         return msgspec.json.format(msgspec.json.encode(self)) + b"\n"
@@ -73,9 +77,11 @@ def join_lines(seeds: Sequence[Name]) -> list[str]:
     return [f"KVS_JOIN={','.join(seeds)}"] if seeds else []
 
 
-def _pattern_lines(plan: ClusterPlan) -> list[str]:
+def pattern_lines(patterns: PatternSettings) -> list[str]:
     """Return the lines with key patterns; refuse those that a reader would change."""
-    lines = setting_lines(plan.id_keys, plan.ordered_keys, plan.majority_keys)
+    for setting in patterns:
+        parse_patterns(",".join(setting))
+    lines = patterns.lines()
     for line in lines:
         name = line.partition("=")[0]
         if line.endswith(" '"):
@@ -103,6 +109,8 @@ def node_settings(
 
     Docker keeps quotes, so only key patterns have them: systemd would drop backslashes.
     """
+    # A node would name its IP address to Redis clients, and its certificate lacks that.
+    announce = f"KVS_REDIS_ANNOUNCE={split_name(node)[0]}:{redis_port}"
     lines = [
         "# For kvs serve --env-file, systemd's EnvironmentFile and docker --env-file.",
         "# With the latter two, the working directory must be that of this file.",
@@ -110,9 +118,10 @@ def node_settings(
         *(plan.founding_lines() if node in plan.view else []),
         *join_lines(seeds),
         *([f"KVS_SITE={site}"] if site else []),
-        *_pattern_lines(plan),
+        *pattern_lines(plan.patterns),
         *([f"KVS_GROUPS={plan.groups}"] if plan.groups > 1 else []),
         *([f"KVS_REDIS_LISTEN={redis_port}"] if redis_port else []),
+        *([announce] if redis_port and not is_ip(node) else []),
         f"KVS_SECRET_FILE={SECRET}",
         f"KVS_AUTH_FILE={AUTH}",
         f"KVS_TLS_CERT={NODE_CERT}",

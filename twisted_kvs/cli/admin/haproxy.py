@@ -15,6 +15,7 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.names import is_ip
 
 GENERATED = b"# kvs init rewrites this file unless you remove this line.\n"
+BALANCER_HOST, BALANCER_PORT = "127.0.0.1", 6378
 DEFAULTS = """\
 global
     # HAProxy ignores tcp-ut in default-server, and for a name without ipv4@.
@@ -78,7 +79,7 @@ resolvers system
 .endif
 
 frontend redis
-    bind "${{KVS_BALANCER-127.0.0.1:6378}}"
+    bind "${{KVS_BALANCER-{BALANCER_HOST}:{BALANCER_PORT}}}"
     use_backend checked if {{ nbsrv(checked) gt 0 }}
     default_backend unchecked
 

@@ -10,7 +10,7 @@ from typing import TypeVar
 import msgspec
 
 from twisted_kvs.client import Value
-from twisted_kvs.commands.key_patterns import setting_lines
+from twisted_kvs.commands.key_patterns import PatternSettings
 from twisted_kvs.core.causality import Actor, actor_name
 from twisted_kvs.core.errors import KVSError
 
@@ -21,12 +21,20 @@ _COLUMNS = (
     *("NODE", "NAME", "RELEASE", "ROLE", "STANDING"),
     *("HEARD", "CLOCK", "LAG", "BEHIND"),
 )
-_GROUP_COLUMNS = ("GROUP", "ROLE", "VERSIONS", "SIZE", "LAG", "REPLICAS AT NODES")
+_GROUP_COLUMNS = (
+    "GROUP",
+    "ROLE",
+    "VERSIONS",
+    "SIZE",
+    "LAG",
+    "REPLICAS AT NODES",
+    "PRIMARY",
+)
 _SITE_COLUMNS = ("SITE", "NODES", "ROUND TRIP", "LAG", "PRIMARY")
 _AUTH_FILES: dict[str | None, str] = {
     "different": (
-        "HAS OTHER SECRETS IN ITS AUTH FILE than this node: one of the two may accept "
-        "revoked tokens; give all nodes the same file"
+        "HAS OTHER SECRETS IN ITS AUTH FILE than this node, or other revocations: one "
+        "of the two may accept revoked tokens; give all nodes the same file"
     ),
     "missing": "HAS NO AUTH FILE: it answers clients without a token",
 }
@@ -227,6 +235,7 @@ def _about(node: NodeStatus, groups: Sequence[NodeStatus | SilentGroup]) -> list
     lines = [
         head + (", removed from the view" if node.removed else ""),
         f"{len(groups)} groups, K={node.replica_count}" if groups else _replicas(node),
+        *([] if groups or node.removed else [f"primary: {node.primary or 'none'}"]),
         f"versions: {node.versions}, size: {_bytes(node.size_bytes)}, commits since "
         f"the start: {node.commits}",
         *_disk(node.disk),
@@ -319,7 +328,8 @@ def _cap(data: _Usage) -> Iterator[str]:
 
 
 def _key_patterns(keys: _KeyPatterns) -> Iterator[str]:
-    if lines := setting_lines(keys.id_keys, keys.ordered_keys, keys.majority_keys):
+    own = PatternSettings(keys.id_keys, keys.ordered_keys, keys.majority_keys)
+    if lines := own.lines():
         yield f"key patterns: {' '.join(lines)}"
     if keys.majority_keys_wait:
         yield f"MAJORITY KEYS WAIT: {keys.majority_keys_wait}"
@@ -329,11 +339,11 @@ def _key_patterns(keys: _KeyPatterns) -> Iterator[str]:
             "KVS_ORDERED_KEYS and KVS_MAJORITY_KEYS"
         )
     if keys.libraries_at_risk:
-        lines = setting_lines(
+        lines = PatternSettings(
             keys.advised_id_keys, keys.advised_ordered_keys, keys.advised_majority_keys
-        )
+        ).lines()
         yield (
-            f"JOBS ARE AT RISK at several sites ({', '.join(keys.libraries_at_risk)}): "
+            f"JOBS ARE AT RISK ({', '.join(keys.libraries_at_risk)}): "
             f"set at all nodes: {' '.join(lines)}"
         )
 
@@ -446,7 +456,7 @@ def _groups(
     rows: list[Sequence[str]] = [_GROUP_COLUMNS]
     for number, one in enumerate(groups):
         if isinstance(one, SilentGroup):
-            rows.append((str(number), "unknown", *"----"))
+            rows.append((str(number), "unknown", *"-----"))
             continue
         replicas = [
             f"{machine.numbers.get(name, name)}"
@@ -459,7 +469,8 @@ def _groups(
         ]
         lag = _lag(one.peers.values())
         size = str(one.versions), _bytes(one.size_bytes)
-        rows.append((str(number), one.role, *size, lag, ", ".join(replicas)))
+        primary = str(machine.numbers.get(one.primary or "", "-"))
+        rows.append((str(number), one.role, *size, lag, ", ".join(replicas), primary))
     return rows
 
 

@@ -17,7 +17,8 @@ from twisted_kvs.cli.admin.placement import holders
 from twisted_kvs.cli.admin.status_table import describe_similar
 from twisted_kvs.cli.client_options import GivenPath, one_line_errors
 from twisted_kvs.cli.terminal import echo, own_command
-from twisted_kvs.commands.key_patterns import doubts, parse_patterns
+from twisted_kvs.commands.key_patterns import PatternSettings, doubts, parse_patterns
+from twisted_kvs.commands.libraries import BY_NAME, patterns_for
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.names import PORT_MAX, is_ip, parse_names, split_name
@@ -25,6 +26,7 @@ from twisted_kvs.service.site_names import similar_sites
 from twisted_kvs.slots import COUNTS
 
 if TYPE_CHECKING:
+    from twisted_kvs.cli.admin.cluster_files import ClusterFiles
     from twisted_kvs.cli.admin.cluster_plan import ClusterPlan
 
 PORT_DEFAULT = 8080
@@ -42,8 +44,26 @@ def _patterns(_: object, __: object, texts: Sequence[str]) -> tuple[str, ...] | 
     return patterns or None
 
 
+def _libraries(_: object, __: object, texts: Sequence[str]) -> PatternSettings | None:
+    if not texts:
+        return None
+    try:
+        return patterns_for(" ".join(texts).replace(",", " ").split() or [""])
+    except BadConfiguration as error:
+        raise click.BadParameter(str(error)) from None
+
+
 @click.command()
 @click.argument("nodes", metavar="NODE...", nargs=-1)
+@click.option(
+    "--for",
+    "needed",
+    metavar="LIBRARY,...",
+    multiple=True,
+    callback=_libraries,
+    help=f"Add the settings that these libraries need: {', '.join(sorted(BY_NAME))}.  "
+    "Also works for an existing cluster, without NODE.",
+)
 @click.option(
     "--dir",
     "directory",
@@ -115,6 +135,7 @@ def _patterns(_: object, __: object, texts: Sequence[str]) -> tuple[str, ...] | 
 )
 def init(
     nodes: Sequence[str],
+    needed: PatternSettings | None,
     directory: str,
     update_copies: bool,
     start_over: bool,
@@ -128,17 +149,22 @@ def init(
     SITE=NODE,NODE for each, as in: berlin=db1,db2 paris=db3,db4
 
     The nodes of the first call found the cluster.  A node of a later call joins it when
-    it starts.  Only haproxy.cfg and KVS_JOIN of the first nodes are overwritten: to
-    renew another file, delete it and name its node again.  After you have changed auth,
-    secret or ca.crt, use --update-copies.
+    it starts.  A later call changes only haproxy.cfg, KVS_JOIN of the first nodes, and
+    the settings of --for.  To renew another file, delete it and name its node again.
+    After you have changed auth, secret or ca.crt, use --update-copies.
     """
-    if not (nodes or update_copies or start_over):
+    if not (nodes or update_copies or start_over or needed is not None):
         raise click.UsageError("Missing argument 'NODE...'.")
+    # In "--for celery rq", the second library would become a node.
+    if needed is not None and (slips := BY_NAME.keys() & map(str.lower, nodes)):
+        raise click.UsageError(
+            f"{min(slips)} is a library: join libraries with commas, without spaces; "
+            f"for a host with this name, write {min(slips)}:{PORT_DEFAULT}"
+        )
     if nodes and start_over:
         raise click.UsageError("--start-over takes no NODE; add new nodes before it")
     # Imported late, since this loads Twisted and cryptography, which is slow.
     from twisted_kvs.cli.admin.cluster_files import ClusterFiles
-    from twisted_kvs.cli.admin.cluster_plan import CLIENT_ENV
 
     with one_line_errors():
         # An empty --dir most often comes from a shell variable that is not set.
@@ -148,6 +174,8 @@ def init(
         files = ClusterFiles(Path(directory), datetime.now(UTC))
         earlier = files.read_plan()
         plan = _choose_plan(earlier, named, others, directory)
+        if needed is not None:
+            plan = files.add_patterns(plan, needed)
         if start_over:
             plan = files.start_over(plan)
             named = plan.view
@@ -155,38 +183,31 @@ def init(
         if update_copies:
             files.update_copies()
         written = files.write()
-        outdated, is_revoked = files.outdated_copies(), files.has_revoked_token()
+        outdated = files.outdated_copies()
+        warnings = list(_about_access(directory, files, outdated))
+        for_redis = [] if earlier else list(_about_url(files, plan))
         located = {str(node): site for node, site in files.read_sites().items() if site}
         for warning in (*_about_sites(located.values()), *files.repeated_settings()):
             echo(f"kvs: {warning}", err=True)
     complete = "" if outdated else f": {directory} has all files for these nodes"
     echo("\n".join(_list_files(written)) or f"nothing written{complete}")
-    new = [
-        node for node in named if files.path_of(node) in {*written} - {*files.seeded}
-    ]
+    edited = () if start_over else (*files.seeded, *files.restarting)
+    new = [node for node in named if files.path_of(node) in {*written} - {*edited}]
     if new:
-        if earlier is None or start_over:
-            echo("\n".join(_roles(plan.view, plan.replicas, located)))
-        else:
-            view = ", ".join(plan.view)
-            echo(f"This adds to the cluster of {view}; a new one needs a new --dir.")
-        if plan.groups > 1:
-            echo("\nWith groups, firewalls must let these TCP ports through:")
-            echo("\n".join(f"  {line}" for line in files.describe_ports(plan, new)))
+        founds = earlier is None or start_over
+        lines = [*_about_nodes(files, plan, new, located, founds=founds), *for_redis]
         clients = list(map(files.client_file, dict.fromkeys(located.values())))
-        echo("\n".join(_next_steps(directory, list(map(files.path_of, new)), clients)))
+        echo("\n".join([*lines, *_next_steps(directory, clients)]))
     elif any(path.parent != Path(directory) for path in written):
         echo("\nCopy the new files to the machines of their nodes.")
-    if files.seeded:
-        echo("\n".join(_about_seeds(files.seeded)))
-    if outdated:
-        echo("\n".join(_about_outdated(directory, outdated)), err=True)
-    if is_revoked:
+    if files.restarting and not start_over:
         echo(
-            f"kvs: the token in {Path(directory, CLIENT_ENV)} is revoked; for a new "
-            "one, delete that file and run this command again",
-            err=True,
+            "\nThe key patterns in node.env are new: restart the nodes, one at a time."
         )
+    elif files.seeded:
+        echo("\n".join(_about_seeds(files.seeded)))
+    for warning in warnings:
+        echo(warning, err=True)
 
 
 def _choose_plan(
@@ -215,7 +236,12 @@ def _choose_plan(
         )
     plan = earlier or ClusterPlan(named, **given)
     for name, value in given.items():
-        if getattr(plan, name) != value:
+        stored = getattr(plan, name)
+        # --for may have added patterns to the given ones.
+        if name in PatternSettings._fields:
+            added = getattr(patterns_for(BY_NAME), name)
+            stored = tuple(one for one in stored if one in value or one not in added)
+        if stored != value:
             raise BadConfiguration(
                 f"{Path(directory, PLAN)} has another value for {name!r}; leave "
                 "the option out, or change it there"
@@ -256,14 +282,61 @@ def _about_seeds(settings: Sequence[Path]) -> Iterator[str]:
     yield from (f"  {path}" for path in settings)
 
 
-def _about_outdated(directory: str, copies: Sequence[Path]) -> Iterator[str]:
-    for copy in copies:
+def _about_access(
+    directory: str, files: ClusterFiles, outdated: Sequence[Path]
+) -> Iterator[str]:
+    from twisted_kvs.cli.admin.cluster_plan import CLIENT_ENV
+
+    for copy in outdated:
         yield f"kvs: {copy} differs from {Path(directory, copy.name)}"
-    yield (
-        "kvs: a node that starts with an old copy accepts what was revoked; if the "
-        f"originals are right, run: {own_command()} init --dir "
-        f"{shlex.quote(directory)} --update-copies"
-    )
+    if outdated:
+        yield (
+            "kvs: a node that starts with an old copy accepts what was revoked; if the "
+            f"originals are right, run: {own_command()} init --dir "
+            f"{shlex.quote(directory)} --update-copies"
+        )
+    if files.has_revoked_token():
+        yield (
+            f"kvs: the token in {Path(directory, CLIENT_ENV)} is revoked; for a new "
+            "one, delete that file and run this command again"
+        )
+
+
+def _about_nodes(
+    files: ClusterFiles,
+    plan: ClusterPlan,
+    new: Sequence[Name],
+    sites: Mapping[str, str],
+    *,
+    founds: bool,
+) -> Iterator[str]:
+    if founds:
+        yield from _roles(plan.view, plan.replicas, sites)
+    else:
+        view = ", ".join(plan.view)
+        yield f"This adds to the cluster of {view}; a new one needs a new --dir."
+    if plan.groups > 1:
+        yield "\nWith groups, firewalls must let these TCP ports through:"
+        yield from (f"  {line}" for line in files.describe_ports(plan, new))
+    yield "\nCopy the directory of each node to its machine, and start the node there:"
+    for path in map(files.path_of, new):
+        yield f"  {own_command()} serve --env-file {shlex.quote(str(path))}"
+    yield 'For systemd and Docker, see "Run it in production" in the documentation.'
+
+
+def _about_url(files: ClusterFiles, plan: ClusterPlan) -> Iterator[str]:
+    token, text = files.issue("app", ("read", "write"))
+    if not (url := files.redis_url(text)):
+        return
+    if balancers := files.balancers():
+        own = " of its site" if len(balancers) > 1 else ""
+        yield f"\nOn each machine of the application, start the load balancer{own}:"
+        yield from (f"  haproxy -f {shlex.quote(str(path))}" for path in balancers)
+    clients = "Redis Cluster clients" if plan.groups > 1 else "Redis clients"
+    end = datetime.fromtimestamp(token.expires_s, UTC)
+    yield f"\nGive this URL to {clients}; on another machine, copy ca.crt there, too:"
+    yield f"  {url}"
+    yield f'Its password is the token "{token.name}", which expires on {end:%Y-%m-%d}.'
 
 
 def _parse_sites(given: Sequence[str]) -> tuple[tuple[Name, ...], dict[Name, str]]:
@@ -298,23 +371,17 @@ def _parse_nodes(given: Sequence[str]) -> tuple[Name, ...]:
     return nodes
 
 
-def _next_steps(
-    directory: str, settings: Sequence[Path], of_sites: Sequence[Path]
-) -> Iterator[str]:
+def _next_steps(directory: str, of_sites: Sequence[Path]) -> Iterator[str]:
     from twisted_kvs.cli.admin.cluster_plan import AUTH, CLIENT_ENV
 
     def quoted(name: str) -> str:
         return shlex.quote(os.path.join(directory, name))
 
     kvs = own_command()
-    yield "\nCopy the directory of each node to its machine, and start the node there:"
-    for path in settings:
-        yield f"  {kvs} serve --env-file {shlex.quote(str(path))}"
-    yield 'For systemd and Docker, see "Run it in production" in the documentation.'
-    yield "\nThen look at the cluster from here, and issue a token for an application:"
+    yield "\nTo look at the cluster from here, and to issue more tokens:"
     yield f"  . {quoted(CLIENT_ENV)}"
     yield f"  {kvs} status"
-    yield f"  {kvs} token --auth-file {quoted(AUTH)} --name app --rights read,write"
+    yield f"  {kvs} token --auth-file {quoted(AUTH)} --name shop --rights read,write"
     if of_sites:
         yield "\nGive each application only the nodes of its site. They are in:"
         yield from (f"  {path}" for path in of_sites)

@@ -1,26 +1,37 @@
-"""``kvs token``: issue an access token."""
+"""``kvs token`` and ``kvs revoke``: issue and revoke access tokens."""
 
 from __future__ import annotations
 
+import fcntl
+import os
+import re
+import sys
 import time
+from contextlib import suppress
 from datetime import UTC, datetime
+from pathlib import Path
 
 import click
 
 from twisted_kvs.cli.client_options import GivenPath, one_line_errors
-from twisted_kvs.cli.terminal import echo
+from twisted_kvs.cli.terminal import echo, is_terminal
 from twisted_kvs.core.auth.access_tokens import (
     RIGHTS,
     AccessToken,
-    encode_token,
+    AuthSecrets,
+    check_name,
+    decode_token,
     parse_auth_file,
+    token_id,
 )
 from twisted_kvs.core.auth.secret_lines import secret_lines
-from twisted_kvs.core.errors import BadConfiguration
+from twisted_kvs.core.errors import BadConfiguration, Unauthorized
 
 DAYS_DEFAULT = 90
 DAYS_MAX = 3650
 DAY_S = 86400
+_TOKEN = re.compile(r"\beyJ[\w.-]*", re.ASCII)
+"""A JSON Web Token begins with '{"' in Base64."""
 
 
 def _parse_rights(
@@ -34,16 +45,20 @@ def _parse_rights(
     return rights
 
 
-@click.command()
-@click.option(
+_auth_file = click.option(
     "--auth-file",
     envvar="KVS_AUTH_FILE",
     show_envvar=True,
-    required=True,
+    default="kvs-cluster/auth",
+    show_default=True,
     type=GivenPath(),
     metavar="FILE",
     help="The file with the secrets that the nodes have.",
 )
+
+
+@click.command()
+@_auth_file
 @click.option(
     "--name", required=True, help="The name of the client; appears in the request log."
 )
@@ -69,8 +84,15 @@ def _parse_rights(
 @click.option(
     "--line",
     type=click.IntRange(1),
-    help="Sign with the secret in this line; comments count, blank lines do not.  To "
-    "revoke the token, remove the line.  [default: the first secret]",
+    help="Sign with the secret in this line; comments count, blank lines do not.  "
+    "[default: the first secret]",
+)
+@click.option(
+    "--url",
+    "as_url",
+    is_flag=True,
+    help="Print a URL for Redis clients, with the token as its password.  Needs the "
+    "directory that kvs init has written.",
 )
 def token(
     auth_file: str,
@@ -79,19 +101,24 @@ def token(
     prefix: str,
     days: int,
     line: int | None,
+    as_url: bool,
 ) -> None:
     """
     Print an access token for a client.
 
-    The client sends it with each request, in the header "Authorization: Bearer TOKEN".
-    Nodes do not store tokens: every node with the same auth file accepts it.
+    A Redis client uses it as its password.  An HTTP client sends it in the header
+    "Authorization: Bearer TOKEN".  Nodes do not store tokens: every node with the same
+    auth file accepts it.
     """
     from twisted_kvs.service.text_files import read_text
 
     expires_s = int(time.time()) + days * DAY_S
     with one_line_errors():
         content = read_text(auth_file)
-        secrets = parse_auth_file(content).by_line
+        auth = parse_auth_file(content)
+        secrets = auth.by_line
+        if name in auth.revoked:
+            raise BadConfiguration(f"the name {name} is revoked; choose another one")
         if not secrets:
             raise BadConfiguration(
                 f"{auth_file} is empty, or has only comments; expected a secret"
@@ -103,12 +130,93 @@ def token(
                 f"line {', '.join(map(str, secrets))}"
             )
         issued = AccessToken(name, rights, prefix, expires_s)
-        text = encode_token(issued, secrets[line])
+        text = auth.sign(issued, line)
+        url = _redis_url(auth_file, text) if as_url else ""
     allowed = " and ".join(right for right in RIGHTS if right in rights)
-    until = datetime.fromtimestamp(expires_s, UTC).strftime("%Y-%m-%d %H:%M UTC")
+    until = _moment(expires_s)
     keys = f"keys that begin with {prefix!r}" if prefix else "all keys"
     signer = f"line {line}"
     if (in_editor := secret_lines(content)[line - 1].number) != line:
         signer += f" (line {in_editor} in an editor, which counts blank lines)"
     echo(f"{name}: {allowed}, {keys}, until {until}; signed by {signer}", err=True)
-    echo(text)
+    echo(url or text)
+    # Only on a terminal: the standard error of a script often goes into a log.
+    if not as_url and is_terminal(sys.stdout):
+        with suppress(BadConfiguration, OSError):
+            echo(f"\nThe URL for Redis clients:\n{_redis_url(auth_file, text)}")
+
+
+@click.command()
+@click.argument("which", metavar="TOKEN|URL|NAME")
+@_auth_file
+def revoke(which: str, auth_file: str) -> None:
+    """
+    Revoke one access token, or all tokens with a name.
+
+    This adds a line to the auth file, and to the copies that kvs init has made beside
+    it.  No node is contacted.  A node refuses the token within seconds after its own
+    file has changed.
+    """
+    from twisted_kvs.cli.admin.cluster_files import ClusterFiles
+    from twisted_kvs.service.text_files import read_text
+
+    with one_line_errors():
+        entry, what = _identify(which, parse_auth_file(read_text(auth_file)))
+        path = Path(auth_file)
+        _add_revocation(path, entry, what)
+        copies = ClusterFiles(path.parent, datetime.now(UTC)).copies_of(path.name)
+        for copy in copies:
+            _add_revocation(copy, entry, what)
+    echo(f"revoked {what}, in:")
+    echo("\n".join(f"  {one}" for one in (path, *copies)))
+    echo("A node on another machine accepts it until you copy the file there.")
+
+
+def _identify(given: str, auth: AuthSecrets) -> tuple[str, str]:
+    """Return the word that revokes a token or a name, and a description."""
+    if found := _TOKEN.search(given):
+        text = found[0].encode()
+        try:
+            one = decode_token(text, auth.secrets)
+        except Unauthorized:
+            raise BadConfiguration(
+                "no secret of this auth file has signed the token; is it complete?"
+            ) from None
+        what = f"the token of {one.name} that expires at {_moment(one.expires_s)}"
+        return token_id(one.name, text), what
+    check_name(given)
+    return given, f"every token with the name {given}"
+
+
+def _add_revocation(path: Path, entry: str, comment: str) -> None:
+    from twisted_kvs.service.text_files import read_text
+
+    # In place, so that the file keeps its owner, and a container sees the change.
+    with path.open("r+b") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        content = read_text(str(path))
+        if entry not in parse_auth_file(content).revoked:
+            content = f"{content.rstrip()}\nrevoked {entry}  # {comment}\n"
+            parse_auth_file(content)
+            # A comment may be in any encoding.
+            file.write(content.encode(errors="surrogateescape"))
+            file.truncate()
+            os.fsync(file)
+
+
+def _redis_url(auth_file: str, text: str) -> str:
+    from twisted_kvs.cli.admin.cluster_files import ClusterFiles
+
+    directory = Path(auth_file).parent
+    if url := ClusterFiles(directory, datetime.now(UTC)).redis_url(text):
+        return url
+    raise BadConfiguration(
+        f"--url: {directory}/ has no node with a Redis port; expected an --auth-file "
+        "in the directory that kvs init has written"
+    )
+
+
+def _moment(seconds: float) -> str:
+    # Another program may have issued a token that practically never expires.
+    seconds = min(max(seconds, 0), 1e11)
+    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M} UTC"

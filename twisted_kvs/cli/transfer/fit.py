@@ -16,15 +16,16 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from twisted_kvs import clock
-from twisted_kvs.commands.key_patterns import quote, setting_lines
+from twisted_kvs.commands.key_patterns import PatternSettings
+from twisted_kvs.commands.libraries import LIBRARIES
 from twisted_kvs.commands.sequences.consumer_group import CONSUMERS_MAX, GROUPS_MAX
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.databases import NAME_BYTES_MAX
 from twisted_kvs.core.settings import EVICTION_POLICIES, MIB, NO_EVICTION
 from twisted_kvs.core.values import VALUE_BYTES_MAX
-from twisted_kvs.requests.pattern_advice import LIBRARIES
 from twisted_kvs.resp.commands.table import COMMANDS
 
+from . import node_rates
 from .migration import LeftOut
 from .redis_connection import RedisLink, RedisTls, RedisUrl, Refusal
 from .redis_source import TYPES, answering, databases_in, fields_of, masters
@@ -33,11 +34,9 @@ KEYS_MAX, SCAN_S = 200_000, 30.0
 """The keys and the time for the databases of one server together."""
 RATE_S = 2.0
 """The least time over which the present rates are measured."""
-NODE_WRITES_PER_S, NODE_COMMANDS_PER_S = 6000, 34_000
-"""What one node does without pipelines; see docs/reference/performance.md."""
-ATOMIC_ITEMS = 100_000
-"""A transaction or script goes through no more items or elements."""
-NAMED_MAX = 3
+LARGE_ITEMS = 100_000
+"""A command that goes through so many items keeps other writers waiting for seconds."""
+NAMED_MAX, ADVISED_MAX = 3, 40
 _PAGE = b"200"
 _CALLS = re.compile(r"^cmdstat_([^:]+):calls=([1-9][0-9]*)", re.MULTILINE)
 _OF_OPERATORS = re.compile(
@@ -59,14 +58,7 @@ _OTHER_LIBRARIES = {
     "Rack::Attack": r".*rack::attack:.+",
 }
 """Those that need no setting, each with a regular expression for its keys."""
-_IDLE_MARKERS = {
-    "Bull or BullMQ": r"|(bull):.+:(?:id|meta)",
-    "Docket or Prefect": r"|(docket|prefect-server):(?:queue|stream|runs:.+)",
-}
-"""Keys that a library also has while no worker runs."""
-_MARKERS = tuple(
-    re.compile(one.marker + _IDLE_MARKERS.get(one.name, "")) for one in LIBRARIES
-)
+_MARKERS = tuple(re.compile(f"{one.marker}|{one.idle_marker}") for one in LIBRARIES)
 _OTHERS = tuple((name, re.compile(one)) for name, one in _OTHER_LIBRARIES.items())
 
 
@@ -96,17 +88,16 @@ class Fit:
     """For each reason why data cannot be imported, the first keys."""
     beyond_counts: Counter[str] = field(default_factory=Counter)
     large: list[str] = field(default_factory=list)
-    """The first keys above ``ATOMIC_ITEMS``."""
+    """The first keys above ``LARGE_ITEMS``."""
     libraries: dict[str, None] = field(default_factory=dict)
-    ordered_keys: dict[str, None] = field(default_factory=dict)
-    id_keys: dict[str, None] = field(default_factory=dict)
-    majority_keys: dict[str, None] = field(default_factory=dict)
+    patterns: PatternSettings = field(default_factory=PatternSettings)
+    """The key patterns that the libraries need."""
 
     @property
     def obstacles(self) -> list[str]:
         """Why the application does not fit; empty if it does."""
-        is_fast = self.writes_per_s > NODE_WRITES_PER_S or (
-            max(self.commands_per_s, self.mean_commands_per_s) > NODE_COMMANDS_PER_S
+        is_fast = self.writes_per_s > node_rates.WRITES_PER_S or (
+            max(self.commands_per_s, self.mean_commands_per_s) > node_rates.READS_PER_S
         )
         found = {
             "it uses commands that are missing here": self.missing,
@@ -129,13 +120,6 @@ class Fit:
     def speed_settings(self) -> list[str]:
         """The line for early answers, if it is known that no server waits for syncs."""
         return ["KVS_REDIS_COMMIT_MS=50"] if self.syncs_each_write == {False} else []
-
-    @property
-    def site_settings(self) -> list[str]:
-        """The lines that the libraries need at several sites."""
-        return setting_lines(
-            list(self.id_keys), list(self.ordered_keys), list(self.majority_keys)
-        )
 
     def leave_out(self, one: LeftOut) -> None:
         self.beyond_counts[one.why] += one.keys
@@ -258,7 +242,7 @@ def _look_at(fit: Fit, redis: RedisLink, db: int, names: Sequence[bytes]) -> Non
         if of.kind is ValueKind.STRING and length > VALUE_BYTES_MAX:
             why = f"the value has more than {VALUE_BYTES_MAX // MIB} MiB"
             fit.leave_out(LeftOut.key(db, name, why))
-        elif of.kind is not ValueKind.STRING and length > ATOMIC_ITEMS:
+        elif of.kind is not ValueKind.STRING and length > LARGE_ITEMS:
             fit.large += [LeftOut.key(db, name, "").what][: NAMED_MAX - len(fit.large)]
         if of.kind is ValueKind.STREAM and not _has_few_groups(redis, name):
             fit.leave_out(LeftOut.key(db, name, "it has too many groups or consumers"))
@@ -276,10 +260,8 @@ def _recognize(fit: Fit, name: str) -> None:
         if marker.fullmatch(name):
             fit.libraries[library] = None
     for queue, marker in zip(LIBRARIES, _MARKERS, strict=True):
-        advised = len(fit.ordered_keys) + len(fit.majority_keys)
-        if (found := marker.fullmatch(name)) and advised < 20:
-            prefix = quote(found[found.lastindex or 0])
-            fit.libraries[queue.name] = None
-            fit.ordered_keys |= dict.fromkeys(x.format(prefix) for x in queue.ordered)
-            fit.majority_keys |= dict.fromkeys(x.format(prefix) for x in queue.majority)
-            fit.id_keys |= {queue.ids.format(prefix): None} if queue.ids else {}
+        if found := marker.fullmatch(name):
+            is_new = queue.title not in fit.libraries
+            fit.libraries[queue.title] = None
+            if is_new or sum(map(len, fit.patterns)) < ADVISED_MAX:
+                fit.patterns |= queue.patterns(found[found.lastindex or 0])

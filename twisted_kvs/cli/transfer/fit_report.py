@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from textwrap import fill
 
+from twisted_kvs.commands.key_patterns import PatternSettings
 from twisted_kvs.core.settings import MIB
 
-from .fit import ATOMIC_ITEMS, NODE_COMMANDS_PER_S, NODE_WRITES_PER_S, Fit
+from . import node_rates
+from .fit import LARGE_ITEMS, Fit
 
 SHOWN_MAX = 12
 """How many missing commands, and how many reasons, the screen has."""
@@ -27,7 +29,8 @@ def as_fields(fit: Fit) -> dict[str, object]:
         "commands_per_s": round(fit.commands_per_s),
         "libraries": sorted(fit.libraries),
         "settings": fit.settings,
-        "site_settings": fit.site_settings,
+        "queue_settings": fit.patterns.at_one_site().lines(),
+        "site_settings": fit.patterns.lines(),
         "speed_settings": fit.speed_settings,
     }
 
@@ -69,15 +72,15 @@ def _rows(fit: Fit) -> Iterator[tuple[str, str]]:
         rest = f" and {more:,} more keys" if more > 0 else ""
         yield "left out", f"{', '.join(named)}{rest}: {why}"
     if fit.large:
-        limit = f"a transaction or script goes through at most {ATOMIC_ITEMS:,} items"
-        yield "large", f"{', '.join(fit.large)}: {limit}"
+        cost = f"over {LARGE_ITEMS:,} items; a command that uses all takes seconds"
+        yield "large", f"{', '.join(fit.large)}: {cost}"
     if fit.has_statistics:
         yield (
             "load",
             f"{fit.writes_per_s:,.0f} writes and {fit.commands_per_s:,.0f} commands a "
             f"second now, {fit.mean_commands_per_s:,.0f} commands on average; a node "
-            f"takes about {NODE_WRITES_PER_S:,} writes or {NODE_COMMANDS_PER_S:,} "
-            "reads",
+            f"takes about {node_rates.WRITES_PER_S:,} writes or "
+            f"{node_rates.READS_PER_S:,} reads",
         )
     yield "libraries", ", ".join(sorted(fit.libraries)) or "none recognized"
 
@@ -95,9 +98,12 @@ def _commands(fit: Fit) -> str:
 
 
 def _settings(fit: Fit) -> Iterator[str]:
+    none = "no recognized library needs one"
+    ordered = PatternSettings(ordered_keys=fit.patterns.ordered_keys)
     for title, lines, why in (
         ("Cap and policy", fit.settings, "there is no maxmemory"),
-        ("With several sites", fit.site_settings, "no recognized library needs one"),
+        ("To keep jobs through a failover", fit.patterns.at_one_site().lines(), none),
+        ("With several sites", ordered.lines(), none),
     ):
         yield f"{title}:" if lines else f"{title}: no setting, since {why}."
         yield from (f"  {line}" for line in lines)

@@ -14,7 +14,7 @@ import hashlib
 import hmac
 import re
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Annotated, Literal, NamedTuple
 
 import msgspec
@@ -31,10 +31,15 @@ SECRET_CHARACTERS_MIN = 32
 of a token could find a shorter secret by brute force."""
 SECRETS_MAX = 100
 """Limit for the secrets in an auth file: each costs time for every invalid token."""
+REVOKED_MAX = 1000
+"""Limit for the revocations in an auth file, which a node reads every second."""
 
 _SECRET = re.compile(rf"([!-~]{{{SECRET_CHARACTERS_MIN},}})(?:\s+#.*)?")
 """Matches a line of an auth file: a secret without blanks, and an optional comment."""
 _NAME = r"[A-Za-z0-9._@-]{1,64}"
+_REVOKED = re.compile(rf"revoked\s+({_NAME}(?:/[0-9a-f]{{16}})?)(?:\s+#.*)?")
+"""Matches a line that revokes one token, or all tokens with a name.  It is no comment,
+so that a release which does not know such lines cannot overlook it."""
 _RIGHT = f"(?:{'|'.join(RIGHTS)})"
 _HEADER = b'{"alg":"HS256","typ":"JWT"}'
 
@@ -83,10 +88,20 @@ class AuthSecrets(NamedTuple):
     counted; comments are, so that the numbers stay when a secret is commented out."""
     former: tuple[int, ...]
     """The lines that are comments now, but counted as secrets up to release 0.3.0."""
+    revoked: frozenset[str] = frozenset()
+    """The names of clients, and the ids of single tokens, that are refused."""
 
     @property
     def secrets(self) -> tuple[bytes, ...]:
         return tuple(self.by_line.values())
+
+    def sign(self, token: AccessToken, line: int) -> str:
+        """Return a new token, signed with the secret in a line."""
+        text = encode_token(token, self.by_line[line])
+        # An equal token may have been issued, and revoked, in this very second.
+        if token_id(token.name, text.encode()) in self.revoked:
+            return self.sign(token._replace(expires_s=token.expires_s + 1), line)
+        return text
 
 
 class _Header(msgspec.Struct, forbid_unknown_fields=True):
@@ -118,10 +133,7 @@ def encode_token(token: AccessToken, secret: bytes) -> str:
     :param secret: a line of the auth file.
     :raises BadConfiguration: if the name is invalid or the prefix is too long.
     """
-    if not re.fullmatch(_NAME, token.name):
-        raise BadConfiguration(
-            f"got the name {token.name!r}, expected 1 to 64 letters, digits and ._@-"
-        )
+    check_name(token.name)
     scope = " ".join(right for right in RIGHTS if right in token.rights)
     claims = _Claims(token.name, scope, token.prefix, token.expires_s)
     signed = b".".join(map(_to_base64, (_HEADER, msgspec.json.encode(claims))))
@@ -131,12 +143,27 @@ def encode_token(token: AccessToken, secret: bytes) -> str:
     return text.decode()
 
 
-def decode_token(text: bytes, secrets: Sequence[bytes]) -> AccessToken:
+def token_id(name: str, text: bytes) -> str:
+    """Return the word by which an auth file revokes one token; it is no secret."""
+    return f"{name}/{hashlib.sha256(text).hexdigest()[:16]}"
+
+
+def check_name(name: str) -> None:
+    """Raise ``BadConfiguration`` unless a token can have this name."""
+    if not re.fullmatch(_NAME, name):
+        raise BadConfiguration(
+            f"got the name {name!r}, expected 1 to 64 letters, digits and ._@-"
+        )
+
+
+def decode_token(
+    text: bytes, secrets: Sequence[bytes], revoked: Container[str] = ()
+) -> AccessToken:
     """
     Verify a JSON Web Token and return its content; the expiry is not checked.
 
     :param secrets: those of the auth file; one of them must have signed the token.
-    :raises Unauthorized: if the token is invalid.
+    :raises Unauthorized: if the token is invalid or revoked.
     """
     signed, _, signature = text.rpartition(b".")
     if len(text) > TOKEN_BYTES_MAX or not any(
@@ -152,11 +179,15 @@ def decode_token(text: bytes, secrets: Sequence[bytes]) -> AccessToken:
     # Errors of older releases of msgspec are no ValueError.
     except (ValueError, msgspec.MsgspecError) as error:
         raise Unauthorized(f"the token is signed, but invalid: {error}") from None
+    if claims.sub in revoked or token_id(claims.sub, text) in revoked:
+        raise Unauthorized(f"the token of {claims.sub} is revoked")
     rights = frozenset(claims.scope.split(" "))
     return AccessToken(claims.sub, rights, claims.prefix, claims.exp)
 
 
-def decode_header(header: bytes, secrets: Sequence[bytes]) -> AccessToken:
+def decode_header(
+    header: bytes, secrets: Sequence[bytes], revoked: Container[str] = ()
+) -> AccessToken:
     """
     Return the token in the header ``Authorization`` of a request.
 
@@ -167,17 +198,17 @@ def decode_header(header: bytes, secrets: Sequence[bytes]) -> AccessToken:
         raise Unauthorized(
             "a token is needed; send the header Authorization: Bearer TOKEN"
         )
-    return decode_token(text.strip(b" "), secrets)
+    return decode_token(text.strip(b" "), secrets, revoked)
 
 
 def parse_auth_file(text: str) -> AuthSecrets:
     """
     Return the secrets in an auth file, one per line; without any, no token is valid.
 
-    :raises BadConfiguration: if a line is neither secret nor comment, or there are too
-        many.  The message shows nothing of the file.
+    :raises BadConfiguration: if a line is no secret, revocation or comment, or there
+        are too many.  The message shows nothing of the file.
     """
-    secrets, former = {}, []
+    secrets, former, revoked = {}, [], set()
     for counted, (number, line, is_comment) in enumerate(secret_lines(text), 1):
         found = _SECRET.fullmatch(line)
         if is_comment:
@@ -185,6 +216,8 @@ def parse_auth_file(text: str) -> AuthSecrets:
                 former.append(number)
         elif found:
             secrets[counted] = found[1].encode()
+        elif revocation := _REVOKED.fullmatch(line):
+            revoked.add(revocation[1])
         else:
             raise BadConfiguration(
                 f"got a bad secret in line {number}, expected at least "
@@ -195,7 +228,12 @@ def parse_auth_file(text: str) -> AuthSecrets:
         raise BadConfiguration(
             f"got {len(secrets)} secrets, expected at most {SECRETS_MAX}"
         )
-    return AuthSecrets(secrets, tuple(former))
+    if len(revoked) > REVOKED_MAX:
+        raise BadConfiguration(
+            f"got {len(revoked)} revocations, expected at most {REVOKED_MAX}; delete "
+            "the lines of tokens that have expired"
+        )
+    return AuthSecrets(secrets, tuple(former), frozenset(revoked))
 
 
 def _signature(signed: bytes, secret: bytes) -> bytes:

@@ -1,0 +1,117 @@
+"""
+The queue libraries that this store knows, and the key patterns that each needs.
+
+``kvs init --for``, ``kvs import --check`` and the warning of a node all use this table.
+The Helm chart has a copy, ``files/libraries.json``, which a test holds equal.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from twisted_kvs.core.errors import BadConfiguration
+
+from .key_patterns import PatternSettings, quote
+
+
+class Library(NamedTuple):
+    """A queue library that needs key patterns."""
+
+    title: str
+    prefixes: Mapping[str, str]
+    """Its names for ``kvs init --for``, each with the default prefix of its keys."""
+    marker: str
+    """A regular expression for a key that only this library writes.  Its one group is
+    the prefix."""
+    templates: PatternSettings
+    """The patterns that it needs, with ``{}`` in place of the prefix."""
+    idle_marker: str = "(?!)"
+    """Like ``marker``, for keys that exist even if no worker runs."""
+    sample: str = "{key}"
+    """A key that the patterns must match, given the key that ``marker`` has found."""
+    needs_only_locks: bool = True
+    """Whether ``KVS_REDIS_LOCAL`` can take the place of its ordered keys."""
+
+    def patterns(self, prefix: str) -> PatternSettings:
+        """Return the patterns that the library needs if its keys have this prefix."""
+        return PatternSettings._make(
+            tuple(one.format(quote(prefix)) for one in kind) for kind in self.templates
+        )
+
+
+def _ordered(*patterns: str) -> PatternSettings:
+    return PatternSettings(ordered_keys=patterns)
+
+
+LIBRARIES = (
+    Library(
+        "Bull or BullMQ",
+        {"bull": "bull", "bullmq": "bull"},
+        r"([^:]{1,60}):.+:(?:meta-paused|stalled-check|marker)",
+        PatternSettings(id_keys=("{}:*:id",), ordered_keys=("{}:*",)),
+        idle_marker=r"(bull):.+:(?:id|meta)",
+        needs_only_locks=False,
+    ),
+    Library(
+        "Sidekiq",
+        {"sidekiq": ""},
+        r"()stat:processed",
+        _ordered("schedule", "retry"),
+        sample="schedule",
+    ),
+    Library("RQ", {"rq": ""}, r"()rq:queues", _ordered("rq:*")),
+    Library("Huey", {"huey": ""}, r"()huey\.schedule\..+", _ordered("huey.*")),
+    Library("arq", {"arq": ""}, r"()arq:in-progress:.+", _ordered("arq:*")),
+    Library(
+        "Laravel",
+        {"laravel": ""},
+        r"().{0,60}queues:.+:reserved",
+        _ordered("*queues:*"),
+    ),
+    Library(
+        "Celery with chords",
+        {"celery": ""},
+        r"()celery-taskset-meta-.+\.j",
+        _ordered("celery-taskset-meta-*"),
+        needs_only_locks=False,
+    ),
+    Library(
+        "Gitea",
+        {"gitea": ""},
+        r"().+_queue_unique",
+        _ordered("*_queue_unique"),
+        needs_only_locks=False,
+    ),
+    Library(
+        "Docket or Prefect",
+        {"docket": "docket", "prefect": "prefect-server"},
+        r"([^:]{1,60}):(?:worker-tasks|task-workers):.+",
+        PatternSettings(majority_keys=("{}:*",)),
+        idle_marker=r"(docket|prefect-server):(?:queue|stream|runs:.+)",
+    ),
+)
+_NEED_NOTHING = "channels", "django", "dramatiq", "flask", "taskiq"
+BY_NAME = dict.fromkeys(_NEED_NOTHING, PatternSettings()) | {
+    name: library.patterns(prefix)
+    for library in LIBRARIES
+    for name, prefix in library.prefixes.items()
+}
+"""The patterns for each name that ``kvs init --for`` accepts."""
+
+
+def patterns_for(names: Iterable[str]) -> PatternSettings:
+    """
+    Return the patterns that some libraries need with their default prefixes.
+
+    :raises BadConfiguration: if a name is unknown.
+    """
+    patterns = PatternSettings()
+    for name in names:
+        if name.lower() not in BY_NAME:
+            raise BadConfiguration(
+                f"got {name[:60]!r}, expected one of: {', '.join(sorted(BY_NAME))}; "
+                "for another queue, name its keys with --majority-keys"
+            )
+        patterns |= BY_NAME[name.lower()]
+    return patterns
