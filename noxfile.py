@@ -356,11 +356,11 @@ def moving(session: nox.Session) -> None:
 
 @with_tools
 def failover(session: nox.Session) -> None:
-    """Kill and cut off the master of cluster clients, with TLS; needs root."""
+    """Kill and cut off the primary of Redis clients, with TLS; needs root."""
     python = install_applications(session)
     chosen = ("KVS_APP_TESTS=1", "KVS_HOST_TESTS=required", "KVS_HOST_SECURED=1", TIMED)
-    test = "tests.apps.test_cluster_failover"
-    run_tests(session, *AS_ROOT, "env", *chosen, python, *TRIAL, test)
+    tests = "tests.apps.test_cluster_failover", "tests.apps.test_five_commands"
+    run_tests(session, *AS_ROOT, "env", *chosen, python, *TRIAL, *tests)
     run_tests(session, "env", chosen[0], python, *TRIAL, "tests.apps.test_shards")
     run_tests(session, "env", chosen[0], python, *TRIAL, "tests.apps.test_django_page")
 

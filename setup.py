@@ -29,7 +29,7 @@ def describe(readme: str, metadata: str) -> str:
         kind = "raw" if image else "blob"
         return f"{image}[{text}]({source[1]}/{kind}/v{fields['version']}/{path})"
 
-    readme = re.sub(r"^git clone .*\n", "", readme, flags=re.MULTILINE)
+    readme = readme.replace("In a checkout, this", "This")
     readme = readme.replace("pip install . ", f"pip install {fields['name']} ")
     return RELATIVE_LINK.sub(replace, readme)
 

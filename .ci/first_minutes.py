@@ -121,7 +121,6 @@ def main() -> None:
     (_, first), *blocks = [
         block for block in BLOCK.findall(section) if "twisted.trial" not in block[1]
     ]
-    first = re.sub(r"^git clone .*\n", "", first)
     check_ports()
     [page] = re.findall(r"`(http://.*?)`", section)
     demo, other = Terminal("bash", "-c", first), Terminal("bash", "-eu")

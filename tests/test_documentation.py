@@ -19,6 +19,7 @@ README_BYTES_MAX = 8 * 1024
 """The README introduces; whatever does not fit has a page in docs/."""
 GUIDE_WORDS_MAX = 12_000
 """The guide is read in an evening; details belong in reference or operations."""
+MANUAL_WORDS_MAX, CHANGELOG_WORDS_MAX = 95_000, 4000
 SETTING = re.compile(r"demo|new cluster|containers|no, .+")
 BLOCK = re.compile(r"^ *```.*?^ *```$", re.DOTALL | re.MULTILINE)
 CODE = re.compile(r"(`+)[^`].*?\1")
@@ -37,6 +38,7 @@ ELSEWHERE = {
     "Allow",
     "Dockerfile",
     "LoopingCall",
+    "NODE_EXTRA_CA_CERTS",
     "TWINE_PASSWORD",
     "client_max_body_size",
     "commit_delay",
@@ -129,7 +131,7 @@ class PageTests(SynchronousTestCase):
 
     def test_ten_commands(self) -> None:
         """On each way to production, an application writes with the tenth command."""
-        init, _, terminal, scp, systemd, docker, application, *_ = read_commands(
+        init, _, terminal, scp, systemd, docker, _, application, *_ = read_commands(
             PROJECT / "docs/guide/production.md"
         )
         self.assertIn("kvs.put(", application.text)
@@ -148,6 +150,13 @@ class PageTests(SynchronousTestCase):
         pages = [PROJECT / "README.md", *PROJECT.glob("docs/guide/*.md")]
         words = {page.name: len(page.read_text("utf-8").split()) for page in pages}
         self.assertLessEqual(sum(words.values()), GUIDE_WORDS_MAX, words)
+
+    def test_manual_is_short(self) -> None:
+        """A new passage replaces an old one, in the manual and in the changelog."""
+        limits = {"docs/**/*.md": MANUAL_WORDS_MAX, "CHANGELOG.md": CHANGELOG_WORDS_MAX}
+        for pattern, limit in limits.items():
+            text = " ".join(page.read_text("utf-8") for page in PROJECT.glob(pattern))
+            self.assertLessEqual(len(text.split()), limit, pattern)
 
     def test_events(self) -> None:
         """The guarantees name the events by which the simulator's checkers excuse."""

@@ -16,7 +16,7 @@ from twisted_kvs.storage.api import STORE_FORMAT
 PROJECT = Path(__file__).parent.parent
 README = (
     "![A\npicture](docs/a.svg)[A](docs/a.md#b) [B](https://b.example)\n"
-    "git clone https://c.example && cd c\npip install . &&"
+    "In a checkout, this:\npip install . &&"
 )
 METADATA = "[metadata]\nname = kvs\nversion = 1.2\n"
 
@@ -46,7 +46,7 @@ class ReleaseTests(SynchronousTestCase):
     def test_description(self) -> None:
         """Relative links become absolute, or text as long as there is no address."""
         describe = runpy.run_path(str(PROJECT / "setup.py"))["describe"]
-        rest = "[B](https://b.example)\npip install kvs &&"
+        rest = "[B](https://b.example)\nThis:\npip install kvs &&"
         self.assertEqual(describe(README, METADATA), f"A {rest}")
         urls = "project_urls =\n    Docs = https://d.example\n    Source = https://s.example/x/\n"
         at = "https://s.example/x"

@@ -23,6 +23,20 @@ from tests.process.harness import (
 
 KVS = Path(sys.executable).with_name("kvs")
 PATIENCE_S = 120.0
+TASKS = """
+import os
+
+from celery import Celery
+
+os.environ.setdefault("DJANGO_SETTINGS_MODULE", "settings")
+app = Celery()
+app.config_from_object("django.conf:settings", namespace="CELERY")
+
+
+@app.task
+def add(x, y):
+    return x + y
+"""
 VISITOR = """
 import time
 
@@ -93,11 +107,11 @@ class DjangoPageTests(NodesCase):
         """Save the page's files; only the addresses differ."""
         page = (PROJECT / "docs/guide/redis.md").read_text("utf-8")
         section = page.partition("### Django and Celery")[2]
-        settings, tasks = re.findall(r"```python\n(.*?)```", section, re.DOTALL)
+        [settings] = re.findall(r"```python\n(.*?)```", section, re.DOTALL)
         settings, count = re.subn(r"(?m)^nodes = .*", f"nodes = {nodes}", settings)
         self.assertEqual(count, 1)
         (self.directory / "settings.py").write_text(settings)
-        (self.directory / "tasks.py").write_text(tasks)
+        (self.directory / "tasks.py").write_text(TASKS)
 
     def python(self, *arguments: str) -> subprocess.Popen[str]:
         """Start a process of the application."""

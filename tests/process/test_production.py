@@ -27,10 +27,6 @@ WAITING = {
     r"^.*kvs status$": (
         r'until [ $(\g<0> | grep -c "replica  serving") = 3 ]; do sleep 1; done; \g<0>'
     ),
-    r"^sleep 5$": (
-        f"while KVS_TOKEN=$old {Path(sys.executable).parent}/kvs get cart/7 "
-        "&> /dev/null; do sleep 1; done"
-    ),
     r"(?<=from https://)\S+": "...",
 }
 AFTERWARDS = """
@@ -39,6 +35,7 @@ AFTERWARDS = """
 grep -c cart/7 backup
 grep -c cart/7 nights/*day
 KVS_TOKEN=$token .venv/bin/kvs put other 1 2>&1 || true
+while KVS_TOKEN=$old .venv/bin/kvs get cart/7 &> refusal; do sleep 1; done; cat refusal
 KVS_TOKEN= .venv/bin/kvs get cart/7 2>&1 || true
 .venv/bin/python - $token <<'END'
 import socket, ssl, sys
@@ -55,7 +52,8 @@ with strict.wrap_socket(plain, server_hostname="10.0.0.21") as redis:
 END
 """
 PRINTS = """
-{"milk": 2} 1 1 ... allows only keys that begin with 'cart/' ... a token is needed ...
+{"milk": 2} 1 1 ... allows only keys that begin with 'cart/' ... shop is revoked
+... a token is needed ...
 renewed True -NOAUTH ... +OK +OK +OK
 """
 MOVE_KEYS = int(os.environ.get("KVS_MOVE_KEYS", "100000"))

@@ -100,7 +100,7 @@ def describe(promised: set[str]) -> set[str]:
 
 def _python(promised: Iterable[str]) -> Iterator[str]:
     """Describe the names in the reference, and those in the file."""
-    text, *_ = REFERENCE.read_text("utf-8").partition("\n## Interfaces inside")
+    text = REFERENCE.read_text("utf-8")
     names = set(re.findall(r":: (twisted_kvs\.\S+)", text))
     for fact in promised:
         if fact.startswith("python -m ") and find_spec(fact.split()[2]):
