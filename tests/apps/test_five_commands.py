@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import subprocess
 import sys
-from contextlib import suppress
 from pathlib import Path
 from subprocess import PIPE
 
@@ -166,7 +166,7 @@ class FiveCommandsTests(NodesCase):
         self.go_on()
         for producer in producers:
             producer.kill()
-        with suppress(AssertionError):
+        with contextlib.suppress(AssertionError):
             wait_until(
                 "all ran", lambda: self.jobs("added") <= self.jobs("ran"), PATIENCE_S
             )
