@@ -35,7 +35,7 @@ x-node: &node
     - -c
     - |
       host=$${ANNOUNCED_HOST:-$$PUBLISHED_HOST}
-      case $$host in 0.0.0.0 | :: | "[::]") host=127.0.0.1 ;; esac
+      case $$host in 0.0.0.0 | :: | "[::]") host=127.0.0.1 ;; [!\[]*:*) host="[$$host]" ;; esac
       if [ "$$host" != none ] && [ "$${KVS_GROUPS:-1}" = 1 ]; then
         export KVS_REDIS_ANNOUNCE="$${KVS_REDIS_ANNOUNCE:-$$host:$$PUBLISHED_PORT}"
       fi

@@ -28,7 +28,7 @@ class TableTests(SynchronousTestCase):
     def test_guide(self) -> None:
         """The guide has each library, with its patterns."""
         page = (PROJECT / "docs/guide/jobs.md").read_text("utf-8")
-        found = {}
+        found: dict[str, object] = {}
         for line in re.findall(r"^\| `\w.*", page, re.MULTILINE):
             names, ids, majority, ordered = (
                 tuple(re.findall(r"(?<=[`,])[^`, ]+", cell))

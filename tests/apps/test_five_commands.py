@@ -7,6 +7,7 @@ import os
 import re
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 from subprocess import PIPE
 
@@ -90,7 +91,7 @@ class FiveCommandsTests(NodesCase):
         self.wait_for_primary()
         for host in self.hosts:
             self.spawn(host, "balancer", *balancer.split())
-            wait_until("it listens", lambda h=host: "6378" in self.shell(h, "ss -ltn"))
+            wait_until("it listens", partial(self.shell, host, "ss -ltn | grep 6378"))
 
     def shell(self, host: Host, line: str) -> str:
         with host.place.inside():

@@ -204,7 +204,9 @@ class AdviceTests(SitesCase):
         with capturedLogs() as events:
             for command in commands * 2:
                 self.lines[0].ask(*command)
-        return [line for line in map(formatEvent, events) if "repeat jobs" in line]
+        # Its peers log the same lines.
+        lines = dict.fromkeys(map(formatEvent, events))
+        return [line for line in lines if "repeat jobs" in line]
 
     def test_a_library_at_risk(self) -> None:
         """The log says it once, and the status has the lines with the old patterns."""
@@ -227,15 +229,24 @@ class AdviceTests(SitesCase):
         bull, _, prefect = self.warnings(
             (*BULL_ADDS, *BULL_KEYS),
             ("INCR", "stat:processed"),
+            ("SADD", "hr:worker-tasks:a", "t"),
+            (*BULL_ADDS, "map:7:id", "map:7:marker"),
             ("SADD", "docket:worker-tasks:a", "t"),
             ("SADD", "prefect-server:worker-tasks:a", "t"),
         )
         self.assertRegex(bull, r"after a failover.*: KVS_ID_KEYS='bull:\*:id'$")
         self.assertIn("KVS_MAJORITY_KEYS='docket:*,prefect-server:*'", prefect)
-        status = self.node(0).reports.status()
+        self.cluster.advance(2)
+        status = self.node(1).reports.status()
         table = status_table(status)
         self.assertIn("AT RISK (Bull or BullMQ, Docket or Prefect)", table)
         self.assertIn(f"\nprimary: {status['primary']}\n", table)
+
+    def test_own_prefix(self) -> None:
+        """A second key of the library tells it from other applications."""
+        self.spread("aa", k=2)
+        [line] = self.warnings((*BULL_ADDS, "my:mail:wait", "my:mail:marker"))
+        self.assertIn("KVS_ID_KEYS='my:*:id'", line)
 
     def test_no_risk(self) -> None:
         """There is none with the settings, or at a node that is alone."""

@@ -141,7 +141,7 @@ class PatternSettings(NamedTuple):
     def __or__(self, other: PatternSettings) -> PatternSettings:
         """Return the patterns of both, each once."""
         pairs = zip(self, other, strict=True)
-        return self._make(tuple(dict.fromkeys([*a, *b])) for a, b in pairs)
+        return PatternSettings._make(tuple(dict.fromkeys([*a, *b])) for a, b in pairs)
 
     def at_one_site(self) -> PatternSettings:
         """Leave out the ordered keys, which matter only with several sites."""

@@ -28,6 +28,9 @@ class Library(NamedTuple):
     """The patterns that it needs, with ``{}`` in place of the prefix."""
     idle_marker: str = "(?!)"
     """Like ``marker``, for keys that exist even if no worker runs."""
+    companions: tuple[str, ...] = ()
+    """Endings of keys that it uses together with a marker.  Under an unknown prefix,
+    a marker alone may be the key of another application."""
     sample: str = "{key}"
     """A key that the patterns must match, given the key that ``marker`` has found."""
     needs_only_locks: bool = True
@@ -51,6 +54,7 @@ LIBRARIES = (
         r"([^:]{1,60}):.+:(?:meta-paused|stalled-check|marker)",
         PatternSettings(id_keys=("{}:*:id",), ordered_keys=("{}:*",)),
         idle_marker=r"(bull):.+:(?:id|meta)",
+        companions=(":wait", ":stalled"),
         needs_only_locks=False,
     ),
     Library(
@@ -89,6 +93,7 @@ LIBRARIES = (
         r"([^:]{1,60}):(?:worker-tasks|task-workers):.+",
         PatternSettings(majority_keys=("{}:*",)),
         idle_marker=r"(docket|prefect-server):(?:queue|stream|runs:.+)",
+        companions=(":workers",),
     ),
 )
 _NEED_NOTHING = "channels", "django", "dramatiq", "flask", "taskiq"

@@ -72,6 +72,8 @@ class Messenger:
         protocol: CommonProtocol,
         transport: PeerTransport,
     ) -> None:
+        self.keys_at_risk: list[str] = []
+        """Sent in each header; ``PatternAdvice`` adds to it."""
         self._runtime = runtime
         self._members = members
         self._replica_set = replica_set
@@ -188,6 +190,7 @@ class Messenger:
             doubled=self._members.doubled(),
             patterns_mark=self._runtime.settings.patterns_mark,
             held_back=tuple(sorted(self._primary_order.held_back)),
+            keys_at_risk=tuple(self.keys_at_risk),
         )
 
     def vectors(self, peer: Name) -> Vectors:
@@ -232,6 +235,7 @@ class Messenger:
         state.wall_us, state.release = header.wall_us, header.release
         state.auth, state.cap, state.bypass = header.auth, header.cap, header.bypass
         state.lag_s, state.patterns_mark = header.lag_ms / 1000, header.patterns_mark
+        state.keys_at_risk = header.keys_at_risk
         state.clock_ahead_s = (header.wall_us - self._runtime.wall_us()) / 1e6
         state.clock_ahead_s += self._members.sites.delay_s(peer) / 2
         self._members.liveness.heard_of(header.ages_ms, self._runtime.now())

@@ -94,6 +94,7 @@ class PeerState:
     """The fingerprint of the peer's auth file: ``Header.auth`` of its last message."""
     cap: Cap | None = None
     """The peer's cap on its data; None if it has none (R45)."""
+    keys_at_risk: tuple[str, ...] = ()
     patterns_mark: int = 0
     bypass: Bypass | None = None
     """The members for which the peer's evictions have not waited (R46)."""

@@ -22,8 +22,8 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.replication.replica_set import ReplicaSet
 
 _MARKERS = re.compile("|".join([one.marker for one in LIBRARIES])).fullmatch
-_KEYS_MAX = 20
-"""Only so many keys of a step are looked at."""
+_KEYS_MAX, _KEY_LENGTH_MAX = 20, 200
+"""Only so many keys of a step are looked at, and no longer ones."""
 _WARNINGS_MAX = 20
 """Clients choose the prefixes of keys, so there may be any number of them."""
 
@@ -34,8 +34,14 @@ class PatternAdvice:
     _log = Logger()
 
     def __init__(
-        self, settings: Settings, members: Members, replica_set: ReplicaSet
+        self,
+        settings: Settings,
+        members: Members,
+        replica_set: ReplicaSet,
+        gossiped: list[str],
     ) -> None:
+        """:param gossiped: the keys of which this node tells its peers."""
+        self._gossiped = gossiped
         self._settings, self._members, self._peer = settings, members, replica_set.of
         self.at_risk: list[str] = []
         """The libraries that were seen without their settings."""
@@ -48,13 +54,18 @@ class PatternAdvice:
         self._logged: list[Name] = []
 
     def beat(self) -> None:
-        """Log the members whose patterns differ; call it in each gossip round."""
+        """Log what the peers have reported; call it in each gossip round."""
         members = self._members
         self._has_peers = not members.alone
         self._has_sites = any(
             members.sites.of(peer) is not None and not members.sites.is_local(peer)
             for peer in members.peers
         )
+        # A balancer leads clients to one node, and the operator may ask another.
+        for peer in sorted(members.peers):
+            for key in self._peer(peer).keys_at_risk[:_WARNINGS_MAX]:
+                if found := _MARKERS(key, is_marked(key)):
+                    self._warn(found)
         logged, self._logged = self._logged, self.others()
         for peer in [peer for peer in self._logged if peer not in logged]:
             self._log.warn(
@@ -77,22 +88,21 @@ class PatternAdvice:
     def look_at(self, plans: Sequence[StepPlan]) -> None:
         """Warn once of each pattern that a library among the steps lacks."""
         for plan in plans if self._has_peers else ():
-            for key in plan.declared_keys()[:_KEYS_MAX]:
-                mark = key[0] if is_marked(key) else ""
-                if (found := _MARKERS(key, len(mark))) and found.lastindex:
-                    library = LIBRARIES[found.lastindex - 1]
-                    # Bull uses its keys in scripts; others may have such names, too.
-                    is_real = plan.uses_others or not library.templates.id_keys
-                    if is_real and self._warnings < _WARNINGS_MAX:
-                        self._judge(library, mark, found)
+            keys = plan.declared_keys()[:_KEYS_MAX]
+            for key in keys:
+                found = len(key) <= _KEY_LENGTH_MAX and _MARKERS(key, is_marked(key))
+                if found and _is_certain(found, keys) and self._warn(found):
+                    self._gossiped.append(key)
 
-    def _judge(self, library: Library, mark: str, found: re.Match[str]) -> None:
-        settings, key = self._settings, found[0]
+    def _warn(self, found: re.Match[str]) -> bool:
+        """Log the patterns that a library lacks; False if there is nothing new."""
+        library, prefix = _library(found)
+        settings, key, mark = self._settings, found[0], found.string[: found.start()]
         counter = mark + key.rpartition(":")[0] + ":id"
         sample = mark + library.sample.format(key=key)
-        if _matches(settings.majority_keys, sample):
-            return
-        missing = library.patterns(found[found.lastindex or 0])
+        if self._warnings >= _WARNINGS_MAX or _matches(settings.majority_keys, sample):
+            return False
+        missing = library.patterns(prefix)
         if _matches(settings.id_keys + settings.majority_keys, counter):
             missing = missing._replace(id_keys=())
         if (
@@ -102,7 +112,7 @@ class PatternAdvice:
         ):
             missing = missing._replace(ordered_keys=())
         if not any(missing) or self.advised | missing == self.advised:
-            return
+            return False
         self.advised |= missing
         self._warnings += 1
         if library.title not in self.at_risk:
@@ -116,6 +126,21 @@ class PatternAdvice:
             else "at several sites",
             lines=" ".join(self.advised.lines()),
         )
+        return True
+
+
+def _library(found: re.Match[str]) -> tuple[Library, str]:
+    """Return the library whose marker was found, and the prefix of its keys."""
+    assert found.lastindex
+    return LIBRARIES[found.lastindex - 1], found[found.lastindex]
+
+
+def _is_certain(found: re.Match[str], keys: Sequence[str]) -> bool:
+    """Whether a marker has a default prefix, or another key of its step confirms it."""
+    library, prefix = _library(found)
+    return prefix in library.prefixes.values() or any(
+        key.endswith(library.companions) for key in keys
+    )
 
 
 def _matches(patterns: tuple[str, ...], key: str) -> bool:

@@ -110,8 +110,12 @@ class InitTests(SynchronousTestCase):
             file.write("KVS_MAJORITY_KEYS=lock:*\n")
         self.assertIn("restart the nodes", self.init("--for=docket", "b"))
         self.assertIn("nothing written", self.init("--for=docket"))
+        (self.top / "a_8080/node.env").chmod(0o600)
+        self.init("--id-keys=my:*:id")
         self.init("c")
+        self.assertEqual((self.top / "a_8080/node.env").stat().st_mode & 0o777, 0o600)
         first = self.node("a_8080")
+        self.assertEqual(first.settings.id_keys, ("my:*:id",))
         self.assertEqual(first.settings.majority_keys, ("lock:*", "docket:*"))
         self.assertEqual(first.join, ("b:8080", "c:8080"))
         for name in "b_8080", "c_8080":

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 from pathlib import Path
+from resource import RLIMIT_FSIZE, getrlimit, setrlimit
 from urllib.parse import urlsplit
 
 from click.testing import CliRunner, Result
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_kvs.cli.client_options import Failed
 from twisted_kvs.cli.main import main
 from twisted_kvs.core.auth.access_tokens import decode_token
 from twisted_kvs.core.errors import Unauthorized
@@ -151,9 +153,31 @@ class RevokeTests(SynchronousTestCase):
         (self.top / "client.env").unlink()
         self.assertEqual(self.kvs(*init).stderr, "")
 
+    def test_copies(self) -> None:
+        """Any of the files may be named, and a damaged one holds up no other."""
+        self.kvs("init", f"--dir={self.top}", "b", "c")
+        (self.top / "b_8080/auth").write_text("junk")
+        copy = f"--auth-file={self.top}/a_8080/auth"
+        self.assertIn(
+            "b_8080", self.kvs("revoke", "shop", copy, status=Failed.exit_code).stderr
+        )
+        for path in "auth", "a_8080/auth", "c_8080/auth":
+            self.assertIn("revoked shop", (self.top / path).read_text())
+
+    def test_full_disk(self) -> None:
+        """No part of the line stays, for it could name another client."""
+        before, limits = (self.top / "auth").read_bytes(), getrlimit(RLIMIT_FSIZE)
+        self.issue("shop")  # Imports the command, which may write its bytecode.
+        setrlimit(RLIMIT_FSIZE, (len(before + b"revoked shop"), limits[1]))
+        try:
+            self.kvs("revoke", "shop-old", status=Failed.exit_code)
+        finally:
+            setrlimit(RLIMIT_FSIZE, limits)
+        self.assertEqual((self.top / "auth").read_bytes(), before)
+
     def test_incomplete_token(self) -> None:
         """A part of a token is not taken for a name."""
         before, token = (self.top / "auth").read_bytes(), self.issue("shop")
-        for given in token[:-1], token[:30], "", "two words":
-            self.kvs("revoke", given, status=2)
+        for given in token[:-1], token[:30], token[-43:], "", "two words":
+            self.kvs("revoke", "--", given, status=2)
         self.assertEqual((self.top / "auth").read_bytes(), before)

@@ -358,6 +358,11 @@ class ClusterFiles:
                 draft = path.with_name(f"{path.name}.new")
                 draft.unlink(missing_ok=True)
                 _create(draft, content, mode)
+                # The file may be new, and only root can give one to another user.
+                with suppress(FileNotFoundError, PermissionError):
+                    old = path.stat()
+                    draft.chmod(old.st_mode & mode)
+                    os.chown(draft, old.st_uid, old.st_gid)
                 draft.replace(path)
             else:
                 _create(path, content, mode)

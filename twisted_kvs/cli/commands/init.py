@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 PORT_DEFAULT = 8080
 
 
-def _patterns(_: object, __: object, texts: Sequence[str]) -> tuple[str, ...] | None:
+def _patterns(_: object, __: object, texts: Sequence[str]) -> tuple[str, ...]:
     try:
         # Each text alone first: a backslash at its end would escape the comma.
         each = [pattern for text in texts for pattern in parse_patterns(text)]
@@ -41,7 +41,7 @@ def _patterns(_: object, __: object, texts: Sequence[str]) -> tuple[str, ...] | 
         raise click.BadParameter(str(error)) from None
     for doubt in doubts(patterns):
         click.echo(f"kvs: {doubt}", err=True)
-    return patterns or None
+    return patterns
 
 
 def _libraries(_: object, __: object, texts: Sequence[str]) -> PatternSettings | None:
@@ -150,10 +150,11 @@ def init(
 
     The nodes of the first call found the cluster.  A node of a later call joins it when
     it starts.  A later call changes only haproxy.cfg, KVS_JOIN of the first nodes, and
-    the settings of --for.  To renew another file, delete it and name its node again.
+    added key patterns.  To renew another file, delete it and name its node again.
     After you have changed auth, secret or ca.crt, use --update-copies.
     """
-    if not (nodes or update_copies or start_over or needed is not None):
+    given = PatternSettings._make(map(others.pop, PatternSettings._fields))
+    if not (nodes or update_copies or start_over or any(given) or needed is not None):
         raise click.UsageError("Missing argument 'NODE...'.")
     # In "--for celery rq", the second library would become a node.
     if needed is not None and (slips := BY_NAME.keys() & map(str.lower, nodes)):
@@ -174,8 +175,8 @@ def init(
         files = ClusterFiles(Path(directory), datetime.now(UTC))
         earlier = files.read_plan()
         plan = _choose_plan(earlier, named, others, directory)
-        if needed is not None:
-            plan = files.add_patterns(plan, needed)
+        if any(added := given if needed is None else given | needed):
+            plan = files.add_patterns(plan, added)
         if start_over:
             plan = files.start_over(plan)
             named = plan.view
@@ -194,15 +195,17 @@ def init(
     edited = () if start_over else (*files.seeded, *files.restarting)
     new = [node for node in named if files.path_of(node) in {*written} - {*edited}]
     if new:
-        founds = earlier is None or start_over
-        lines = [*_about_nodes(files, plan, new, located, founds=founds), *for_redis]
+        lines = _about_nodes(
+            files, plan, new, located, founds=start_over or not earlier
+        )
         clients = list(map(files.client_file, dict.fromkeys(located.values())))
-        echo("\n".join([*lines, *_next_steps(directory, clients)]))
+        echo("\n".join([*lines, *for_redis, *_next_steps(directory, clients)]))
     elif any(path.parent != Path(directory) for path in written):
         echo("\nCopy the new files to the machines of their nodes.")
     if files.restarting and not start_over:
         echo(
-            "\nThe key patterns in node.env are new: restart the nodes, one at a time."
+            "\nThe key patterns have changed. Copy each node.env to its machine, and\n"
+            "restart the nodes, one at a time."
         )
     elif files.seeded:
         echo("\n".join(_about_seeds(files.seeded)))
@@ -236,12 +239,7 @@ def _choose_plan(
         )
     plan = earlier or ClusterPlan(named, **given)
     for name, value in given.items():
-        stored = getattr(plan, name)
-        # --for may have added patterns to the given ones.
-        if name in PatternSettings._fields:
-            added = getattr(patterns_for(BY_NAME), name)
-            stored = tuple(one for one in stored if one in value or one not in added)
-        if stored != value:
+        if getattr(plan, name) != value:
             raise BadConfiguration(
                 f"{Path(directory, PLAN)} has another value for {name!r}; leave "
                 "the option out, or change it there"

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import click
 
-from twisted_kvs.cli.client_options import GivenPath, one_line_errors
+from twisted_kvs.cli.client_options import Failed, GivenPath, one_line_errors
 from twisted_kvs.cli.terminal import echo, is_terminal
 from twisted_kvs.core.auth.access_tokens import (
     RIGHTS,
@@ -26,12 +26,13 @@ from twisted_kvs.core.auth.access_tokens import (
 )
 from twisted_kvs.core.auth.secret_lines import secret_lines
 from twisted_kvs.core.errors import BadConfiguration, Unauthorized
+from twisted_kvs.text import decode
 
 DAYS_DEFAULT = 90
 DAYS_MAX = 3650
 DAY_S = 86400
-_TOKEN = re.compile(r"\beyJ[\w.-]*", re.ASCII)
-"""A JSON Web Token begins with '{"' in Base64."""
+_TOKEN = re.compile(r"\beyJ[\w.-]*|^[\w-]{43}$", re.ASCII)
+"""A JSON Web Token begins with '{"' in Base64.  Its signature has 43 characters."""
 
 
 def _parse_rights(
@@ -143,7 +144,9 @@ def token(
     # Only on a terminal: the standard error of a script often goes into a log.
     if not as_url and is_terminal(sys.stdout):
         with suppress(BadConfiguration, OSError):
-            echo(f"\nThe URL for Redis clients:\n{_redis_url(auth_file, text)}")
+            echo(
+                f"\nThe URL for Redis clients:\n{_redis_url(auth_file, text)}", err=True
+            )
 
 
 @click.command()
@@ -157,19 +160,31 @@ def revoke(which: str, auth_file: str) -> None:
     it.  No node is contacted.  A node refuses the token within seconds after its own
     file has changed.
     """
-    from twisted_kvs.cli.admin.cluster_files import ClusterFiles
+    from twisted_kvs.cli.admin.cluster_plan import NODE_ENV, PLAN
     from twisted_kvs.service.text_files import read_text
 
+    path, done, faults = Path(auth_file), [], []
     with one_line_errors():
         entry, what = _identify(which, parse_auth_file(read_text(auth_file)))
-        path = Path(auth_file)
-        _add_revocation(path, entry, what)
-        copies = ClusterFiles(path.parent, datetime.now(UTC)).copies_of(path.name)
-        for copy in copies:
-            _add_revocation(copy, entry, what)
-    echo(f"revoked {what}, in:")
-    echo("\n".join(f"  {one}" for one in (path, *copies)))
-    echo("A node on another machine accepts it until you copy the file there.")
+        if (above := path.absolute().parent.parent).joinpath(PLAN).exists():
+            path = above / path.name  # The given file is a node's copy.
+        paths = [path]
+        if path.with_name(PLAN).exists():
+            nodes = sorted(path.parent.glob(f"*/{NODE_ENV}"))
+            paths += filter(Path.exists, (one.with_name(path.name) for one in nodes))
+    for one in paths:
+        try:
+            _add_revocation(one, entry, what)
+            done.append(f"  {one}")
+        except (BadConfiguration, OSError) as error:
+            faults.append(f"{one}: {error}")
+    if done:
+        echo("\n".join([f"revoked {what}, in:", *done]))
+        echo("A node on another machine accepts it until you copy the file there.")
+    if entry == which:
+        echo("kvs: check the spelling: there is no list of issued names", err=True)
+    if faults:
+        raise Failed(f"not revoked in {'; '.join(faults)}")
 
 
 def _identify(given: str, auth: AuthSecrets) -> tuple[str, str]:
@@ -189,19 +204,23 @@ def _identify(given: str, auth: AuthSecrets) -> tuple[str, str]:
 
 
 def _add_revocation(path: Path, entry: str, comment: str) -> None:
-    from twisted_kvs.service.text_files import read_text
+    from twisted_kvs.service.text_files import read_bytes
 
     # In place, so that the file keeps its owner, and a container sees the change.
-    with path.open("r+b") as file:
+    with path.open("r+b", buffering=0) as file:
         fcntl.flock(file, fcntl.LOCK_EX)
-        content = read_text(str(path))
-        if entry not in parse_auth_file(content).revoked:
-            content = f"{content.rstrip()}\nrevoked {entry}  # {comment}\n"
-            parse_auth_file(content)
-            # A comment may be in any encoding.
-            file.write(content.encode(errors="surrogateescape"))
-            file.truncate()
-            os.fsync(file)
+        old = read_bytes(str(path))
+        if entry in parse_auth_file(decode(old)).revoked:
+            return
+        text = f"{decode(old).rstrip()}\nrevoked {entry}  # {comment}\n"
+        parse_auth_file(text)
+        new = text.encode(errors="surrogateescape")  # A comment may be in any encoding.
+        if file.write(new) < len(new):
+            # A part of the line could revoke another name, or stop a node's start.
+            file.truncate(os.pwrite(file.fileno(), old, 0))
+            raise OSError("the disk has no room for the line")
+        file.truncate()
+        os.fsync(file)
 
 
 def _redis_url(auth_file: str, text: str) -> str:

@@ -173,6 +173,9 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     held_back: tuple[Name, ...] = ()
     """The replicas that stand last in the sender's failover order until they have its
     side's writes (R38)."""
+    keys_at_risk: tuple[str, ...] = ()
+    """A key of each queue library that the sender's clients use without its key
+    patterns, so that every node can warn of it (R48)."""
 
 
 class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
