@@ -186,9 +186,14 @@ class HaproxyTests(ProcessCase):
         self.serve(free_names(1))
         self.balance()
         node = self.servers[self.primary()]
-        failed = self.output.read_text().count("no server available")
         node.send_signal(signal.SIGSTOP)
-        self.wait_for_log("no server available", failed + 1)
+
+        def all_fail() -> bool:
+            # The client may have reached the node before any check has passed.
+            since_up = self.output.read_text().rpartition(" is UP")[2]
+            return "no server available" in since_up
+
+        wait_until("all checks fail", all_fail, 60)
         with self.client() as client, ThreadPoolExecutor() as threads:
             counted = threads.submit(client.incr, "n")
             self.assertRaises(TimeoutError, counted.result, 1)
