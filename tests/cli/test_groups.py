@@ -98,8 +98,8 @@ class StatusTests(CommandsCase):
             [f"{second.name} replica of 1/2, serving", "2 groups, K=2"],
         )
         self.assertRegex(lines[5], rf"^0 {first.name} \S+ replica of 2/2 serving")
-        self.assertRegex(lines[-2], r"^0 replica 0 .* 0, 1$")
-        self.assertRegex(lines[-1], r"^1 proxy 0 .* 2, 0$")
+        self.assertRegex(lines[-2], r"^0 replica 0 .* 0, 1 [01]$")
+        self.assertRegex(lines[-1], r"^1 proxy 0 .* 2, 0 [02]$")
 
     def test_one_group(self) -> None:
         """With ``--group`` it shows what it shows of a node."""

@@ -177,7 +177,7 @@ class AuthFileTests(SynchronousTestCase):
         lines = ["", *comments, f"{old}  # shop", f"\\#{old}", slashes]
         found = parse_auth_file("\n".join(lines))
         wanted = {7: SECRET, 8: b"#" + SECRET, 9: slashes.encode()}
-        self.assertEqual(found, (wanted, (2, 3, 4, 5, 6)))
+        self.assertEqual(found, (wanted, (2, 3, 4, 5, 6), set()))
 
     def test_bad_lines(self) -> None:
         """A short secret, a sentence or too many lines are an error that shows none."""
