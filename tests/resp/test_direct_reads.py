@@ -6,7 +6,7 @@ from collections import Counter
 from typing import Any
 
 from twisted_kvs.core.settings import LARGE_BYTES
-from twisted_kvs.requests.routing import direct_reads
+from twisted_kvs.requests.shortcuts import direct_reads
 
 from .redis_case import RedisCase
 from .test_sites import SitesCase

@@ -9,8 +9,8 @@ from twisted.internet.defer import Deferred, fail
 from twisted_kvs.core.errors import PeerTimedOut
 from twisted_kvs.core.messages.forwards import Forward
 from twisted_kvs.core.messages.peer import PeerRequest
+from twisted_kvs.requests.steps.shared_requests import UNSHARED_MAX
 from twisted_kvs.requests.write import executor
-from twisted_kvs.resp.shared_requests import UNSHARED_MAX
 
 from .test_long_steps import LongStepCase
 

@@ -15,7 +15,7 @@ from twisted_kvs.core.replica import snapshot_view
 from twisted_kvs.core.replica.long_batch import LongBatch
 from twisted_kvs.core.versions import Version
 from twisted_kvs.replication.causal_delivery import _count_ready
-from twisted_kvs.requests import long_steps
+from twisted_kvs.requests.local import long_steps
 from twisted_kvs.requests.write import long_writes
 from twisted_kvs.simulation.model.linearizability import LUA
 from twisted_kvs.simulation.scenarios.ttl_renewal import FORGOTTEN_S

@@ -20,7 +20,7 @@ from twisted_kvs.commands import steps
 from twisted_kvs.commands.sequences import sequence
 from twisted_kvs.requests import steps as requests
 from twisted_kvs.requests.queues import blocked, confirmations
-from twisted_kvs.requests.steps import Routing
+from twisted_kvs.requests.steps.sending import Routing
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 
 from tests.selection import slow
-from twisted_kvs.requests import key_counts, reads
+from twisted_kvs.requests import reads
+from twisted_kvs.requests.status import key_counts
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 from .redis_case import OneNodeCase, RedisCase

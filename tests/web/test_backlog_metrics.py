@@ -10,7 +10,7 @@ from tests.web.test_access import NOW_S, SECRET, bearer
 from tests.web.test_metrics_api import MetricsCase
 from twisted_kvs.core.auth.access_tokens import decode_header
 from twisted_kvs.limits.admission import PortState
-from twisted_kvs.requests import backlogs
+from twisted_kvs.requests.local import consumer_lag
 from twisted_kvs.resp.port import RedisPort
 from twisted_kvs.service.auth_file import AuthFile
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
@@ -58,7 +58,7 @@ class BacklogTests(MetricsCase):
     def test_limits(self) -> None:
         """Scrapes share the work, and name only the groups with the most entries."""
         self.begin()
-        self.patch(backlogs, "WORK_US", 0)
+        self.patch(consumer_lag, "WORK_US", 0)
         self.patch(backlog_metrics, "NAMED_MAX", 1)
         self.redis("XGROUP", "CREATE", "t", "g", 0, "MKSTREAM")
         counts = [self.value("kvs_consumer_groups") for _ in range(4)]

@@ -18,7 +18,7 @@ from tests.web.test_parsing import json_texts, keys, texts
 from twisted_kvs.core.causality import Actor, Name
 from twisted_kvs.core.errors import StorageFull
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
-from twisted_kvs.requests.view import ViewResult
+from twisted_kvs.requests.view_changes import ViewResult
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.client_api import ClientApi
 

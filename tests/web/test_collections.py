@@ -15,7 +15,7 @@ from twisted_kvs.commands.steps import plan
 from twisted_kvs.commands.table import KEY_COMMANDS
 from twisted_kvs.core.crdt.contents import is_paged
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
-from twisted_kvs.requests.steps import Routing
+from twisted_kvs.requests.steps.sending import Routing
 
 MEMBERS = sorted(f"m{n}" for n in range(400))
 PARTS = b"\n".join(

@@ -25,22 +25,22 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.lua.process import LuaProcess
 
-from .backlogs import Backlogs
-from .early_answers import EarlyAnswers
+from .early_answers.at_primary import EarlyAnswers
+from .early_answers.unsettled import Unsettled
 from .feed.watching import Watch
 from .in_flight import InFlight
-from .key_counts import KeyCounter
-from .long_steps import LongSteps
-from .peers import Peers
+from .local.consumer_lag import Backlogs
+from .local.long_steps import LongSteps
 from .pubsub import PubSub
 from .queues.blocked import BlockedClients
 from .reads import ReadRequests
-from .reports import Reports
-from .routing.direct_reads import DirectReads
-from .steps import StepRequests
+from .shortcuts.direct_reads import DirectReads
+from .status.key_counts import KeyCounter
+from .status.peers import Peers
+from .status.reports import Reports
+from .steps.sending import StepRequests
 from .tokens import ClientTokens
-from .unsettled import Unsettled
-from .view import ViewResult
+from .view_changes import ViewResult
 from .write.writes import WriteRequests
 
 

@@ -40,7 +40,7 @@ from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.wire import on_wire
 from twisted_kvs.replication.messenger import Messenger
 
-from .steps import StepRequests
+from .steps.sending import StepRequests
 
 QUEUE_BYTES_MAX = 16 * 2**20
 """Limit for the messages that wait to be sent to one member.  A message in several

@@ -47,18 +47,18 @@ from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
 
-from .catching_up import Postponed, check_caught_up
-from .causal_fetch import CausalFetch
-from .early_answers import LACKS_EARLY, EarlyAnswers
+from .early_answers.at_primary import LACKS_EARLY, EarlyAnswers
 from .feed.watching import Watches
+from .freshness.catching_up import Postponed, check_caught_up
+from .freshness.causal_fetch import CausalFetch
+from .freshness.staleness import StalenessBound
 from .in_flight import InFlight
-from .lookups import Lookups
-from .page_throttle import PageThrottle
+from .local.listing_throttle import PageThrottle
+from .local.queries import Lookups
 from .request import TOO_BUSY, KeyRequest
-from .routing.batched_gets import BatchedGets
 from .routing.forwarding import Forwarder
 from .routing.router import Router
-from .staleness import StalenessBound
+from .shortcuts.batched_gets import BatchedGets
 
 _Shown = TypeVar("_Shown", Read, Listed, Examined, Replied, Replied | Rejected)
 RELISTS_MAX = 3

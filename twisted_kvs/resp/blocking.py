@@ -37,7 +37,7 @@ from twisted_kvs.core.messages.requests import Needs, Wait
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.requests.queues.confirmations import Settle
 from twisted_kvs.requests.request import ClientLeft
-from twisted_kvs.requests.steps import Routing, StepBatch
+from twisted_kvs.requests.steps.sending import Routing, StepBatch
 
 from .client import RedisClient
 

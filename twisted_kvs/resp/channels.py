@@ -15,9 +15,9 @@ from twisted_kvs.commands.replies import Pushed, RedisError, Reply
 from twisted_kvs.core.messages.peer import CountSubscribers, SubscriberCounts
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.requests.steps.session import RedisSession
 
 from .notifications import Notifications
-from .session import RedisSession
 
 CHANNELS_MAX = 1000
 """Limit for the channels and patterns of one client."""

@@ -13,12 +13,12 @@ from twisted.python.failure import Failure
 from twisted_kvs.commands.replies import Reply
 from twisted_kvs.core.errors import KeyLocked, Overloaded
 from twisted_kvs.metrics import Kind
+from twisted_kvs.requests.steps.shared_requests import Part
 
 from .connection import READING, RUNNING, RedisConnection
 from .fast_path import WRITTEN, Answered, find, lone_command, reply_to_get
 from .overload import FREE_BYTES
 from .pipeline import PipelineBatch
-from .shared_requests import Part
 from .tracing import Commands
 from .wire import NIL
 

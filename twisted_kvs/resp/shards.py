@@ -8,10 +8,10 @@ from collections.abc import Awaitable
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.messages.peer import CountSubscribers
 from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.requests.steps.session import RedisSession
 from twisted_kvs.slots import WHOLE
 
 from .master import Address, Master
-from .session import RedisSession
 
 Shard = dict[Name, Address]
 """The nodes that a client may use for the slots of one group, the master first."""

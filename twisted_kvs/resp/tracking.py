@@ -34,10 +34,10 @@ from twisted_kvs.core.replica.cuts import below
 from twisted_kvs.core.versions import etag
 from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.requests.request import ClientLeft
-from twisted_kvs.requests.steps import Routing, StepBatch
+from twisted_kvs.requests.steps.sending import Routing, StepBatch
+from twisted_kvs.requests.steps.session import RedisSession
 
 from .feed_reader import FeedReader
-from .session import RedisSession
 
 TRACKED_BYTES_MAX, KEY_BYTES = 64 * 2**20, 640
 """The memory limit for the tracked keys of a node, and about what one key of one

@@ -78,8 +78,8 @@ KNOBS: Mapping[str, tuple[float, ...]] = {
     "requests.pubsub.BATCH_BYTES_MAX": (1, 2000),
     "requests.queues.redelivery._ASKED_MAX": (2, 5),
     # Only at the sender: msgspec would keep the limit of the message for good.
-    "requests.routing.batched_gets.GETS_MAX": (1, 2),
-    "requests.steps.SHARED_BYTES_MAX": (1, 100),
+    "requests.shortcuts.batched_gets.GETS_MAX": (1, 2),
+    "requests.steps.sending.SHARED_BYTES_MAX": (1, 100),
     "requests.write.long_writes.APPLIED_MAX": (0, 1, 3),
     "requests.write.batch.SHARED_BYTES_MAX": (1, 100),
     "storage.api.EXAMINED_PER_LISTED": (1,),

@@ -13,7 +13,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from twisted_kvs.core.databases import database_and_name
-from twisted_kvs.requests.backlogs import Backlogs
+from twisted_kvs.requests.local.consumer_lag import Backlogs
 
 NAMED_MAX = 100
 """Limit for the series of one metric."""

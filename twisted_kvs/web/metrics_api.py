@@ -28,7 +28,7 @@ from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import CommitMetrics, Histogram, Traffic
 from twisted_kvs.peers.certificates import Certificates
 from twisted_kvs.requests.api import NodeApi
-from twisted_kvs.requests.reports import Figures
+from twisted_kvs.requests.status.reports import Figures
 from twisted_kvs.service.group_counts import GroupCounts
 from twisted_kvs.service.turns import TurnProbe
 from twisted_kvs.slots import WHOLE, SlotRange

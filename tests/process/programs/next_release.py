@@ -26,7 +26,7 @@ class Greeting(messages.Hello, frozen=True, tag=True):
 vars(messages)["PeerRequest"] |= Greeting
 
 from twisted_kvs.node import Node  # noqa: E402  # reads the above
-from twisted_kvs.requests.peer_answers import PeerAnswers  # noqa: E402  # reads it
+from twisted_kvs.requests.from_peers.dispatch import PeerAnswers  # noqa: E402  # reads it
 
 log = Logger("next_release")
 beat, answer = Node.beat, PeerAnswers._answer_member

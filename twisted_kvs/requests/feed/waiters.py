@@ -26,7 +26,7 @@ from twisted_kvs.core.databases import ranges_of
 from twisted_kvs.core.queries.feed import Feed
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.rows import head_of
-from twisted_kvs.requests.page_throttle import PageThrottle
+from twisted_kvs.requests.local.listing_throttle import PageThrottle
 
 WAKE_S = 0.005
 """Readers are woken at most this often."""

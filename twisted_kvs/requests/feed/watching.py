@@ -36,9 +36,9 @@ from twisted_kvs.core.queries.feed import Feed, FeedPage, Place, from_reader
 from twisted_kvs.core.versions import etag
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
-from twisted_kvs.requests.causal_fetch import CausalFetch
-from twisted_kvs.requests.lookups import Lookups
-from twisted_kvs.requests.page_throttle import PageThrottle
+from twisted_kvs.requests.freshness.causal_fetch import CausalFetch
+from twisted_kvs.requests.local.listing_throttle import PageThrottle
+from twisted_kvs.requests.local.queries import Lookups
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.routing.forwarding import Forwarder
 from twisted_kvs.requests.tokens import ClientTokens

@@ -16,7 +16,7 @@ from twisted_kvs.core.messages.peer import AskVote, Vote
 from twisted_kvs.core.replica.state import Watermark
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.requests.causal_fetch import CausalFetch
+from twisted_kvs.requests.freshness.causal_fetch import CausalFetch
 
 LEASE_S, PROMISED_S = 2.0, 2.5
 """For how long the primary may rely on a vote since it has asked, and for how long the

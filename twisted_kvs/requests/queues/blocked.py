@@ -14,7 +14,7 @@ from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.messages.peer import Served, ServedAnswer
 from twisted_kvs.core.messages.requests import Ticket
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.requests.unsettled import Unsettled
+from twisted_kvs.requests.early_answers.unsettled import Unsettled
 
 BLOCKED_MAX = 5000
 """Limit for the blocked clients of one node."""

@@ -26,8 +26,8 @@ from twisted_kvs.core.versions import has_any_value
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
 
+from .blocked_pops import Dispatcher
 from .confirmations import Confirmations
-from .dispatch import Dispatcher
 
 ASK_AFTER_S = 1.0
 """The primary asks the client's node about a receipt of this age."""

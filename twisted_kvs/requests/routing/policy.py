@@ -44,7 +44,7 @@ from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.probes import Probes
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.takeover import Takeover
-from twisted_kvs.requests.catching_up import Postponed
+from twisted_kvs.requests.freshness.catching_up import Postponed
 from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.request import KeyRequest
 

@@ -41,7 +41,7 @@ from twisted_kvs.core.versions import Antichain
 from twisted_kvs.core.wire import WireVector
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
-from twisted_kvs.requests.early_answers import EarlyAnswers
+from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
 from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.request import KeyRequest
 

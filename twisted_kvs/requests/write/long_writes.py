@@ -24,9 +24,14 @@ from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.replication.exchange import Exchanges
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.requests.long_steps import Interrupted, LongStep, LongSteps, Outdated
+from twisted_kvs.requests.local.long_steps import (
+    Interrupted,
+    LongStep,
+    LongSteps,
+    Outdated,
+)
 from twisted_kvs.requests.majority.keys import MajorityKeys
-from twisted_kvs.requests.queues.dispatch import Dispatcher
+from twisted_kvs.requests.queues.blocked_pops import Dispatcher
 from twisted_kvs.requests.request import KeyRequest
 
 from .acks import LOOK_MAX_S, LOOK_S

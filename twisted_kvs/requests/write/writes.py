@@ -39,14 +39,14 @@ from twisted_kvs.replication.large_values import PIECE_BYTES, LargeValues
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
-from twisted_kvs.requests.catching_up import Postponed, check_caught_up
-from twisted_kvs.requests.causal_fetch import CausalFetch
-from twisted_kvs.requests.early_answers import EarlyAnswers
+from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
+from twisted_kvs.requests.freshness.catching_up import Postponed, check_caught_up
+from twisted_kvs.requests.freshness.causal_fetch import CausalFetch
+from twisted_kvs.requests.freshness.staleness import StalenessBound
 from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.routing.forwarding import Forwarder
 from twisted_kvs.requests.routing.router import Router
-from twisted_kvs.requests.staleness import StalenessBound
 
 from .coalescer import WriteCoalescer
 from .executor import WriteExecutor, too_slow

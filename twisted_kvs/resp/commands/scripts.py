@@ -10,7 +10,7 @@ from twisted_kvs.commands.steps import plan
 from twisted_kvs.commands.table import KILL
 from twisted_kvs.core.errors import Forbidden
 from twisted_kvs.core.messages.requests import Needs
-from twisted_kvs.requests.steps import Routing, StepBatch
+from twisted_kvs.requests.steps.sending import Routing, StepBatch
 from twisted_kvs.resp.client import Later, RedisClient
 
 _HELP = (

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.node import Node
-from twisted_kvs.requests.causal_fetch import LOST_ACTORS_MAX
+from twisted_kvs.requests.freshness.causal_fetch import LOST_ACTORS_MAX
 from twisted_kvs.simulation.violation import Violation
 
 MEMBERS_MAX = 16

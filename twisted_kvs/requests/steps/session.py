@@ -35,9 +35,9 @@ from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Version, visible
 from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.requests.request import ClientLeft, KeyRequest
-from twisted_kvs.requests.routing.direct_reads import DECLINED
-from twisted_kvs.requests.steps import Routing, StepBatch
+from twisted_kvs.requests.shortcuts.direct_reads import DECLINED
 
+from .sending import Routing, StepBatch
 from .shared_requests import Done, HasLeft, Part, SharedRequests
 
 LONG_REPLY_BYTES = 128 * 1024

@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs.cluster.runtime import Moment
-from twisted_kvs.requests.staleness import StalenessBound
+from twisted_kvs.requests.freshness.staleness import StalenessBound
 
 Fake: Any = SimpleNamespace
 

@@ -31,9 +31,8 @@ from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.request import KeyRequest
-
-from .forwarding import Forwarder
-from .hedging import HedgedRead
+from twisted_kvs.requests.routing.forwarding import Forwarder
+from twisted_kvs.requests.routing.hedging import HedgedRead
 
 _Waiting: TypeAlias = list[tuple[KeyRequest, Deferred[Result]]]
 _Found: TypeAlias = tuple[Name, list[Result | None]]

@@ -21,11 +21,10 @@ from twisted_kvs.commands.steps import ALONE, LEAVE_SITE, MAJORITY, NOT_READY
 from twisted_kvs.core.errors import MAYBE_EXECUTED, KVSError, Unanswered
 from twisted_kvs.core.messages.results import Changed, Result
 from twisted_kvs.core.payload import Payload
-
-from .request import KeyRequest
-from .routing.policy import RETRY_S
-from .routing.repeats import SENT_BACK, Repeated, rest_id
-from .unsettled import Unsettled
+from twisted_kvs.requests.early_answers.unsettled import Unsettled
+from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.requests.routing.policy import RETRY_S
+from twisted_kvs.requests.routing.repeats import SENT_BACK, Repeated, rest_id
 
 _UNKNOWN = pack_reply(Unanswered(MAYBE_EXECUTED))
 

@@ -28,7 +28,7 @@ from twisted_kvs.core.values import CRDT
 from twisted_kvs.core.versions import visible
 from twisted_kvs.replication.primary import PrimaryOrder
 
-from .backlogs import Backlogs
+from .consumer_lag import Backlogs
 
 _NOTED_MAX = 10_000
 """With more changed collections than this, the node searches all rows instead."""

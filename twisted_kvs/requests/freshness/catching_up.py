@@ -15,8 +15,7 @@ from twisted_kvs.commands.table import traits_of
 from twisted_kvs.core.errors import NotServing
 from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.replication.standing import OwnStanding
-
-from .request import KeyRequest
+from twisted_kvs.requests.request import KeyRequest
 
 
 class Postponed(NotServing):

@@ -35,10 +35,9 @@ from twisted_kvs.core.rows import head_of
 from twisted_kvs.core.versions import Antichain
 from twisted_kvs.lua.process import LuaProcess
 from twisted_kvs.replication.standing import OwnStanding
-
-from .catching_up import check_caught_up
-from .in_flight import InFlight
-from .request import KeyRequest
+from twisted_kvs.requests.freshness.catching_up import check_caught_up
+from twisted_kvs.requests.in_flight import InFlight
+from twisted_kvs.requests.request import KeyRequest
 
 _T = TypeVar("_T")
 SMALL_S = 5.0

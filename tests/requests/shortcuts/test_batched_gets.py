@@ -22,7 +22,7 @@ from twisted_kvs.core.messages.requests import NO_OPTIONS, RequestOptions
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.versions import etag
 from twisted_kvs.peers.api import Reply
-from twisted_kvs.requests.from_peers import ForwardedRequests
+from twisted_kvs.requests.from_peers.forwarded import ForwardedRequests
 from twisted_kvs.requests.reads import ReadRequests
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer

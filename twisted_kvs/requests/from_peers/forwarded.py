@@ -29,12 +29,11 @@ from twisted_kvs.core.values import UNREAD
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.pushes import Pushes
 from twisted_kvs.replication.standing import OwnStanding
-
-from .reads import ReadRequests
-from .request import KeyRequest
-from .routing.router import Router
-from .write.acks import StillJournaled
-from .write.writes import WriteRequests
+from twisted_kvs.requests.reads import ReadRequests
+from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.requests.routing.router import Router
+from twisted_kvs.requests.write.acks import StillJournaled
+from twisted_kvs.requests.write.writes import WriteRequests
 
 
 @dataclass(eq=False, repr=False)

@@ -47,19 +47,19 @@ from twisted_kvs.replication.deltas import DeltaSender
 from twisted_kvs.replication.exchange import Exchanges
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.takeover import Takeover
+from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
+from twisted_kvs.requests.in_flight import InFlight
+from twisted_kvs.requests.majority.voter import Voter
+from twisted_kvs.requests.pubsub import PubSub
+from twisted_kvs.requests.queues.blocked import BlockedClients
+from twisted_kvs.requests.routing.keepalive import KeepAlive
+from twisted_kvs.requests.shortcuts.direct_reads import DirectReads
+from twisted_kvs.requests.steps.sending import StepRequests
+from twisted_kvs.requests.view_changes import ViewRequests
+from twisted_kvs.requests.write.resent_steps import ResentSteps
 from twisted_kvs.storage.committer import Committer
 
-from .early_answers import EarlyAnswers
-from .from_peers import ForwardedRequests
-from .in_flight import InFlight
-from .majority.voter import Voter
-from .pubsub import PubSub
-from .queues.blocked import BlockedClients
-from .routing.direct_reads import DirectReads
-from .routing.keepalive import KeepAlive
-from .steps import StepRequests
-from .view import ViewRequests
-from .write.resent_steps import ResentSteps
+from .forwarded import ForwardedRequests
 
 _STOPPING = Refused(NOT_SERVING, "this node is stopping")
 

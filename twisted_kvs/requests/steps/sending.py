@@ -47,18 +47,18 @@ from twisted_kvs.core.messages.requests import (
 from twisted_kvs.core.messages.results import Changed, Rejected, Replied, Result
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.requests.early_answers.unsettled import Unsettled
+from twisted_kvs.requests.local.site_rules import SiteRules
+from twisted_kvs.requests.queues.confirmations import Confirmations, Settle
+from twisted_kvs.requests.reads import ReadRequests
+from twisted_kvs.requests.request import ClientLeft, KeyRequest
+from twisted_kvs.requests.routing.forwarding import Forwarder
+from twisted_kvs.requests.routing.policy import RETRY_S
+from twisted_kvs.requests.routing.repeats import SENT_BACK, Repeated
+from twisted_kvs.requests.write.writes import WriteRequests
 
 from .pattern_advice import PatternAdvice
-from .queues.confirmations import Confirmations, Settle
-from .reads import ReadRequests
-from .request import ClientLeft, KeyRequest
-from .rests import Rests
-from .routing.forwarding import Forwarder
-from .routing.policy import RETRY_S
-from .routing.repeats import SENT_BACK, Repeated
-from .site_rules import SiteRules
-from .unsettled import Unsettled
-from .write.writes import WriteRequests
+from .resending import Rests
 
 SHARED_BYTES_MAX = 256 * 1024
 """Limit for the arguments of steps that share a request."""

@@ -29,10 +29,10 @@ from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.standing import OwnStanding
-from twisted_kvs.requests.early_answers import EarlyAnswers
-from twisted_kvs.requests.lookups import Lookups
+from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
+from twisted_kvs.requests.early_answers.unsettled import Unsettled
+from twisted_kvs.requests.local.queries import Lookups
 from twisted_kvs.requests.request import KeyRequest
-from twisted_kvs.requests.unsettled import Unsettled
 
 LIMIT_S, PAUSE_S = 0.1, 1.0
 """The time limit of a direct read, and for how long none follows a failed one."""

@@ -12,7 +12,7 @@ from tests.web.fakes import RawClient
 from tests.web.test_metrics_api import MetricsCase
 from twisted_kvs.cli.admin.status_table import status_table
 from twisted_kvs.groups.reports import machine_status
-from twisted_kvs.requests import outlook
+from twisted_kvs.requests.status import outage_trends
 from twisted_kvs.simulation.world.disk import SimulatedDisk
 
 FREE = 10**9
@@ -113,7 +113,7 @@ class DiskTests(OutlookCase):
     """When the disk of a single node will be full."""
 
     def setUp(self) -> None:
-        self.patch(outlook, "SAMPLE_INTERVAL_S", 1.0)
+        self.patch(outage_trends, "SAMPLE_INTERVAL_S", 1.0)
         # The write-ahead log would grow faster than so little data.
         size = property(lambda disk: disk.usage.data + disk.usage.tombstones)
         self.patch(SimulatedDisk, "size_bytes", size)
@@ -144,7 +144,7 @@ class DiskTests(OutlookCase):
         growth = self.value("kvs_store_growth_bytes_per_second")
         self.assertApproximates(growth, 10_000, 1000)
         self.assertRegex(status_table(status), r"953.7 MiB free, full in \d\d h at")
-        self.cluster.advance(2 * outlook.SAMPLES_MAX)
+        self.cluster.advance(2 * outage_trends.SAMPLES_MAX)
         self.assertIsNone(self.status()["disk"]["full_in_s"])
 
     def test_a_store_at_its_cap(self) -> None:
@@ -162,7 +162,7 @@ class DiskTests(OutlookCase):
     def test_a_store_that_shrinks(self) -> None:
         """A negative growth would raise the alert."""
         self.grow(1)
-        self.cluster.advance(2 * outlook.SAMPLES_MAX)
+        self.cluster.advance(2 * outage_trends.SAMPLES_MAX)
         self.give_disk()
         self.client().delete(self.names[0], "k1")
         self.cluster.advance(5)

@@ -21,10 +21,9 @@ from twisted_kvs.metrics import Fallback
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.pushes import Pushes
 from twisted_kvs.replication.replica_set import ReplicaSet
-
-from .catching_up import Postponed
-from .request import KeyRequest
-from .staleness import StalenessBound
+from twisted_kvs.requests.freshness.catching_up import Postponed
+from twisted_kvs.requests.freshness.staleness import StalenessBound
+from twisted_kvs.requests.request import KeyRequest
 
 LACKS_EARLY = "this replica lacks the last writes of the former primary"
 

@@ -24,8 +24,7 @@ from twisted_kvs.core.messages.requests import (
 )
 from twisted_kvs.core.messages.results import Listed, Rejected
 from twisted_kvs.core.payload import Payload
-
-from .reads import ReadRequests
+from twisted_kvs.requests.reads import ReadRequests
 
 WAIT_S = 0.25
 """How long after the start of a key count callers wait for it; then they get the

@@ -67,10 +67,10 @@ from twisted_kvs.core.versions import (
 )
 from twisted_kvs.core.wire import WireVector
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.requests.request import TOO_BUSY, KeyRequest
 from twisted_kvs.storage.api import END, is_full
 
 from .long_steps import LongStep, LongSteps
-from .request import TOO_BUSY, KeyRequest
 from .site_rules import SiteRules
 from .store_views import applied_state, durable_state, node_parts
 

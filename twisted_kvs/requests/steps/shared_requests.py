@@ -22,8 +22,9 @@ from twisted_kvs.commands.replies import Reply
 from twisted_kvs.core.errors import CapReached, SentAgain, ValueDamaged
 from twisted_kvs.core.messages.requests import WRITES_MAX
 from twisted_kvs.requests.request import ClientLeft
-from twisted_kvs.requests.steps import SHARED_BYTES_MAX
 from twisted_kvs.requests.write.coalescer import LONG_WAIT_S
+
+from .sending import SHARED_BYTES_MAX
 
 FEW_PARTS, UNSHARED_MAX = 2, 16
 """After a request with at most so few parts, so many parts may leave at once.  Then one

@@ -20,9 +20,9 @@ from twisted_kvs.core.messages.results import Changed, Result
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.requests.early_answers.unsettled import Unsettled
 from twisted_kvs.requests.majority.keys import MajorityKeys
 from twisted_kvs.requests.request import KeyRequest
-from twisted_kvs.requests.unsettled import Unsettled
 
 from .blocked import BlockedClients
 

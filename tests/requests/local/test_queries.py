@@ -26,7 +26,7 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.values import Binary, pack
 from twisted_kvs.requests.feed.waiters import PAUSE_MAX_S, FeedWaiters
 from twisted_kvs.requests.in_flight import InFlight
-from twisted_kvs.requests.page_throttle import SHARE, PageThrottle
+from twisted_kvs.requests.local.listing_throttle import SHARE, PageThrottle
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer
 

@@ -22,8 +22,7 @@ from twisted_kvs.core.messages.results import Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.replication.deltas import Pulls
 from twisted_kvs.replication.replica_set import ReplicaSet
-
-from .request import KeyRequest
+from twisted_kvs.requests.request import KeyRequest
 
 
 class StalenessBound:

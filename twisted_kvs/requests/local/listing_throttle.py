@@ -11,8 +11,7 @@ from __future__ import annotations
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.runtime import Runtime
-
-from .in_flight import InFlight
+from twisted_kvs.requests.in_flight import InFlight
 
 SHARE = 0.08
 """The share of a busy event loop's time that pages may take."""

@@ -26,13 +26,13 @@ from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.seed_join import SeedJoin
 from twisted_kvs.replication.standing import OwnStanding
+from twisted_kvs.requests.feed.watching import Watches
+from twisted_kvs.requests.freshness.causal_fetch import CausalFetch
+from twisted_kvs.requests.majority.keys import MajorityKeys
+from twisted_kvs.requests.queues.redelivery import Redelivery
+from twisted_kvs.requests.steps.pattern_advice import PatternAdvice
 
-from .causal_fetch import CausalFetch
-from .feed.watching import Watches
-from .majority.keys import MajorityKeys
-from .outlook import Outlook, full_in_s
-from .pattern_advice import PatternAdvice
-from .queues.redelivery import Redelivery
+from .outage_trends import Outlook, full_in_s
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,0 +1,1 @@
+"""Answers to Redis clients before the commit, and what their loss means."""

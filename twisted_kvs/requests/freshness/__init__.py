@@ -1,0 +1,1 @@
+"""Fetches the writes that a request needs before this node answers it."""

@@ -1,0 +1,1 @@
+"""Answers the messages of other nodes."""

@@ -1,0 +1,1 @@
+"""Runs queries and steps on this node's own store."""

@@ -1,0 +1,1 @@
+"""Forwards simple reads at less cost than routing does."""

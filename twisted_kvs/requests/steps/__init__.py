@@ -1,0 +1,1 @@
+"""Turns the commands of Redis clients into requests."""
