@@ -88,7 +88,7 @@ class Store:
         upto, after = self.replica.durable.vv, START
         while True:
             began, cpu = time.perf_counter(), time.thread_time()
-            keys, then = self._storage.unsettled(
+            keys, then = self._storage.uncompacted(
                 upto,
                 after,
                 versions_max=settings.compact_versions,

@@ -7,7 +7,7 @@ import re
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_kvs import slots
-from twisted_kvs.commands import channel_names, excerpts, globs, meter
+from twisted_kvs.commands import channel_names, globs, list_chunks, meter
 from twisted_kvs.commands.families import consumer_groups
 from twisted_kvs.commands.scripts import source
 from twisted_kvs.commands.sequences import consumer_group, sequence
@@ -53,7 +53,7 @@ LIMITS: dict[str, float] = {
     "`Content-Type` of a value": values.MEDIA_TYPE_MAX,
     "TTL over HTTP": requests.TTL_S_MAX,
     "hidden versions of a key in a backup": requests.HIDDEN_MAX,
-    "elements of a list or stream in JSON": excerpts.ELEMENTS_MAX,
+    "elements of a list or stream in JSON": list_chunks.ELEMENTS_MAX,
     "name and content of an item": draft.BYTES_MAX,
     "elements of a list or stream": sequence.LENGTH_MAX,
     "consumer groups of a stream": consumer_group.GROUPS_MAX,

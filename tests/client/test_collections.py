@@ -14,7 +14,7 @@ from twisted_kvs.cli.commands.conflicts import explain
 from twisted_kvs.cli.commands.keys import state
 from twisted_kvs.cli.transfer.redis_format import as_commands
 from twisted_kvs.client import backup
-from twisted_kvs.commands import excerpts, portions
+from twisted_kvs.commands import collection_chunks, list_chunks
 from twisted_kvs.core.errors import BadRequest
 
 from .memory import AsyncInMemory, InMemory, MemoryClient, TwistedInMemory, World
@@ -30,9 +30,9 @@ class CollectionCase(SynchronousTestCase):
     """A client at a proxy, and a value of each kind that no read shows whole."""
 
     def setUp(self) -> None:
-        self.patch(portions, "ITEMS_MAX", 300)
-        self.patch(portions, "PORTION_ITEMS", 100)
-        self.patch(excerpts, "PORTION_ITEMS", 100)
+        self.patch(collection_chunks, "ITEMS_MAX", 300)
+        self.patch(collection_chunks, "PORTION_ITEMS", 100)
+        self.patch(list_chunks, "PORTION_ITEMS", 100)
         self.world = World()
         self.world.start(4)
         self.kvs = self.connect()
@@ -116,8 +116,8 @@ class BackupTests(CollectionCase):
 
     def test_empty_pages(self) -> None:
         """An export goes on after pages whose items were all removed."""
-        self.patch(portions, "ITEMS_MAX", 1)
-        self.patch(excerpts, "PART_LEAVES", 1)
+        self.patch(collection_chunks, "ITEMS_MAX", 1)
+        self.patch(list_chunks, "PART_LEAVES", 1)
         self.kvs.remove_members("set", *VALUES["set"][3:])
         saved = list(backup.export(self.kvs, "set"))
         self.kvs.delete("set")

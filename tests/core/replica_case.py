@@ -19,7 +19,7 @@ from twisted_kvs.core.messages.results import Read
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.replica.membership import fresh_state
-from twisted_kvs.core.replica.outcomes import Minted, Stage, Taken
+from twisted_kvs.core.replica.outcomes import Minted, PushResult, Stage
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.core.versions import Version
@@ -104,7 +104,7 @@ class Station:
         version = self.read(key).version
         return None if version is None else version.value
 
-    def push(self, *versions: Version, lamport: int = 0) -> Taken:
+    def push(self, *versions: Version, lamport: int = 0) -> PushResult:
         """Receive a push."""
         return self.do(self.replica.apply_push, list(versions), lamport)
 
@@ -157,7 +157,7 @@ class Station:
         """Compact what all members have reported; tell how many seals were written."""
         reports = [self.reports.get(m.name) for m in members if m is not self]
         upto = stable(self.replica.durable.vv, reports)
-        keys, after = self.storage.unsettled(
+        keys, after = self.storage.uncompacted(
             upto, START, versions_max=10**6, bytes_max=10**9
         )
         assert after is None

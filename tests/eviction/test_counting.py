@@ -7,7 +7,7 @@ import math
 from tests.selection import slow
 from twisted_kvs.core.rows import is_internal
 from twisted_kvs.replication import row_sweeper
-from twisted_kvs.storage.api import START, Outline
+from twisted_kvs.storage.api import START, VersionSummary
 
 from .capped import CAP, VALUE, CappedCase
 
@@ -72,7 +72,7 @@ class UnreadTests(CappedCase):
         self.cluster.advance(0.1)
         assert disk.waiting is not None
         [row] = [one for one in disk.waiting.insert if is_internal(one.key)]
-        early = Outline(row.key, len(row.value or b""), row.ts, 0, START)
+        early = VersionSummary(row.key, len(row.value or b""), row.ts, 0, START)
         patch = self.patch(disk, "by_key", lambda first: iter([early]))
         node.evictor.evict({"list": math.inf})
         node.compactor.rows.hurry()

@@ -13,7 +13,7 @@ from twisted_kvs.core.rows import ROWS, rows_of
 from twisted_kvs.core.settings import PageSize
 from twisted_kvs.replication import row_sweeper
 from twisted_kvs.replication.orphans import MANY, Orphan, Orphans
-from twisted_kvs.storage.api import Outline
+from twisted_kvs.storage.api import VersionSummary
 
 from .capped import VALUE, CappedCase
 
@@ -46,7 +46,7 @@ class WaitingTests(CappedCase):
         disk, seeks = self.cluster.disks[self.names[0]], list[str]()
         by_key = disk.by_key
 
-        def counting(first: str) -> Iterator[Outline]:
+        def counting(first: str) -> Iterator[VersionSummary]:
             seeks.append(first)
             return by_key(first)
 

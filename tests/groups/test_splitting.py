@@ -20,7 +20,7 @@ from tests.pages import PROJECT
 from tests.releases.make_store import NAMES
 from tests.selection import slow
 from tests.storage.commits import NAME, B, Commits, fields, version
-from tests.storage.sqlite.test_narrowing import run_sql
+from tests.storage.sqlite.test_split_copy import run_sql
 from twisted_kvs import clock
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
@@ -30,7 +30,7 @@ from twisted_kvs.service.open_cluster import OPEN_FILE
 from twisted_kvs.service.options import directory_name
 from twisted_kvs.slots import SlotRange
 from twisted_kvs.storage.journal import JOURNAL_FILE, JournalRecord
-from twisted_kvs.storage.sqlite import narrowing
+from twisted_kvs.storage.sqlite import split_copy
 from twisted_kvs.storage.sqlite.schema import FORMAT_KEPT
 
 from .directories import SECRETS, Held, StoppedMachine
@@ -144,7 +144,7 @@ class SplitTests(SplitCase):
 
     def test_log_shows_start_progress_and_end(self) -> None:
         """An operator sees why the machine does not answer yet."""
-        self.patch(narrowing, "SLICE_ROWS", KEYS // 4)
+        self.patch(split_copy, "SLICE_ROWS", KEYS // 4)
         self.patch(clock, "seconds", itertools.count(step=3).__next__)
         first, *middle, last = self.logged(2)
         self.assertRegex(first, "from 1 into 2 groups: 60 versions, up to 3 MiB more")

@@ -24,7 +24,7 @@ from twisted_kvs.metrics import Kind
 from twisted_kvs.peers.api import Reply
 from twisted_kvs.peers.envelope import PEER_HEADER, Signer
 from twisted_kvs.peers.gate import PeerGate
-from twisted_kvs.peers.transport import TreqTransport
+from twisted_kvs.peers.transport import PooledTransport
 from twisted_kvs.web.peer_api import PeerApi
 from twisted_kvs.web.port.request import Right, Route
 from twisted_kvs.web.port.site import Site
@@ -140,8 +140,8 @@ class PeerCase(SynchronousTestCase):
         self.peer = Peer(self.net, PEER)
         self.net.listen("10.0.0.2", 80, self.peer.site)
 
-    def make_transport(self, port_offset: int = 0) -> TreqTransport:
-        return TreqTransport(
+    def make_transport(self, port_offset: int = 0) -> PooledTransport:
+        return PooledTransport(
             self.net,
             signer=Signer(me=ME, boot_id=7, keys=[KEY]),
             codec=Codec(),

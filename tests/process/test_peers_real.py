@@ -36,7 +36,7 @@ from twisted_kvs.peers.certificates import Certificates, TlsFiles
 from twisted_kvs.peers.envelope import PEER_HEADER, PEER_PREFIX, Signer, peer_path
 from twisted_kvs.peers.gate import PeerGate
 from twisted_kvs.peers.tls import connect_secured
-from twisted_kvs.peers.transport import TreqTransport
+from twisted_kvs.peers.transport import PooledTransport
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.peer_api import PeerApi
 from twisted_kvs.web.port.connection import LINGER_IDLE_S
@@ -98,9 +98,9 @@ class RealCase(TestCase):
         self.transport = self.make_transport(SETTINGS)
         self.addCleanup(self.check_end)
 
-    def make_transport(self, settings: Settings) -> TreqTransport:
+    def make_transport(self, settings: Settings) -> PooledTransport:
         """Return a transport with these time limits."""
-        return TreqTransport(
+        return PooledTransport(
             reactor,
             signer=Signer(me=Name("10.0.0.1:80"), boot_id=7, keys=[KEY]),
             codec=self.codec,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.selection import slow
 from twisted_kvs.core.lru_cache import LruCache
-from twisted_kvs.requests.local.queries import Lookups
+from twisted_kvs.requests.local.queries import LocalQueries
 from twisted_kvs.resp.commands import listings
 
 from .redis_case import OneNodeCase
@@ -53,7 +53,7 @@ class ListingTests(OneNodeCase):
 
     def test_counting(self) -> None:
         """DBSIZE lists no key, and counts none that has expired, however many."""
-        self.patch(Lookups, "list_keys", None)
+        self.patch(LocalQueries, "list_keys", None)
         now_ms = self.cluster.wall_us(self.names[0]) // 1000
         for n in range(150):
             self.ask("PEXPIREAT", f"k{n:03}", now_ms + (1000 if n < 3 else 1100))

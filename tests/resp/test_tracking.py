@@ -8,7 +8,7 @@ from twisted.internet.task import deferLater
 
 from tests.selection import slow
 from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, encode_token
-from twisted_kvs.core.messages.results import Changed, Replied
+from twisted_kvs.core.messages.results import Replied, WriteOutcome
 from twisted_kvs.resp import tracking
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient as Line
 
@@ -257,7 +257,7 @@ class ClusterTests(TrackingCase):
         line, session = self.track(1), self.port_of(1).shared.session
         outcomes, clock = session.outcomes, self.node(1).runtime.clock
 
-        def late(result: Replied | Changed) -> object:
+        def late(result: Replied | WriteOutcome) -> object:
             return deferLater(clock, 0.2, outcomes, result)
 
         self.patch(session, "outcomes", late)

@@ -144,7 +144,7 @@ QUEUES = (
     _broken(
         "R44",
         "a command stays in the queue after its timeout",
-        "(outcome := await self._try(Needs.WRITES))",
+        "(outcome := await self._try(StepKind.WRITES))",
         "(outcome := None)",
     ),
     _broken(

@@ -9,7 +9,7 @@ from __future__ import annotations
 from tests.simulation.broken_crdts import PROXY_REPORTS_CLOCK
 from tests.simulation.mutation import Mutation
 
-_STAYS = "stays = self.readonly and needs is Needs.READS"
+_STAYS = "stays = self.readonly and needs is StepKind.READS"
 _HANDOVER = "tests.resp.test_failover.HandoverTests"
 _RESTS = "tests.resp.test_rests.RestTests"
 _PEER = "an at-most-once request would stay unknown.\n"
@@ -18,12 +18,12 @@ STEPS = (
     Mutation(
         "R30",
         "reads stay at their node",
-        ((_STAYS, "stays = needs is Needs.READS"),),
+        ((_STAYS, "stays = needs is StepKind.READS"),),
     ),
     Mutation(
         "R30",
         "blind writes stay at their node",
-        ((_STAYS, "stays = needs not in (Needs.READS, Needs.DECISION)"),),
+        ((_STAYS, "stays = needs not in (StepKind.READS, StepKind.DECISION)"),),
     ),
     Mutation(
         "R30",

@@ -25,12 +25,12 @@ from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.versions import Version
 from twisted_kvs.peers.api import Reply
+from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.deltas import DeltaReceiver, DeltaSender
 from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.storage.committer import Committer
 
 SETTINGS = Settings(delta_part_versions_max=2, fold_versions=1, value_bytes_max=64)

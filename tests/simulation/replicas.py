@@ -419,7 +419,7 @@ class ReplicaWorld:
             return
         others = sorted(process.members - {process.name})
         upto = stable(replica.durable.vv, [replica_set.of(n).report for n in others])
-        keys, _ = process.storage.unsettled(
+        keys, _ = process.storage.uncompacted(
             upto, START, versions_max=100, bytes_max=10**6
         )
         done = replica.compact(keys, upto, seal=seal)

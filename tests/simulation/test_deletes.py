@@ -195,7 +195,7 @@ class CompactionTests(DeleteCase):
         self.cluster.advance(10)
         slices = 0
         storage = self.node(0).replica_set.storage
-        whole = storage.unsettled
+        whole = storage.uncompacted
 
         def counted(
             upto: VersionVector, after: Cursor, *, versions_max: int, bytes_max: int
@@ -204,7 +204,7 @@ class CompactionTests(DeleteCase):
             slices += 1
             return whole(upto, after, versions_max=versions_max, bytes_max=bytes_max)
 
-        self.patch(storage, "unsettled", counted)
+        self.patch(storage, "uncompacted", counted)
         compacted = self.node(0).compactor.compacted
         for number in range(100):
             client.put(self.names[0], "k0", str(number))

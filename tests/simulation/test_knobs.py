@@ -8,7 +8,7 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.replication import row_sweeper
 from twisted_kvs.simulation.drawing import draw
 from twisted_kvs.simulation.knobs import KNOBS, turned
-from twisted_kvs.storage.sqlite import fresh, writing
+from twisted_kvs.storage.sqlite import write_buffer, writing
 
 
 class KnobTests(SynchronousTestCase):
@@ -36,8 +36,15 @@ class KnobTests(SynchronousTestCase):
 
     def test_for_one_history(self) -> None:
         """A constant also changes where it is imported, until the history fails."""
-        usual, knobs = fresh.SMALL_ROWS, (("storage.sqlite.fresh.SMALL_ROWS", 2),)
+        usual, knobs = (
+            write_buffer.SMALL_ROWS,
+            (("storage.sqlite.write_buffer.SMALL_ROWS", 2),),
+        )
         with contextlib.suppress(KeyError), turned(knobs, Settings()):
-            self.assertEqual([vars(m)["SMALL_ROWS"] for m in (fresh, writing)], [2, 2])
+            self.assertEqual(
+                [vars(m)["SMALL_ROWS"] for m in (write_buffer, writing)], [2, 2]
+            )
             raise KeyError
-        self.assertEqual({vars(m)["SMALL_ROWS"] for m in (fresh, writing)}, {usual})
+        self.assertEqual(
+            {vars(m)["SMALL_ROWS"] for m in (write_buffer, writing)}, {usual}
+        )

@@ -153,7 +153,7 @@ def live_dots(snapshot: Snapshot, *, dots_max: int = 1000) -> list[list[Dot]]:
     return parts
 
 
-def unsettled(
+def uncompacted(
     storage: Storage,
     upto: VersionVector,
     *,
@@ -165,7 +165,7 @@ def unsettled(
     cursor: Cursor | None = START
     while cursor is not None:
         before = cursor
-        part, cursor = storage.unsettled(
+        part, cursor = storage.uncompacted(
             upto, before, versions_max=versions_max, bytes_max=bytes_max
         )
         parts.append(part)

@@ -29,7 +29,7 @@ from .commits import (
     live_dots,
     run_of,
     tombstone,
-    unsettled,
+    uncompacted,
     version,
 )
 from .contract import StorageCase
@@ -280,7 +280,7 @@ class DeletesContract(StorageCase):
 
     # What is to be settled.
 
-    def test_unsettled_are_pasts_and_tombstones(self) -> None:
+    def test_uncompacted_are_pasts_and_tombstones(self) -> None:
         """Found is what has a past or is deleted, as far as asked for, and no more."""
         self.put(
             version(A, 1, "plain"),
@@ -292,7 +292,7 @@ class DeletesContract(StorageCase):
             version(C, 1, "unknown", past={A: 2}),
         )
         self.assertEqual(
-            unsettled(self.storage, {A: 4, B: 9}), [["past", "deleted", "sealed"]]
+            uncompacted(self.storage, {A: 4, B: 9}), [["past", "deleted", "sealed"]]
         )
         self.finish(
             self.commits.of(
@@ -301,37 +301,37 @@ class DeletesContract(StorageCase):
         )
         everything = {A: 9, B: 9, C: 9}
         self.assertEqual(
-            unsettled(self.storage, everything), [["deleted", "sealed", "unknown"]]
+            uncompacted(self.storage, everything), [["deleted", "sealed", "unknown"]]
         )
         self.restart()
         self.assertEqual(
-            unsettled(self.storage, everything), [["deleted", "sealed", "unknown"]]
+            uncompacted(self.storage, everything), [["deleted", "sealed", "unknown"]]
         )
         self.put(remove=[(A, 3), (A, 4), (C, 1)])
-        self.assertEqual(unsettled(self.storage, everything), [[]])
-        self.assertEqual(unsettled(self.storage, {}), [[]])
+        self.assertEqual(uncompacted(self.storage, everything), [[]])
+        self.assertEqual(uncompacted(self.storage, {}), [[]])
 
-    def test_unsettled_come_in_parts(self) -> None:
+    def test_uncompacted_come_in_parts(self) -> None:
         """Parts are bounded by versions and by bytes, and end in time."""
         self.put(*(version(A, n, f"{n}", past={C: 1}) for n in range(1, 8)))
         upto = {A: 7}
         wanted = [str(n) for n in range(1, 8)]
         for size in (1, 2, 6, 7, 8):
-            parts = unsettled(self.storage, upto, versions_max=size)
+            parts = uncompacted(self.storage, upto, versions_max=size)
             self.assertEqual([key for part in parts for key in part], wanted)
             self.assertEqual(len(parts), -(-7 // size), "no empty part at the end")
         self.put(version(A, 8, "8", past={C: 1}, value=b"1" * 100))
         room = len(version(A, 7).value or b"") + 1
-        parts = unsettled(self.storage, {A: 9}, bytes_max=3 * room)
+        parts = uncompacted(self.storage, {A: 9}, bytes_max=3 * room)
         self.assertEqual(
             parts, [["1", "2", "3"], ["4", "5", "6"], ["7"], ["8"]], "one at least"
         )
 
-    def test_unsettled_go_on_in_the_face_of_commits(self) -> None:
+    def test_uncompacted_go_on_in_the_face_of_commits(self) -> None:
         """What comes after a place is found, whatever is written in between."""
         self.put(*(version(A, n, f"{n}", past={C: 1}) for n in range(1, 5)))
         ask = {A: 9, B: 9}
-        first, cursor = self.storage.unsettled(
+        first, cursor = self.storage.uncompacted(
             ask, START, versions_max=2, bytes_max=999
         )
         assert cursor is not None
@@ -340,19 +340,21 @@ class DeletesContract(StorageCase):
             version(B, 1, "6", past={C: 1}),
             remove=[(A, 1), (A, 2), (A, 3)],
         )
-        rest, end = self.storage.unsettled(ask, cursor, versions_max=100, bytes_max=999)
+        rest, end = self.storage.uncompacted(
+            ask, cursor, versions_max=100, bytes_max=999
+        )
         self.assertEqual((first, rest), (["1", "2"], ["4", "5", "6"]))
         self.assertIsNone(end)
 
-    def test_unsettled_are_visible(self) -> None:
+    def test_uncompacted_are_visible(self) -> None:
         """Nothing is found in a stage that is filled; all is in one that is valid."""
         self.put(version(A, 1, "a", past={C: 1}))
         self.stage(1, *(version(B, n, f"b{n}", past={C: 1}) for n in range(1, 6)))
         ask = {A: 9, B: 9}
-        self.assertEqual(unsettled(self.storage, ask), [["a"]])
+        self.assertEqual(uncompacted(self.storage, ask), [["a"]])
         self.finish(self.commits.validate(1, {B: 5}))
         for _ in range(3):
-            found = unsettled(self.storage, ask, versions_max=2)
+            found = uncompacted(self.storage, ask, versions_max=2)
             self.assertEqual([len(part) for part in found], [2, 2, 2])
             self.assertEqual(
                 [key for part in found for key in part],
@@ -361,7 +363,7 @@ class DeletesContract(StorageCase):
             self.finish(self.commits.of(fold=2))
         fence = fence_of({A: 1, B: 5, C: 1}, [(A, 1), (B, 2)])
         self.finish(self.commits.validate(2, {A: 1, B: 5, C: 1}, fence))
-        found = unsettled(self.storage, ask, versions_max=2)
+        found = uncompacted(self.storage, ask, versions_max=2)
         self.assertEqual([key for part in found for key in part], ["a", "b2"])
 
     # Lists of what is live.

@@ -35,7 +35,7 @@ from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.versions import Version, insert, maximal, visible
 from twisted_kvs.storage.api import Snapshot, Storage
 from twisted_kvs.storage.memory import MemoryStorage
-from twisted_kvs.storage.sqlite import fresh, schema
+from twisted_kvs.storage.sqlite import schema, write_buffer
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.thread import CallersThread
 
@@ -51,7 +51,7 @@ from .commits import (
     listed,
     live_dots,
     tombstone,
-    unsettled,
+    uncompacted,
     version,
     without_membership,
 )
@@ -407,7 +407,7 @@ class TwoStores:
             assert store.result.live_hash == hash_of(seen) or self.fenced
             changes, _ = store.changed({}, self.stored.vv, examined_max=10_000)
             assert changes == sorted((x.dot, x.key) for x in seen)
-            (found,) = unsettled(store, self.stored.vv)
+            (found,) = uncompacted(store, self.stored.vv)
             wanted = {x.key for x in seen if x.past or x.value is None}
             assert sorted(found) == sorted(wanted)
             if not store.result.unfolded:
@@ -480,8 +480,8 @@ class AgreementTests(SynchronousTestCase):
         self, steps: list[tuple[str, str, int, bool]]
     ) -> None:
         """It does not matter when rows of small commits are moved."""
-        self.patch(fresh, "FRESH_MAX", 4)
-        self.patch(fresh, "BACKLOG_MAX", 2)
+        self.patch(write_buffer, "FRESH_MAX", 4)
+        self.patch(write_buffer, "BACKLOG_MAX", 2)
         self.agree(steps)
 
     def agree(self, steps: list[tuple[str, str, int, bool]]) -> None:

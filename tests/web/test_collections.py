@@ -9,7 +9,7 @@ from twisted.internet.defer import ensureDeferred
 
 from tests.web.test_backups import PROXY, REPLICA, line
 from tests.web.test_kinds import KindCase
-from twisted_kvs.commands import portions
+from twisted_kvs.commands import collection_chunks
 from twisted_kvs.commands.command import RedisCall
 from twisted_kvs.commands.steps import plan
 from twisted_kvs.commands.table import KEY_COMMANDS
@@ -48,8 +48,8 @@ class PagedTests(KindCase):
 
     def test_shown_in_part(self) -> None:
         """Above it, reads have the length, and their values cannot be written back."""
-        self.patch(portions, "ITEMS_MAX", 300)
-        self.patch(portions, "PORTION_ITEMS", 100)
+        self.patch(collection_chunks, "ITEMS_MAX", 300)
+        self.patch(collection_chunks, "PORTION_ITEMS", 100)
         for at in (REPLICA, PROXY):
             found = self.get("/kv-store/k", at)
             self.assertEqual(found["length"], 400)

@@ -11,8 +11,8 @@ from tests.web.fakes import Received
 from tests.web.test_backups import JSON, PROXY, REPLICA
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.core.auth.access_tokens import AccessToken
-from twisted_kvs.core.messages.requests import Needs, RequestOptions, Step
-from twisted_kvs.core.messages.results import Changed
+from twisted_kvs.core.messages.requests import RequestOptions, Step, StepKind
+from twisted_kvs.core.messages.results import WriteOutcome
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.web.commands import COMMANDS_MAX, WORDS_MAX
 
@@ -129,13 +129,13 @@ class CommandTests(test_kinds.KindCase):
             token = AccessToken("app", frozenset({"read", "write"}), "", limit)
             step = Step([(b"incr", [b"n"], 0)], limit, token=token)
             running = self.node(at).steps.run_one(
-                StepPlan(step, ["n"], Needs.MERGES),
+                StepPlan(step, ["n"], StepKind.MERGES),
                 (),
                 EMPTY_PAYLOAD,
                 RequestOptions(id="once"),
             )
             result, _ = self.cluster.wait(ensureDeferred(running))
-            assert isinstance(result, Changed), result
+            assert isinstance(result, WriteOutcome), result
             found.append(result.repeated)
         self.assertEqual(found, [False, True])
 

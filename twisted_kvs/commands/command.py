@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.keys import stored_key
-from twisted_kvs.core.messages.requests import Needs
+from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.metrics import Kind
 
 from .args import Args, wrong_count
@@ -126,7 +126,7 @@ class Command(NamedTuple, Generic[_Subject, _Result]):
     Which arguments are keys.  A command with keys is a function of a ``Keyspace``; one
     without (None) is a function of the client's connection.
     """
-    needs: Needs | Callable[[Sequence[bytes]], Needs] = Needs.READS
+    needs: StepKind | Callable[[Sequence[bytes]], StepKind] = StepKind.READS
     """
     How a command with keys uses the store, which decides where it may run and whether
     it may be retried.  A function if that depends on the arguments.
@@ -144,7 +144,7 @@ class Command(NamedTuple, Generic[_Subject, _Result]):
     @property
     def writes(self) -> bool:
         """Whether the command may change the keys that it names."""
-        return self.needs is not Needs.READS
+        return self.needs is not StepKind.READS
 
     def check(self, count: int) -> None:
         """Raise an error if the number of arguments, name included, is wrong."""
@@ -171,10 +171,10 @@ class RedisCall(Struct, frozen=True):
             database=self.database,
         )
 
-    def needs(self) -> Needs:
+    def needs(self) -> StepKind:
         """Return how this call uses the store, which decides where it may run."""
         needs = self.command.needs
-        return needs if isinstance(needs, Needs) else needs(self.words)
+        return needs if isinstance(needs, StepKind) else needs(self.words)
 
     def timeout_s(self) -> float | None:
         """Return how long this call may block; None if it does not, or is invalid."""

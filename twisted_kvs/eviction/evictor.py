@@ -29,11 +29,11 @@ from twisted_kvs.core.replica.eviction import evict, is_evicting
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import Antichain, Version, visible
+from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.compactor import Compactor
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.replica_set import TIER, ReplicaSet
-from twisted_kvs.replication.standing import OwnStanding
-from twisted_kvs.storage.api import END, Expiry, Outline, is_full
+from twisted_kvs.storage.api import END, Expiry, VersionSummary, is_full
 
 from .outdated import OutdatedWrites
 from .read_sharing import ReadSharing
@@ -366,9 +366,13 @@ class Evictor:
             self._exhausted = True
         return sum([len(one.key) + chosen[one.key].length for one in made])
 
-    def _choose(self, size: int) -> list[Outline]:
+    def _choose(self, size: int) -> list[VersionSummary]:
         """Return the next victims, up to the first long list, which may suffice."""
-        chosen, queries, antichains = list[Outline](), 0, self._replica.antichains
+        chosen, queries, antichains = (
+            list[VersionSummary](),
+            0,
+            self._replica.antichains,
+        )
         while size > 0 and len(chosen) < SLICE_KEYS and queries < SLICE_QUERIES:
             if (victim := next(self._victims.order)) is None:
                 queries += 1

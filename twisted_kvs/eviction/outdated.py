@@ -22,14 +22,19 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, VersionVector, join
 from twisted_kvs.core.errors import KVSError, NotServing, PeerError
 from twisted_kvs.core.gc.key_filter import may_have
-from twisted_kvs.core.messages.peer import ASKED_KEYS_MAX, AskEvicted, Bypass, Evicted
+from twisted_kvs.core.messages.peer import (
+    ASKED_KEYS_MAX,
+    AskEvicted,
+    DroppedEvictions,
+    Evicted,
+)
 from twisted_kvs.core.versions import Version, has_crdt
-from twisted_kvs.replication.absences import AbsenceCompaction
 from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.outage_compaction import AbsenceCompaction
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import (
     OUTLINES_MAX,
-    Outline,
+    VersionSummary,
     first_outlines,
     outlines_between,
 )
@@ -98,7 +103,7 @@ class OutdatedWrites:
                 count=self.dropped - before,
             )
 
-    async def _evict_arrived(self, bypass: Bypass) -> None:
+    async def _evict_arrived(self, bypass: DroppedEvictions) -> None:
         replica = self.replica_set.replica
         rest = self.absences.unheard(bypass)
         # Under a new actor, earlier evictions may have been rolled back (R6).
@@ -124,12 +129,12 @@ class OutdatedWrites:
         return answer.keys
 
     async def _evict_all(
-        self, bypass: Bypass, done: VersionVector, evicted: _Filter
+        self, bypass: DroppedEvictions, done: VersionVector, evicted: _Filter
     ) -> VersionVector:
         """Evict outdated writes above ``done``, durably; return the new ``done``."""
         replica_set = self.replica_set
         upto = bypass.writes_in(replica_set.replica.durable.vv)
-        late, size = list[Outline](), 0
+        late, size = list[VersionSummary](), 0
         for _, found in outlines_between(
             replica_set.storage, join(done, bypass.had), upto
         ):
@@ -143,7 +148,7 @@ class OutdatedWrites:
         return upto
 
     async def _evict_some(
-        self, late: list[Outline], bypass: Bypass, evicted: _Filter
+        self, late: list[VersionSummary], bypass: DroppedEvictions, evicted: _Filter
     ) -> None:
         replica = self.replica_set.replica
         keys = set(await evicted([one.key for one in late]) if late else ())

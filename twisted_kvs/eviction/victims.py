@@ -20,7 +20,7 @@ from twisted_kvs.storage.api import (
     END,
     OUTLINES_MAX,
     Expiry,
-    Outline,
+    VersionSummary,
     first_outlines,
     is_full,
 )
@@ -62,7 +62,7 @@ class Victims:
         if self._policy == "volatile-ttl" or self._holds_all != self._replica.holds_all:
             self._restart()
 
-    def give_back(self, unused: list[Outline]) -> None:
+    def give_back(self, unused: list[VersionSummary]) -> None:
         """Take back proposals that were not evicted, so that they keep their rank."""
         if self._pool is not None:
             self._pool.add(unused)
@@ -71,7 +71,7 @@ class Victims:
         """Whether the policy may evict a key whose value has this expiry."""
         return (expires > 0 or not self._volatile) and not is_internal(key)
 
-    def _candidates(self, found: list[Outline]) -> list[Outline]:
+    def _candidates(self, found: list[VersionSummary]) -> list[VersionSummary]:
         wall_us = self._wall_us()
         return [
             one
@@ -80,7 +80,7 @@ class Victims:
             if self.allows(one.key, one.expires)
         ]
 
-    def _all_keys(self) -> Iterator[list[Outline]]:
+    def _all_keys(self) -> Iterator[list[VersionSummary]]:
         # Ascending new keys must not keep a lap from ending.
         first, left = "", self._storage.count()
         while left > 0:
@@ -89,27 +89,27 @@ class Victims:
                 return
             first, left = outside(found[-1].key + "\0"), left - len(found)
 
-    def _expiring(self) -> Iterator[list[Outline]]:
+    def _expiring(self) -> Iterator[list[VersionSummary]]:
         after = Expiry(self._wall_us(), END)
         while found := self._storage.by_expiry(after):
             after = Expiry(found[-1].expires, found[-1].cursor)
             yield self._candidates(found)
 
-    def _go_round(self) -> Iterator[list[Outline]]:
+    def _go_round(self) -> Iterator[list[VersionSummary]]:
         """Yield all candidates in the store, in an endless cyclic scan."""
         while True:
             yield from self._expiring() if self._volatile else self._all_keys()
             self.laps += 1
             yield []
 
-    def _by_hand(self) -> Iterator[Outline | None]:
+    def _by_hand(self) -> Iterator[VersionSummary | None]:
         for found in self._hand:
             if self._policy.endswith("random"):
                 found = self._rng.sample(found, math.ceil(len(found) / RANDOM_SHARE))
             yield from found
             yield None
 
-    def _by_use(self, pool: _Pool) -> Iterator[Outline | None]:
+    def _by_use(self, pool: _Pool) -> Iterator[VersionSummary | None]:
         """
         Yield the least recently used versions first.
 
@@ -147,13 +147,13 @@ class _Pool:
 
     def __init__(self, reads: RecentReads) -> None:
         self._reads = reads
-        self._heap: list[tuple[int, int, Outline]] = []
+        self._heap: list[tuple[int, int, VersionSummary]] = []
         self.overflowed = False
 
     def __len__(self) -> int:
         return len(self._heap)
 
-    def add(self, found: list[Outline], *, until_us: float = math.inf) -> None:
+    def add(self, found: list[VersionSummary], *, until_us: float = math.inf) -> None:
         """Add those versions that were last used by ``until_us``."""
         for one in found:
             used_us = max(one.ts, self._reads.last_us(one.key))
@@ -162,7 +162,7 @@ class _Pool:
         if len(self._heap) > POOL_MAX:
             self._heap, self.overflowed = sorted(self._heap)[: POOL_MAX // 2], True
 
-    def take(self, until_us: float) -> tuple[int, Outline] | None:
+    def take(self, until_us: float) -> tuple[int, VersionSummary] | None:
         """
         Remove the least recently used version, if it was last used by ``until_us``;
         return it with that time.

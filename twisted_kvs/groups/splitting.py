@@ -48,9 +48,9 @@ from twisted_kvs.storage.sqlite.directory import (
     sync_directory,
 )
 from twisted_kvs.storage.sqlite.heap import trim_heap
-from twisted_kvs.storage.sqlite.narrowing import narrow_database
 from twisted_kvs.storage.sqlite.reserve import BALLAST_FILE
 from twisted_kvs.storage.sqlite.schema import FORMAT_MIN, look_over
+from twisted_kvs.storage.sqlite.split_copy import narrow_database
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.thread import CallersThread
 

@@ -5,10 +5,10 @@ Invariant: every counted request is released once, whether it was answered, refu
 lost its connection.  So all counters are zero when no request is in progress.  Peers
 have a budget of their own, so that a cluster converges even if clients overload it.
 
-Requests that wait in sockets cannot be counted.  So ``Turn`` limits how long HTTP
-clients are served after one poll of the sockets.  Requests that are read later have
-waited for as long.  They get 503 at once, because an answer would miss the promised
-second.
+Requests that wait in sockets cannot be counted.  So ``LoadShedder`` limits how long
+HTTP clients are served after one poll of the sockets.  Requests that are read later
+have waited for as long.  They get 503 at once, because an answer would miss the
+promised second.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ class Limited:
         assert self.used >= 0
 
 
-class Turn:
+class LoadShedder:
     """Load shedding: limits how long HTTP clients are served in one reactor turn."""
 
     def __init__(self, clock: IReactorTime) -> None:
@@ -161,7 +161,7 @@ class PortState:
 
     def __init__(self, settings: Settings, clock: IReactorTime) -> None:
         self.settings = settings
-        self.turn = Turn(clock)
+        self.turn = LoadShedder(clock)
         self.heads = Limited(HEAD_BYTES_MAX, "bytes for incomplete request headers")
         self.answers = Limited(ANSWER_BYTES_MAX, "bytes for unread answers")
         bytes_max = settings.body_bytes_in_flight_max

@@ -36,8 +36,8 @@ class PeerTransport(Protocol):
         Send one request to a peer and wait for its answer.
 
         It is retried only if it is idempotent (neither a forwarded write nor a view
-        change, ``Tell``), and the peer had already closed a keep-alive connection, or
-        an HTTP proxy has refused a frame.
+        change, ``AnnounceView``), and the peer had already closed a keep-alive
+        connection, or an HTTP proxy has refused a frame.
 
         :param connect_s: limit for getting a connection, name lookup included.
         :param total_s: limit for the whole exchange, bodies included.  It also ends if

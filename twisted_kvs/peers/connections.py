@@ -3,7 +3,7 @@ Pooled connections to peers, and a minimal HTTP/1.1 client.
 
 Twisted's client takes longer for a request than the peer does for its answer, so it
 sends only gossip (``treq_request.py``).  For both clients the connection checks the
-headers and the size of an answer.  It also reports progress, so that ``Conversation``
+headers and the size of an answer.  It also reports progress, so that ``PeerCall``
 can tell a slow connection from a dead one.
 
 Invariants: a connection carries one request at a time.  It is free again only when the
@@ -26,7 +26,7 @@ from zope.interface import implementer
 
 from twisted_kvs.core.errors import BadPeerMessage, PeerTimedOut
 
-from .eager import EagerSender
+from .direct_send import EagerSender
 from .envelope import PEER_HEADER
 from .frames import OFFER, Frames
 from .tls import TlsConnection, sender_of
@@ -45,7 +45,7 @@ class Lost(PeerTimedOut):
 
 
 class ConnectionUser(TypingProtocol):
-    """The callbacks of the request (``Conversation``) that uses a peer connection."""
+    """The callbacks of the request (``PeerCall``) that uses a peer connection."""
 
     def progress(self) -> None:
         """Note that a part of the request was sent, or of the answer received."""

@@ -27,7 +27,7 @@ from twisted.internet.protocol import Factory, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import classImplements, implementer
 
-from .eager import EagerSender
+from .direct_send import EagerSender
 
 HANDSHAKE = 0x16
 """The first byte of a TLS connection; no HTTP request begins with it."""

@@ -25,6 +25,7 @@ from twisted_kvs.core.errors import PeerTimedOut, PeerUnreachable
 from twisted_kvs.core.messages.codec import Codec
 from twisted_kvs.core.messages.forwards import Forward
 from twisted_kvs.core.messages.peer import (
+    AnnounceView,
     Exchange,
     Hello,
     Join,
@@ -32,7 +33,6 @@ from twisted_kvs.core.messages.peer import (
     PeerRequest,
     Pull,
     Push,
-    Tell,
 )
 from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.settings import Settings
@@ -42,10 +42,10 @@ from .addresses import AddressBook, Lookup, thread_lookup
 from .api import Reply
 from .certificates import Certificates
 from .connections import PeerConnections, PeerPool
-from .conversation import Conversation, Question, Wiring
 from .deadlines import Alarm
 from .envelope import NONCE_BYTES, Signer
 from .gate import PeerWarnings
+from .peer_call import PeerCall, Question, Wiring
 
 CONNECTIONS_KEPT_MAX = 16
 """Limit for idle connections per peer; requests in progress may use more."""
@@ -58,7 +58,7 @@ many connections to a peer are made at the same time."""
 PEERS_MAX = 64
 """Limit for the peers whose connection pools are kept; a peer with requests in progress
 is never evicted."""
-_GOSSIP = Hello, Exchange, Pull, NextPart, Tell, Join
+_GOSSIP = Hello, Exchange, Pull, NextPart, AnnounceView, Join
 """The messages that treq sends.  Client requests cause the others, for which treq would
 take more CPU time than all the rest."""
 
@@ -74,11 +74,11 @@ class _Peer:
             making_max=QUESTIONS_MAX,
             idle_s=CONNECTION_IDLE_S,
         )
-        self.conversations: set[Conversation] = set()
+        self.conversations: set[PeerCall] = set()
         self.waiting: dict[Deferred[None], None] = {}
         """Requests that wait for another one to end, the oldest first."""
 
-    def ended(self, conversation: Conversation) -> None:
+    def ended(self, conversation: PeerCall) -> None:
         self.conversations.discard(conversation)
         if self.waiting:
             # In a new turn of the reactor: if requests fail at once, each would start
@@ -90,7 +90,7 @@ class _Peer:
             next(iter(self.waiting)).callback(None)
 
 
-class TreqTransport:
+class PooledTransport:
     """The ``PeerTransport`` of a real node: signed requests over pooled connections."""
 
     def __init__(
@@ -164,7 +164,7 @@ class TreqTransport:
         return self._converse(known, question)
 
     def _converse(self, known: _Peer, question: Question) -> Deferred[Reply]:
-        conversation = Conversation(question, known.pool, self._wiring, known.ended)
+        conversation = PeerCall(question, known.pool, self._wiring, known.ended)
         known.conversations.add(conversation)
         conversation.start()
         return conversation.reply
@@ -233,4 +233,4 @@ def _leave(result: Any, waiting: dict[Deferred[None], None], turn: Any) -> Any:
 def _is_repeatable(request: PeerRequest) -> bool:
     if isinstance(request, Forward):
         return request.operation.reads
-    return not isinstance(request, Tell)
+    return not isinstance(request, AnnounceView)

@@ -23,7 +23,7 @@ from twisted_kvs.core.replica.state import Commit, Pasts
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.storage.api import START, Cursor, Expiry
 
-from .absences import Absence, AbsenceCompaction
+from .outage_compaction import Absence, AbsenceCompaction
 from .replica_set import ReplicaSet
 
 VISITS_PER_WRITE = 4
@@ -224,7 +224,7 @@ class CompactionPasses:
         storage, settings = self._replica_set.storage, self._runtime.settings
         after = START if before is None else None
         while after is not None:
-            keys, after = storage.unsettled(
+            keys, after = storage.uncompacted(
                 goal.stable,
                 after,
                 versions_max=self._versions,

@@ -36,11 +36,11 @@ from twisted_kvs.core.replica.outcomes import Frontier, Stage
 from twisted_kvs.core.versions import Version
 from twisted_kvs.storage.api import START, Cursor, Snapshot, SnapshotLost
 
+from .catch_up_state import OwnStanding
 from .lost_writes import LostWrites
 from .messenger import Messenger
 from .replica_set import ReplicaSet
 from .site_links import FetchTurn, crosses_sites, neighbours
-from .standing import OwnStanding
 
 SESSION_BITS = 48
 EXPIRED = 404

@@ -49,10 +49,11 @@ from twisted_kvs.core.messages.peer import (
     Standing,
     Vectors,
 )
-from twisted_kvs.core.replica.cuts import cuts_id
+from twisted_kvs.core.replica.lost_ranges import cuts_id
 from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import Outcome
 
+from .catch_up_state import ExchangeWanted, OwnStanding
 from .causal_delivery import in_causal_order
 from .deltas import DeltaReceiver, DeltaSender, Pulls
 from .large_values import LargeValues
@@ -60,7 +61,6 @@ from .lost_writes import LostWrites
 from .messenger import Messenger
 from .replica_set import ReplicaSet
 from .site_links import PART_SCALE, IdleLinks, crosses_sites, detours, is_small
-from .standing import ExchangeWanted, OwnStanding
 
 
 @dataclass(eq=False, repr=False)

@@ -31,11 +31,11 @@ from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.names import name_order
 from twisted_kvs.core.queries.feed import until
-from twisted_kvs.core.replica.cuts import below
+from twisted_kvs.core.replica.lost_ranges import below
 from twisted_kvs.core.replica.returned_writes import ReturnedWrites
 
+from .catch_up_state import OwnStanding
 from .replica_set import ReplicaSet
-from .standing import OwnStanding
 
 EXAMINED_MAX = 100
 """How many versions a node examines in one turn while it writes copies."""

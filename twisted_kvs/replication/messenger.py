@@ -23,6 +23,7 @@ from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.errors import PeerError, PeerRefused
 from twisted_kvs.core.gc.retired_actors import NOTHING
 from twisted_kvs.core.messages.peer import (
+    AnnounceView,
     Cap,
     Exchange,
     Header,
@@ -35,22 +36,21 @@ from twisted_kvs.core.messages.peer import (
     Push,
     PushAnswer,
     RedisAddress,
-    Tell,
     Vectors,
 )
 from twisted_kvs.core.messages.retired_markers import grow, shrink
 from twisted_kvs.core.release import RELEASE
 from twisted_kvs.peers.api import PeerTransport, Reply
 
+from .catch_up_state import OwnStanding
 from .primary import PrimaryOrder
 from .replica_set import ReplicaSet
-from .standing import OwnStanding
 
 _Message = TypeVar("_Message", bound=PeerRequest | PeerAnswer)
 _WITHOUT_MARKERS = Push, PushAnswer
 """Messages whose vectors are sent without markers.  They hold only the pasts of new
 versions, and vectors of a few actors (R20)."""
-AGREED_ONLY = Hello, Exchange, Pull, NextPart, Push, Tell, Join
+AGREED_ONLY = Hello, Exchange, Pull, NextPart, Push, AnnounceView, Join
 """Requests that are always sent in the protocol version that all members have agreed
 on, never in a newer, assumed one.  They must reach members of an older release, or this
 node would not learn of those (R29)."""

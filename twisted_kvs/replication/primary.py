@@ -18,8 +18,8 @@ from collections.abc import Callable, Sequence
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.core.causality import Name, VersionVector, leq
 
+from .catch_up_state import OwnStanding
 from .replica_set import TIER, ReplicaSet
-from .standing import OwnStanding
 
 _CATCH_UPS = 2
 """A replica that is back gets the backlog, and then the writes made meanwhile."""

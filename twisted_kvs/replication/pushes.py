@@ -26,7 +26,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Actor, Dot, Name, VersionVector, join
 from twisted_kvs.core.errors import PeerError
 from twisted_kvs.core.messages.peer import PeerAnswer, Push, PushAnswer
-from twisted_kvs.core.replica.cuts import cuts_id
+from twisted_kvs.core.replica.lost_ranges import cuts_id
 from twisted_kvs.core.settings import LARGE_BYTES, Settings
 from twisted_kvs.core.versions import Version
 

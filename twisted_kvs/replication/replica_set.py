@@ -28,7 +28,13 @@ from twisted_kvs.core.causality import (
 )
 from twisted_kvs.core.cluster.gossip import digest
 from twisted_kvs.core.gc.retired_actors import NOTHING
-from twisted_kvs.core.messages.peer import Bypass, Cap, RedisAddress, Standing, Vectors
+from twisted_kvs.core.messages.peer import (
+    Cap,
+    DroppedEvictions,
+    RedisAddress,
+    Standing,
+    Vectors,
+)
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import WriteAges
 from twisted_kvs.storage.api import Storage
@@ -96,9 +102,9 @@ class PeerState:
     """The peer's cap on its data; None if it has none (R45)."""
     keys_at_risk: tuple[str, ...] = ()
     patterns_mark: int = 0
-    bypass: Bypass | None = None
+    bypass: DroppedEvictions | None = None
     """The members for which the peer's evictions have not waited (R46)."""
-    purged: Bypass | None = None
+    purged: DroppedEvictions | None = None
     """The peer's last ``bypass`` whose outdated values this node has evicted."""
     lag_s: float = 0.0
     """The event loop lag that the peer has last reported (R40)."""

@@ -54,8 +54,8 @@ from twisted_kvs.core.rows import ROWS, head_of, rows_of
 from twisted_kvs.core.values import CRDT, DAMAGED, merges
 from twisted_kvs.core.versions import Version, has_any_value, visible
 
-from .absences import Absence
 from .orphans import Orphan, Orphans
+from .outage_compaction import Absence
 from .replica_set import ReplicaSet
 
 SLICE_ROWS, SEEK_ROWS = 200, 4

@@ -34,8 +34,8 @@ from twisted_kvs.core.messages.peer import (
     Standing,
 )
 
+from .catch_up_state import OwnStanding
 from .messenger import Messenger
-from .standing import OwnStanding
 
 RETRY_S = 1.0
 """The pause before the next attempt to join, after all seeds were asked in vain."""

@@ -26,10 +26,10 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.lua.process import LuaProcess
 
 from .early_answers.at_primary import EarlyAnswers
-from .early_answers.unsettled import Unsettled
+from .early_answers.unsettled import UnsettledWrites
 from .feed.watching import Watch
 from .in_flight import InFlight
-from .local.consumer_lag import Backlogs
+from .local.consumer_lag import ConsumerLag
 from .local.long_steps import LongSteps
 from .pubsub import PubSub
 from .queues.blocked import BlockedClients
@@ -115,7 +115,7 @@ class NodeApi(Protocol):
     reads: ReadRequests
     direct: DirectReads
     early: EarlyAnswers
-    unsettled: Unsettled
+    unsettled: UnsettledWrites
     writes: WriteRequests
     steps: StepRequests
     long_steps: LongSteps
@@ -123,7 +123,7 @@ class NodeApi(Protocol):
     blocked: BlockedClients
     pubsub: PubSub
     key_counter: KeyCounter
-    backlogs: Backlogs
+    backlogs: ConsumerLag
     lua: LuaProcess
     peers: Peers
     reports: Reports

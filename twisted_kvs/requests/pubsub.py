@@ -74,7 +74,7 @@ class _Message:
     text: bytes
     past: Payload
     early: tuple[VersionVector, int]
-    """The vector and the losses of ``Unsettled`` when it was published (R55)."""
+    """The vector and the losses of ``UnsettledWrites`` when it was published (R55)."""
     awaited: set[Name]
     heard: int = 0
     done: Deferred[None] = field(default_factory=Deferred)

@@ -34,18 +34,18 @@ from twisted_kvs.core.messages.requests import (
     meets,
 )
 from twisted_kvs.core.messages.results import (
-    Examined,
     Listed,
     Read,
     Rejected,
     Replied,
     Result,
+    VersionsResult,
 )
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.values import DAMAGED
+from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.replication.standing import OwnStanding
 
 from .early_answers.at_primary import LACKS_EARLY, EarlyAnswers
 from .feed.watching import Watches
@@ -54,13 +54,13 @@ from .freshness.causal_fetch import CausalFetch
 from .freshness.staleness import StalenessBound
 from .in_flight import InFlight
 from .local.listing_throttle import PageThrottle
-from .local.queries import Lookups
+from .local.queries import LocalQueries
 from .request import TOO_BUSY, KeyRequest
 from .routing.forwarding import Forwarder
 from .routing.router import Router
 from .shortcuts.batched_gets import BatchedGets
 
-_Shown = TypeVar("_Shown", Read, Listed, Examined, Replied, Replied | Rejected)
+_Shown = TypeVar("_Shown", Read, Listed, VersionsResult, Replied, Replied | Rejected)
 RELISTS_MAX = 3
 """How often a page of keys is read again if it is stale only because pushes of new
 writes are still on their way."""
@@ -78,7 +78,7 @@ class ReadRequests:
         forwarder: Forwarder,
         router: Router,
         fetch: CausalFetch,
-        lookups: Lookups,
+        queries: LocalQueries,
         staleness_bound: StalenessBound,
         watches: Watches,
         throttle: PageThrottle,
@@ -93,7 +93,7 @@ class ReadRequests:
         self._forwarder = forwarder
         self._router = router
         self._fetch = fetch
-        self._lookups = lookups
+        self._queries = queries
         self._staleness_bound = staleness_bound
         self._watches = watches
         self._throttle = throttle
@@ -185,7 +185,7 @@ class ReadRequests:
             with suppress(RunLater, RunLong, ValueDamaged):
                 early = self._early.applied_for(options)
                 if early or self._early.is_durable(options.early):
-                    return succeed(self._flagged(self._lookups.query(request, early)))
+                    return succeed(self._flagged(self._queries.query(request, early)))
         return self._in_flight.run(self._query(self._waiting(request, waits)))
 
     def _needs_no_wait(self, request: KeyRequest) -> bool:
@@ -267,7 +267,7 @@ class ReadRequests:
             and not meets(read.etag, options.unless)
         ):
             raise ValueDamaged("a value is damaged on the disk of this node")
-        return self._flagged(self._lookups.with_elements(read))
+        return self._flagged(self._queries.with_elements(read))
 
     def _flagged(self, found: _Shown) -> _Shown:
         """Return a result, marked as stale if this node has not caught up."""
@@ -321,13 +321,13 @@ class ReadRequests:
         """Run steps on the applied state; None if they need the durable one (R55)."""
         if request.options.early is None:
             return None
-        await self._lookups.wait_for_turn(request)
+        await self._queries.wait_for_turn(request)
         check_caught_up(self._runtime, self._standing, request)
         if not self._early.has(request.options.early, request.options.site):
             raise Postponed(LACKS_EARLY)
         if early := self._early.applied_for(request.options):
             with suppress(RunLater, RunLong):
-                return self._flagged(self._lookups.query(request, early))
+                return self._flagged(self._queries.query(request, early))
         return None
 
     async def _read_committed(self, request: KeyRequest) -> Result:
@@ -365,19 +365,19 @@ class ReadRequests:
         replica = self._replica_set.replica
         if request.operation is Operation.GET:
             return self.show(request.key, request.payload, request.options)
-        await self._lookups.wait_for_turn(request)
+        await self._queries.wait_for_turn(request)
         # Again: during the waits, this node may have reached a replica with the data.
         check_caught_up(self._runtime, self._standing, request)
         while request.operation is Operation.QUERY:
             try:
-                replied = self._lookups.query(request)
+                replied = self._queries.query(request)
                 # A barrier asks only whether the primary has the payload (R39).
                 is_barrier = self._standing.serves and not request.options.steps
                 return replied if is_barrier else self._flagged(replied)
             except RunLater:
-                await self._lookups.wait_for_turn(request)
+                await self._queries.wait_for_turn(request)
             except RunLong:
-                return self._flagged(await self._lookups.query_long(request))
+                return self._flagged(await self._queries.query_long(request))
         found = await self._list(request)
         for _ in range(RELISTS_MAX):
             if (
@@ -396,12 +396,12 @@ class ReadRequests:
     async def _list(self, request: KeyRequest) -> Result:
         """Return a page of keys, or the versions of a key, as this node has them."""
         if request.options.selection == COUNTS:
-            return self._flagged(await self._lookups.count_keys(request))
+            return self._flagged(await self._queries.count_keys(request))
         began = self._runtime.now()
         try:
             if request.operation is Operation.KEYS:
-                return self._flagged(self._lookups.list_keys(request))
-            return self._flagged(self._lookups.list_versions(request))
+                return self._flagged(self._queries.list_keys(request))
+            return self._flagged(self._queries.list_versions(request))
         except TooLarge as error:
             # Another replica would say the same.
             return Rejected.of(error)

@@ -7,7 +7,7 @@ from itertools import chain
 
 import msgspec
 
-from twisted_kvs.commands.excerpts import needs_rows
+from twisted_kvs.commands.list_chunks import needs_rows
 from twisted_kvs.core.causality import EMPTY, VersionVector
 from twisted_kvs.core.errors import MAYBE_EXECUTED, KVSError, Overloaded, Unanswered
 from twisted_kvs.core.messages.requests import (

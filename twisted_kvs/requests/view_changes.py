@@ -25,16 +25,16 @@ from twisted_kvs.core.errors import (
     Removed,
 )
 from twisted_kvs.core.messages.peer import (
+    AnnounceView,
     Hello,
     HelloAnswer,
     PeerAnswer,
     PeerRequest,
     Refused,
-    Tell,
 )
+from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.replication.standing import OwnStanding
 
 
 class ViewResult(NamedTuple):
@@ -140,7 +140,7 @@ class ViewRequests:
                 "view may be out of date"
             )
 
-    def told(self, peer: Name, tell: Tell) -> None:
+    def told(self, peer: Name, tell: AnnounceView) -> None:
         """Apply a view change that another node has made; roles change at once."""
         members = self.members
         if peer in members.view.members:
@@ -207,7 +207,7 @@ class ViewRequests:
         return await self._ask_all(peers, hello, self._limit_s(deadline))
 
     async def _tell(self, peers: list[Name], dead: list[Name], deadline: float) -> None:
-        tell = Tell(
+        tell = AnnounceView(
             header=self.messenger.header(),
             view=dict(self.members.view.entries),
             replica_count=self.replica_set.replica.membership.replica_count,

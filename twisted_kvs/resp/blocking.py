@@ -33,7 +33,7 @@ from twisted_kvs.core.errors import (
     StorageFull,
     Unanswered,
 )
-from twisted_kvs.core.messages.requests import Needs, Wait
+from twisted_kvs.core.messages.requests import StepKind, Wait
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.requests.queues.confirmations import Settle
 from twisted_kvs.requests.request import ClientLeft
@@ -107,9 +107,11 @@ class BlockingCommand:
             pause_s = self._node.blocked.renew_s
             try:
                 # A read needs no primary and no disk space, and fixes what $ means.
-                outcome = await self._try(Needs.READS) if must_read else None
+                outcome = await self._try(StepKind.READS) if must_read else None
                 must_read = only_reads
-                if (outcome := outcome or await self._try(Needs.DECISION)) is not None:
+                if (
+                    outcome := outcome or await self._try(StepKind.DECISION)
+                ) is not None:
                     return outcome
                 must_read = False
             except KVSError as error:
@@ -125,7 +127,7 @@ class BlockingCommand:
                 break
         if self._served is None:
             with suppress(KVSError):
-                if (outcome := await self._try(Needs.WRITES)) is not None:
+                if (outcome := await self._try(StepKind.WRITES)) is not None:
                     return outcome
         return await self._take_served()
 
@@ -140,7 +142,7 @@ class BlockingCommand:
         self._sleep = None
         requests.used += 1
 
-    async def _try(self, needs: Needs) -> Reply:
+    async def _try(self, needs: StepKind) -> Reply:
         """
         Send the command to its primary; return None if it has no outcome yet.
 
@@ -148,7 +150,7 @@ class BlockingCommand:
             ``WRITES`` is the last try, which only takes it out of the queue, and so
             need not wait for a new primary.
         """
-        client, node, last = self._client, self._node, needs is Needs.WRITES
+        client, node, last = self._client, self._node, needs is StepKind.WRITES
         waited_s, lease_s = (
             node.runtime.now() - self._began,
             _LEASE_TRIES * node.blocked.renew_s,
@@ -158,7 +160,7 @@ class BlockingCommand:
         if planned is None or planned.step.token != token:
             planned = self._planned = plan([self._call], {}, token)
         batch = StepBatch.of(replace(planned, step=replace(planned.step, wait=wait)))
-        if needs is Needs.READS:
+        if needs is StepKind.READS:
             routing = client.routing(needs, batch.plans)
         else:
             leaves = self._call.command.writes or node.steps.rules.is_ordered(planned)

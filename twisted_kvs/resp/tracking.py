@@ -27,10 +27,10 @@ from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.commands.table import KEY_COMMANDS, USED
 from twisted_kvs.core.causality import EMPTY, VersionVector, join, leq
 from twisted_kvs.core.databases import database_and_name
-from twisted_kvs.core.messages.requests import Needs
-from twisted_kvs.core.messages.results import Changed, Watched
+from twisted_kvs.core.messages.requests import StepKind
+from twisted_kvs.core.messages.results import Watched, WriteOutcome
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.replica.cuts import below
+from twisted_kvs.core.replica.lost_ranges import below
 from twisted_kvs.core.versions import etag
 from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.requests.request import ClientLeft
@@ -167,14 +167,14 @@ class Tracking:
             # The replica that answers may be behind the one that serves the feed.
             session.learn(Payload(self._seen, 0))
             plans = list(map(_with_used_keys, plans))
-        past, left = session.past, None if routing.needs is Needs.READS else has_left
+        past, left = session.past, None if routing.needs is StepKind.READS else has_left
         if left is not None and left():
             raise ClientLeft
         # Not in a shared request, where one version holds the writes of many clients.
         result = await self._node.steps.request(plans, routing, past, left)
         found = session.outcomes(result)
         outcomes = found if isinstance(found, list) else await found
-        if tracker.noloop and overwrites and isinstance(result, Changed):
+        if tracker.noloop and overwrites and isinstance(result, WriteOutcome):
             _note_own(tracker, result)
         if tracks:
             for one, outcome in zip(batch.plans, outcomes, strict=False):
@@ -324,7 +324,7 @@ def _with_used_keys(plan: StepPlan) -> StepPlan:
     return replace(plan, step=replace(plan.step, commands=commands))
 
 
-def _note_own(tracker: Tracker, result: Changed) -> None:
+def _note_own(tracker: Tracker, result: WriteOutcome) -> None:
     if result.executed is not None:
         (actor, first), (_, last) = result.executed.first, result.executed.last
         for counter in range(first, last + 1):

@@ -28,7 +28,10 @@ Knobs: TypeAlias = tuple[tuple[str, float], ...]
 
 _FEW = (1, 2, 5)
 _BYTES = (1, 100, 1000)
-_LARGE, _BUFFERED = "core.settings.LARGE_BYTES", "storage.sqlite.fresh.SMALL_BYTES"
+_LARGE, _BUFFERED = (
+    "core.settings.LARGE_BYTES",
+    "storage.sqlite.write_buffer.SMALL_BYTES",
+)
 LOOK = "cluster.slices.LOOK_US"
 SHORT = "commands.meter.SHORT_US_MAX"
 _SLICES = ("cluster.slices.SLICE_S", 0.0), ("cluster.slices.REST_S", 0.001)
@@ -65,7 +68,7 @@ KNOBS: Mapping[str, tuple[float, ...]] = {
     "eviction.evictor.PENDING_MAX": _FEW,
     "eviction.outdated._ASKED_BYTES": (1, 100),
     "eviction.victims.POOL_MAX": (2, 5),
-    "replication.absences.EVICTIONS_SHARE": (10_000,),
+    "replication.outage_compaction.EVICTIONS_SHARE": (10_000,),
     "replication.compaction_pass.RANGE_MAX": _FEW,
     "replication.large_values.PIECE_BYTES": (6000,),
     "replication.lost_writes.EXAMINED_MAX": _FEW,
@@ -87,18 +90,18 @@ KNOBS: Mapping[str, tuple[float, ...]] = {
     "storage.api.OUTLINED_BYTES_MAX": (100, 1000),
     "storage.early_writes.VERSIONS_MAX": (2, 5, 20),
     "storage.journal.JOURNAL_BYTES_MAX": (1, 500, 5000),
-    "storage.sqlite.fresh.FRESH_MAX": (2, 12, 40),
-    "storage.sqlite.fresh.BACKLOG_MAX": (3, 20),
-    "storage.sqlite.fresh.LARGE_STORE_ROWS": (1, 20),
-    "storage.sqlite.fresh.SMALL_ROWS": _FEW,
+    "storage.sqlite.write_buffer.FRESH_MAX": (2, 12, 40),
+    "storage.sqlite.write_buffer.BACKLOG_MAX": (3, 20),
+    "storage.sqlite.write_buffer.LARGE_STORE_ROWS": (1, 20),
+    "storage.sqlite.write_buffer.SMALL_ROWS": _FEW,
     "storage.sqlite.hiding.SLICE_ROWS": _FEW,
     "storage.sqlite.key_counts.DECIDED_MAX": _FEW,
     "storage.sqlite.key_counts.PASSED_ROWS": _FEW,
-    "storage.sqlite.listed.DROPPED_AT_ONCE": (1, 2),
+    "storage.sqlite.fence_table.DROPPED_AT_ONCE": (1, 2),
     "storage.sqlite.marks.DEAD_ROWS_MAX": _FEW,
     "storage.sqlite.marks.MARKED_MAX": _FEW,
     "storage.sqlite.marks.SLICE_ROWS": _FEW,
-    "storage.sqlite.narrowing.SLICE_ROWS": _FEW,
+    "storage.sqlite.split_copy.SLICE_ROWS": _FEW,
     "storage.sqlite.pieces.PIECE_BYTES": (4000,),
     "storage.sqlite.pieces.SPARE_BYTES": (1,),
     "storage.sqlite.queries.KEYS_AT_ONCE": _FEW,

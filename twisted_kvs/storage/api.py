@@ -56,7 +56,7 @@ class Expiry(NamedTuple):
     dot: Cursor
 
 
-class Readable(NamedTuple):
+class LiveTotals(NamedTuple):
     """What clients can read, without the versions of a stage until they are folded."""
 
     size: int = 0
@@ -95,7 +95,7 @@ def part_bytes(version: Version) -> int:
     return values + _PAST_ENTRY_BYTES * len(version.past)
 
 
-class Outline(Struct, frozen=True, order=True, gc=False):
+class VersionSummary(Struct, frozen=True, order=True, gc=False):
     """A stored version without its value and past; eviction chooses among these."""
 
     key: str
@@ -117,7 +117,7 @@ number of versions, and the bytes of their values.  The bytes matter because SQL
 pass over a value to reach the rest of its row."""
 
 
-def first_outlines(outlines: Iterable[Outline]) -> list[Outline]:
+def first_outlines(outlines: Iterable[VersionSummary]) -> list[VersionSummary]:
     """Return as many outlines as the limits for one query allow."""
     found, room = [], OUTLINED_BYTES_MAX
     for one in islice(outlines, OUTLINES_MAX):
@@ -127,7 +127,7 @@ def first_outlines(outlines: Iterable[Outline]) -> list[Outline]:
     return found
 
 
-def is_full(found: list[Outline]) -> bool:
+def is_full(found: list[VersionSummary]) -> bool:
     """Return whether outlines have reached a limit for one query."""
     lengths = [one.length for one in found]
     return len(lengths) >= OUTLINES_MAX or sum(lengths) >= OUTLINED_BYTES_MAX
@@ -234,7 +234,7 @@ class Storage(VersionReader, Protocol):
         """The size of the visible versions, as of the same commit as ``result``."""
 
     @property
-    def readable(self) -> Readable:
+    def readable(self) -> LiveTotals:
         """The size and number of the keys, as of the same commit as ``result``."""
 
     @property
@@ -259,14 +259,14 @@ class Storage(VersionReader, Protocol):
         """Update ``missing_bytes`` and the reserve; call it in each gossip round."""
         return
 
-    def by_counter(self, actor: Actor, above: int, upto: int) -> list[Outline]:
+    def by_counter(self, actor: Actor, above: int, upto: int) -> list[VersionSummary]:
         """
         Return an actor's first versions with ``above < counter <= upto``, ascending.
 
         Invisible versions are included; ``first_outlines`` limits the list.
         """
 
-    def by_key(self, first: str) -> Iterator[Outline]:
+    def by_key(self, first: str) -> Iterator[VersionSummary]:
         """
         Iterate over the values from the key ``first`` on; use it as ``listed``.
 
@@ -274,7 +274,7 @@ class Storage(VersionReader, Protocol):
         take no time.
         """
 
-    def by_expiry(self, after: Expiry) -> list[Outline]:
+    def by_expiry(self, after: Expiry) -> list[VersionSummary]:
         """
         Return the first versions that expire after ``after``, in that order.
 
@@ -290,7 +290,7 @@ class Storage(VersionReader, Protocol):
         """
         return 0
 
-    def unsettled(
+    def uncompacted(
         self,
         upto: VersionVector,
         after: Cursor,
@@ -322,7 +322,7 @@ class Storage(VersionReader, Protocol):
         Return the next range of one actor's versions whose pasts or seals can go.
 
         Compaction drops them by range, without loading the versions.  The scan examines
-        the versions that ``unsettled`` would, but those of one actor only.  Call it
+        the versions that ``uncompacted`` would, but those of one actor only.  Call it
         only while no valid stage is left to fold.
 
         :returns: the range, or None if no examined version qualifies, and the next
@@ -407,7 +407,7 @@ class Storage(VersionReader, Protocol):
 
 def outlines_between(
     storage: Storage, done: VersionVector, upto: VersionVector
-) -> Iterator[tuple[VersionVector, list[Outline]]]:
+) -> Iterator[tuple[VersionVector, list[VersionSummary]]]:
     """
     Yield the versions that ``upto`` covers and ``done`` does not, a query at a time;
     each time with the last dot, as a vector.

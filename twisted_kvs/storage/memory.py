@@ -40,9 +40,9 @@ from .api import (
     STORED_COUNTER_MAX,
     Cursor,
     Expiry,
-    Outline,
-    Readable,
+    LiveTotals,
     Storage,
+    VersionSummary,
     first_outlines,
 )
 from .memory_records import ActorRecords, Records, VersionRecord, without_value
@@ -73,7 +73,7 @@ class MemoryStorage(Storage):
         self._front = Expiry(EMPTIED, END)
         """The values up to this position in the TTL index are hidden."""
         self._records = Records()
-        self._unsettled = Records()
+        self._uncompacted = Records()
         self._expiring: SortedDict[Expiry, str] = SortedDict()
         self._graves: SortedDict[Dot, str] = SortedDict()
         self._valid_since: dict[int, int] = {}
@@ -110,21 +110,21 @@ class MemoryStorage(Storage):
         return self._tally.usage
 
     @property
-    def readable(self) -> Readable:
+    def readable(self) -> LiveTotals:
         return self._tally.readable
 
     @property
     def count_fault(self) -> str:
         return self._tally.count_fault
 
-    def by_counter(self, actor: Actor, above: int, upto: int) -> list[Outline]:
+    def by_counter(self, actor: Actor, above: int, upto: int) -> list[VersionSummary]:
         return first_outlines(
             record.outline(Cursor(first | counter))
             for first, _, records in self._records.ordered({actor: upto})
             for counter, record in records.between(above, upto)
         )
 
-    def by_key(self, first: str) -> Iterator[Outline]:
+    def by_key(self, first: str) -> Iterator[VersionSummary]:
         return (
             record.outline(self._records.cursor(record.version.dot))
             for key in self._live.irange(first)
@@ -132,7 +132,7 @@ class MemoryStorage(Storage):
             if not (record.stage or record.version.is_over(0))
         )
 
-    def by_expiry(self, after: Expiry) -> list[Outline]:
+    def by_expiry(self, after: Expiry) -> list[VersionSummary]:
         return first_outlines(
             record.outline(due.dot)
             for due in self._expiring.irange(after, inclusive=(False, True))
@@ -206,7 +206,7 @@ class MemoryStorage(Storage):
         records = self._keys.get(key, ())
         return maximal(record.version for record in records if record.stage == wanted)
 
-    def unsettled(
+    def uncompacted(
         self,
         upto: VersionVector,
         after: Cursor,
@@ -217,7 +217,7 @@ class MemoryStorage(Storage):
         assert versions_max > 0
         keys: dict[str, None] = {}
         looked, last, room = 0, after, bytes_max
-        for cursor, record in self._unsettled.after(upto, after):
+        for cursor, record in self._uncompacted.after(upto, after):
             if not self._tally.shows(record.stage):
                 continue
             room -= _size(record.version)
@@ -231,7 +231,7 @@ class MemoryStorage(Storage):
     def pasts(
         self, upto: VersionVector, after: Cursor, *, versions_max: int
     ) -> tuple[Pasts | None, Cursor] | None:
-        return self._unsettled.pasts(upto, after, versions_max, self._loses_by_range)
+        return self._uncompacted.pasts(upto, after, versions_max, self._loses_by_range)
 
     def _loses_by_range(self, version: Version) -> bool:
         records = self._keys[version.key]
@@ -320,7 +320,7 @@ class MemoryStorage(Storage):
             self._remove(dot)
         self._forget_pasts(commit.forget_pasts)
         for pasts in commit.forget_ranges:
-            self._forget_pasts(self._unsettled.within(pasts, self._loses_by_range))
+            self._forget_pasts(self._uncompacted.within(pasts, self._loses_by_range))
         if commit.burials is not None:
             if commit.burials.emptied:
                 self._graves.clear()
@@ -418,9 +418,9 @@ class MemoryStorage(Storage):
             other = VersionRecord(bare, record.hash, record.stage, record.since)
             self._records.put(other)
             if version.value is not None:
-                self._unsettled.drop(version.dot)
+                self._uncompacted.drop(version.dot)
             else:
-                self._unsettled.put(other)
+                self._uncompacted.put(other)
             of_key = self._keys[version.key]
             # Beside an eviction a past decides the winner.
             with self._recounting([version.key] if len(of_key) > 1 else ()):
@@ -431,7 +431,7 @@ class MemoryStorage(Storage):
     def _forget_all(self) -> None:
         # New objects, because open snapshots still use the old ones.
         self._keys, self._live, self._stages = SortedDict(), SortedSet(), {}
-        self._records, self._unsettled = Records(), Records()
+        self._records, self._uncompacted = Records(), Records()
         self._expiring.clear()
         self._graves.clear()
         self._valid_since.clear()
@@ -455,7 +455,7 @@ class MemoryStorage(Storage):
         self._records.put(record)
         self._index(version.key)
         if version.past or version.value is None:
-            self._unsettled.put(record)
+            self._uncompacted.put(record)
         if version.expires:
             self._expiring[self._due(version)] = version.key
         if stage:
@@ -475,7 +475,7 @@ class MemoryStorage(Storage):
         if version.expires:
             del self._expiring[self._due(version)]
         self._records.drop(dot)
-        self._unsettled.discard(dot)
+        self._uncompacted.discard(dot)
         records = self._keys[version.key]
         with self._recounting([version.key]):
             records.remove(record)
@@ -522,7 +522,7 @@ class MemoryStorage(Storage):
         # The cursors of open snapshots depend on the numbers of all actors.
         if not self._snapshots:
             self._records.forget_empty_actors()
-            self._unsettled.forget_empty_actors()
+            self._uncompacted.forget_empty_actors()
 
     def _leave_stage(self, record: VersionRecord) -> None:
         if record.stage:

@@ -19,7 +19,7 @@ from twisted_kvs.core.replica.state import Pasts
 from twisted_kvs.core.values import UNREAD
 from twisted_kvs.core.versions import Version
 
-from .api import STORED_COUNTER_MAX, Cursor, Outline
+from .api import STORED_COUNTER_MAX, Cursor, VersionSummary
 
 _COUNTER_BITS = 43
 assert STORED_COUNTER_MAX == 2**_COUNTER_BITS - 1
@@ -37,10 +37,12 @@ class VersionRecord:
     """Number of the commit that made the version visible; 0 until its stage is
     valid."""
 
-    def outline(self, cursor: Cursor) -> Outline:
+    def outline(self, cursor: Cursor) -> VersionSummary:
         """Return the version's outline, given its position in a scan."""
         one = self.version
-        return Outline(one.key, len(one.value or b""), one.ts, one.expires, cursor)
+        return VersionSummary(
+            one.key, len(one.value or b""), one.ts, one.expires, cursor
+        )
 
 
 @dataclass(slots=True)

@@ -24,7 +24,7 @@ from twisted_kvs.core.gc.key_counts import Shown, recounted
 from twisted_kvs.core.gc.usage import NO_USAGE, Usage
 from twisted_kvs.core.replica.state import CommitResult
 
-from .api import Readable
+from .api import LiveTotals
 from .faults import is_of_the_machine
 
 P = ParamSpec("P")
@@ -65,7 +65,7 @@ class Tally(Struct):
     visible: int = 0
     usage: Usage = NO_USAGE
     """The size of the visible versions."""
-    readable: Readable = field(default_factory=Readable)
+    readable: LiveTotals = field(default_factory=LiveTotals)
     """The store keeps this up to date, by ``recount``."""
     count_fault: str = ""
     """See ``Storage.count_fault``."""
@@ -96,7 +96,7 @@ class Tally(Struct):
 
     def recount(
         self,
-        count: Callable[Concatenate[Readable, P], Readable],
+        count: Callable[Concatenate[LiveTotals, P], LiveTotals],
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> None:
@@ -120,11 +120,11 @@ class Tally(Struct):
     ) -> Iterator[None]:
         """Count a change of some keys; ``measure`` returns their bytes and values."""
 
-        def count(before: Readable, *, adds: bool) -> Readable:
+        def count(before: LiveTotals, *, adds: bool) -> LiveTotals:
             size, shown = measure()
             gone, come = ([], shown) if adds else (shown, [])
             size = before.size + (size if adds else -size)
-            return Readable(size, before.until, recounted(before.keys, gone, come))
+            return LiveTotals(size, before.until, recounted(before.keys, gone, come))
 
         self.recount(count, adds=False)
         yield
@@ -241,7 +241,7 @@ class Tally(Struct):
 
     def forget_all(self) -> None:
         self.live_hash = self.visible = 0
-        self.usage, self.readable = NO_USAGE, Readable()
+        self.usage, self.readable = NO_USAGE, LiveTotals()
         self.valid.clear()
         self.active_fences.clear()
         self.filling.clear()

@@ -29,14 +29,14 @@ from twisted_kvs.core.messages.requests import (
     meets,
 )
 from twisted_kvs.core.messages.results import (
-    Changed,
-    Examined,
     Listed,
     Read,
     Rejected,
     Replied,
     Result,
+    VersionsResult,
     Watched,
+    WriteOutcome,
 )
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.values import from_stored, media_type_of, unpack
@@ -187,7 +187,7 @@ class Answers:
                 message = f"{in_words(key)}: {result.message}"
                 result = msgspec.structs.replace(result, message=message, at=None)
             return self._of_refusal(result, detailed=True)
-        assert isinstance(result, Replied | Changed), result
+        assert isinstance(result, Replied | WriteOutcome), result
         results = results_of(result.replies[0])
         token = self._encode(result.payload)
         if isinstance(results, KVSError):
@@ -196,7 +196,7 @@ class Answers:
                 status, body, (*self._headers(result, token, alone=True), *own)
             )
         headers = self._headers(result, token)
-        if isinstance(result, Changed) and result.executed:
+        if isinstance(result, WriteOutcome) and result.executed:
             self._add_receipt(result, headers)
         ran = Ran(results=results, causal_payload=token)
         return Answer(200, to_json(ran), tuple(headers))
@@ -218,7 +218,7 @@ class Answers:
     ) -> Answer:
         """Turn the result of an operation into its HTTP answer."""
         match result:
-            case Changed():
+            case WriteOutcome():
                 return self._of_change(result, operation, writes)
             case Read():
                 return self._of_read(writes[0].key, result, options)
@@ -229,7 +229,7 @@ class Answers:
                 return Answer(200, self._lines.of(result), (), LINES)
         token = self._encode(result.payload)
         body: object
-        if isinstance(result, Examined):
+        if isinstance(result, VersionsResult):
             body = versions_of(result, token, options.dot)
         else:
             assert isinstance(result, Listed), result
@@ -280,7 +280,7 @@ class Answers:
         return Answer(200, body, tuple(headers))
 
     def _of_change(
-        self, change: Changed, operation: Operation, writes: tuple[Write, ...]
+        self, change: WriteOutcome, operation: Operation, writes: tuple[Write, ...]
     ) -> Answer:
         token, done = self._encode(change.payload), change.executed
         headers = self._headers(change, token)
@@ -307,7 +307,9 @@ class Answers:
         body = f'{{"result":"success",{fields}}}\n'
         return Answer(status, body.encode(), tuple(headers))
 
-    def _add_receipt(self, change: Changed, headers: list[tuple[str, str]]) -> None:
+    def _add_receipt(
+        self, change: WriteOutcome, headers: list[tuple[str, str]]
+    ) -> None:
         wanted = self._node.members.replicas_wanted
         headers.append(("KVS-Acks", f"{change.copies}/{wanted}"))
         if change.repeated:
@@ -356,7 +358,7 @@ def _staleness(seconds: float) -> str:
     return f"{math.ceil(seconds * 1000) / 1000}" if seconds < math.inf else "inf"
 
 
-def _results(change: Changed, writes: tuple[Write, ...]) -> str:
+def _results(change: WriteOutcome, writes: tuple[Write, ...]) -> str:
     """Return the items of the list ``writes`` in the answer to a batch."""
     done, items = change.executed, []
     actor, counter = done.first if done else (Actor(""), 0)

@@ -13,7 +13,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from twisted_kvs.core.databases import database_and_name
-from twisted_kvs.requests.local.consumer_lag import Backlogs
+from twisted_kvs.requests.local.consumer_lag import ConsumerLag
 
 NAMED_MAX = 100
 """Limit for the series of one metric."""
@@ -26,7 +26,7 @@ _COUNTED = {
 class BacklogCollector(Collector):
     """Collects the metrics of consumer groups; there are none without groups."""
 
-    def __init__(self, backlogs: Backlogs) -> None:
+    def __init__(self, backlogs: ConsumerLag) -> None:
         self._backlogs = backlogs
         self.shows_names = False
         """Whether the client of the running scrape may read all keys."""

@@ -8,8 +8,8 @@ from typing import Annotated
 
 import msgspec
 
-from twisted_kvs.commands.excerpts import ELEMENTS_MAX, Excerpt, needs_rows, part_of
-from twisted_kvs.commands.portions import Portion
+from twisted_kvs.commands.collection_chunks import Portion
+from twisted_kvs.commands.list_chunks import ELEMENTS_MAX, Excerpt, needs_rows, part_of
 from twisted_kvs.core.causality import COUNTER_MAX
 from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.crdt.draft import ITEMS_MAX

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from twisted_kvs.core.causality import Dot
 from twisted_kvs.core.crdt.consumer_groups import count_groups
-from twisted_kvs.core.messages.results import Entry, Examined, FateName, Listed
+from twisted_kvs.core.messages.results import Entry, FateName, Listed, VersionsResult
 from twisted_kvs.core.values import unpack
 
 from .kinds import KindName, show
@@ -340,7 +340,7 @@ def listing_of(page: Listed, token: str) -> Listing:
     )
 
 
-def versions_of(found: Examined, token: str, dot: Dot | None) -> Versions:
+def versions_of(found: VersionsResult, token: str, dot: Dot | None) -> Versions:
     """Return the versions of a key, and what has become of the write ``dot``."""
     siblings = found.siblings
     decided_by: Reason | None = None

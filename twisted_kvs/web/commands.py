@@ -22,7 +22,7 @@ from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.databases import database_and_name, is_marked
 from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge
 from twisted_kvs.core.keys import check_key, check_not_reserved
-from twisted_kvs.core.messages.requests import WRITES_MAX, Needs, Write
+from twisted_kvs.core.messages.requests import WRITES_MAX, StepKind, Write
 from twisted_kvs.core.values import is_readable
 
 from .batches import parse_expected
@@ -99,7 +99,7 @@ def parse_commands(
             token.check_right("read")
             token.check_key(condition.key)
     step = msgspec.structs.replace(planned.step, whole=True)
-    needs = Needs.DECISION if conditions else planned.needs
+    needs = StepKind.DECISION if conditions else planned.needs
     return Planned(msgspec.structs.replace(planned, step=step, needs=needs), conditions)
 
 

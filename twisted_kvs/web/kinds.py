@@ -13,8 +13,8 @@ from typing import Literal, NamedTuple, TypeAlias, cast
 
 import msgspec
 
-from twisted_kvs.commands.excerpts import ELEMENTS_MAX, Excerpt, is_sequence
-from twisted_kvs.commands.portions import Portion
+from twisted_kvs.commands.collection_chunks import Portion
+from twisted_kvs.commands.list_chunks import ELEMENTS_MAX, Excerpt, is_sequence
 from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.commands.sequences.sequence import ELEMENT_BYTES_MAX
 from twisted_kvs.commands.sequences.stream_ids import id_text, parse_id

@@ -73,11 +73,11 @@ def follow(client: Client, name: str, count: int, group: str, suffix: str) -> li
 
 def main(name: str, count: int, drain_s: float, groups: int, suffix: str) -> None:
     """Return when members and replicas are right, and no stopping pod can join."""
-    unsettled_at = time.monotonic()
+    changed_at = time.monotonic()
     told: list[str] = []
     # Each group has a view of its own.
     queries = [f"group={number}" for number in range(groups)] if groups > 1 else [""]
-    while time.monotonic() - unsettled_at < drain_s + STOP_S:
+    while time.monotonic() - changed_at < drain_s + STOP_S:
         time.sleep(POLL_S)
         try:
             with connect(name) as client:
@@ -86,7 +86,7 @@ def main(name: str, count: int, drain_s: float, groups: int, suffix: str) -> Non
         except KVSError as error:
             pending = [str(error)]
         if pending:
-            unsettled_at = time.monotonic()
+            changed_at = time.monotonic()
             if pending != told:
                 print("; ".join(pending))
         told = pending

@@ -17,6 +17,7 @@ from twisted_kvs.core.messages.forwards import (
     Get,
 )
 from twisted_kvs.core.messages.peer import (
+    AnnounceView,
     AskReceipts,
     CountSubscribers,
     Delta,
@@ -47,9 +48,8 @@ from twisted_kvs.core.messages.peer import (
     ServedAnswer,
     Standing,
     SubscriberCounts,
-    Tell,
-    TellAnswer,
     Vectors,
+    ViewAnswer,
 )
 from twisted_kvs.core.messages.requests import (
     Executed,
@@ -59,12 +59,12 @@ from twisted_kvs.core.messages.requests import (
     Write,
 )
 from twisted_kvs.core.messages.results import (
-    Changed,
     Entry,
     Listed,
     Read,
     Rejected,
     Result,
+    WriteOutcome,
 )
 from twisted_kvs.core.payload import Payload
 
@@ -219,7 +219,7 @@ def requests() -> SearchStrategy[PeerRequest]:
         ),
         st.builds(Join, headers()),
         st.builds(
-            Tell,
+            AnnounceView,
             header=headers(),
             view=kvs.views().map(lambda view: view.entries),
             replica_count=kvs.replica_counts(),
@@ -240,7 +240,7 @@ def _results() -> SearchStrategy[Result]:
         ),
         st.builds(Listed, entries=entries, payload=payloads),
         st.builds(
-            Changed,
+            WriteOutcome,
             executed=_executed().map(lambda some: some[0] if some else None),
             payload=payloads,
         ),
@@ -260,7 +260,7 @@ def answers() -> SearchStrategy[PeerAnswer]:
         st.builds(PushAnswer, VECTORS),
         st.builds(DirectAnswer, VECTORS, NATURALS, st.lists(st.binary())),
         st.builds(Forwarded, NATURALS, st.lists(st.none() | _results(), max_size=3)),
-        st.builds(TellAnswer, headers()),
+        st.builds(ViewAnswer, headers()),
         st.builds(JoinAnswer, headers()),
         st.builds(ServedAnswer, NATURALS),
         st.builds(PreloadAnswer),

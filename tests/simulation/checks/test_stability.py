@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.protocol.written import play
 from tests.simulation.cluster_case import ClusterCase
-from twisted_kvs.replication.standing import OwnStanding
+from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.simulation.violation import Violation
 
 STANDS_IN = "partition 1; put 0 1 0; advance 6000; heal"

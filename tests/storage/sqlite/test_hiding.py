@@ -22,7 +22,7 @@ from twisted_kvs.core.rows import rows_of
 from twisted_kvs.core.versions import Version, visible
 from twisted_kvs.storage.sqlite import hiding, marks, schema
 from twisted_kvs.storage.sqlite.directory import DATABASE_FILE
-from twisted_kvs.storage.sqlite.narrowing import narrow_database
+from twisted_kvs.storage.sqlite.split_copy import narrow_database
 
 from . import test_store
 

@@ -15,7 +15,7 @@ from tests.storage.commits import A, B, listed, run_of, version
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.storage.api import START
 from twisted_kvs.storage.faults import is_damage
-from twisted_kvs.storage.sqlite.file_space import Due
+from twisted_kvs.storage.sqlite.file_space import MaintenanceTask
 from twisted_kvs.storage.sqlite.schema import PAGE_BYTES
 
 from .test_store import SqliteCase
@@ -132,7 +132,7 @@ class LostStoreTests(SqliteCase):
         reads: list[Callable[[], object]] = [
             lambda: self.storage.versions("k7"),
             lambda: self.storage.staged(1, "k9"),
-            lambda: self.storage.unsettled(
+            lambda: self.storage.uncompacted(
                 {A: 1000}, START, versions_max=9, bytes_max=9999
             ),
             lambda: listed(self.storage.snapshot()),
@@ -182,7 +182,7 @@ class LostStoreTests(SqliteCase):
         """Not SQLite's words alone: that it cannot open a file."""
         self.put(version(A, 1))
         shutil.rmtree(self.path)
-        self.storage._maintain(Due.CHECKPOINT)
+        self.storage._maintain(MaintenanceTask.CHECKPOINT)
         [failure] = self.told
         self.assertIn(f"{self.path}/kvs.sqlite: was removed", str(failure.value))
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from tests.selection import slow
-from tests.storage.commits import A, B, hash_of, listed, unsettled, version
+from tests.storage.commits import A, B, hash_of, listed, uncompacted, version
 from twisted_kvs.core.errors import DiskFull, ValueDamaged
 from twisted_kvs.core.gc.usage import usage_of
 from twisted_kvs.core.settings import MIB
@@ -20,7 +20,7 @@ from twisted_kvs.storage.api import START, Expiry
 from twisted_kvs.storage.sqlite import pieces
 from twisted_kvs.storage.sqlite.thread import CallersThread
 
-from .test_narrowing import narrowed, run_sql
+from .test_split_copy import narrowed, run_sql
 from .test_store import SqliteCase
 
 T = TypeVar("T")
@@ -187,7 +187,7 @@ class PieceTests(SqliteCase):
         self.successResultOf(
             self.storage.commit(self.commits.of(forget_ranges=[found[0]]))
         )
-        self.assertEqual(unsettled(self.storage, {A: 3}), [["crdt"]])
+        self.assertEqual(uncompacted(self.storage, {A: 3}), [["crdt"]])
         self.put(
             *[replace(version(B, n, str(n), value=NEW), expires=5) for n in (2, 3)]
         )

@@ -23,7 +23,7 @@ from tests.storage.commits import (
     hash_of,
     listed,
     run_of,
-    unsettled,
+    uncompacted,
     version,
 )
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
@@ -161,7 +161,7 @@ class GiveBackTests(_Room):
         """When nothing is left to be settled, nothing has to be looked through."""
         self.fill(range(1, 2001))
         self.forget_pasts(range(1, 2001))
-        self.assertEqual(unsettled(self.storage, {A: 2000}), [[]])
+        self.assertEqual(uncompacted(self.storage, {A: 2000}), [[]])
         connection = apsw.Connection(str(self.path / "kvs.sqlite"))
         (plan,) = connection.execute(
             "EXPLAIN QUERY PLAN SELECT dot FROM version INDEXED BY version_unsettled"

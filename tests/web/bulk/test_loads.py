@@ -16,7 +16,7 @@ from tests.web.fakes import FakeOperations, RawClient, Received, gate_of, match_
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import Overloaded, StorageFull
 from twisted_kvs.core.messages.requests import WRITES_MAX
-from twisted_kvs.core.messages.results import Changed
+from twisted_kvs.core.messages.results import WriteOutcome
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.values import VALUE_BYTES_MAX
@@ -372,7 +372,9 @@ class StopTests(SynchronousTestCase):
         client.send(b"POST", PATH, lines, content_type=TYPE)
         site.close(grace_s=1)
         for held in node.held[:IN_FLIGHT]:
-            held.callback(Changed(executed=None, payload=EMPTY_PAYLOAD, fresh=True))
+            held.callback(
+                WriteOutcome(executed=None, payload=EMPTY_PAYLOAD, fresh=True)
+            )
         clock.advance(0)
         received = client.received()
         assert received is not None, "the load goes on"
@@ -401,7 +403,7 @@ class LongLineTests(SynchronousTestCase):
         for client in clients:
             client.go_on(line[-1:])
         self.assertEqual(len(node.held), 1)
-        stored = Changed(executed=None, payload=EMPTY_PAYLOAD, fresh=True)
+        stored = WriteOutcome(executed=None, payload=EMPTY_PAYLOAD, fresh=True)
         node.held[0].callback(stored)
         self.assertEqual(len(node.held), 2)
         clock.advance(RETRY_S)

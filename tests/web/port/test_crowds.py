@@ -177,7 +177,7 @@ class TurnTests(CrowdCase):
         """Give the turns of the reactor a clock of their own."""
         super().setUp()
         self.turns = Clock()
-        self.site.state.turn = admission.Turn(self.turns)
+        self.site.state.turn = admission.LoadShedder(self.turns)
 
     def test_late_requests_of_a_turn_are_refused(self) -> None:
         """After ``TURN_S`` in one turn, further requests get 503."""

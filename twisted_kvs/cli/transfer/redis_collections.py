@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from twisted_kvs.commands.excerpts import ELEMENTS_MAX
-from twisted_kvs.commands.portions import PORTION_BYTES, Portion
+from twisted_kvs.commands.collection_chunks import PORTION_BYTES, Portion
+from twisted_kvs.commands.list_chunks import ELEMENTS_MAX
 from twisted_kvs.core.crdt.contents import Items, ValueKind
 from twisted_kvs.core.crdt.draft import BYTES_MAX
 from twisted_kvs.core.crdt.numbers import spell_score

@@ -8,8 +8,8 @@ from itertools import chain, groupby
 from tempfile import SpooledTemporaryFile
 
 from twisted_kvs.client.backup import RESET
-from twisted_kvs.commands.excerpts import Excerpt, part_of
-from twisted_kvs.commands.portions import Portion
+from twisted_kvs.commands.collection_chunks import Portion
+from twisted_kvs.commands.list_chunks import Excerpt, part_of
 from twisted_kvs.commands.sequences.copies import GroupCopy
 from twisted_kvs.commands.sequences.stream_ids import ID_BYTES, id_at, id_text
 from twisted_kvs.core.crdt.contents import ONLY, ValueKind, content_of

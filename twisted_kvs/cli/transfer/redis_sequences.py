@@ -11,8 +11,8 @@ from collections.abc import Iterator
 
 from msgspec.msgpack import encode
 
-from twisted_kvs.commands.excerpts import ELEMENTS_MAX, EXCERPT_BYTES, Excerpt
 from twisted_kvs.commands.families.streams import STREAM
+from twisted_kvs.commands.list_chunks import ELEMENTS_MAX, EXCERPT_BYTES, Excerpt
 from twisted_kvs.commands.sequences.sequence import ELEMENT_BYTES_MAX
 from twisted_kvs.commands.sequences.stream_ids import id_text, parse_id
 from twisted_kvs.core.crdt.contents import ValueKind

@@ -17,8 +17,8 @@ from contextlib import closing, contextmanager
 from functools import partial
 from typing import Any, NamedTuple
 
-from twisted_kvs.commands.excerpts import Excerpt
 from twisted_kvs.commands.families.expiry import EXPIRES_MAX_US
+from twisted_kvs.commands.list_chunks import Excerpt
 from twisted_kvs.core.crdt.contents import Content, ValueKind, pack_content
 from twisted_kvs.core.crdt.draft import BYTES_MAX, ITEMS_MAX
 from twisted_kvs.core.databases import DATABASES

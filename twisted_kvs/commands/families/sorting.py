@@ -17,7 +17,7 @@ from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.crdt.ranking import by_score, names_in
 from twisted_kvs.core.databases import NAME_BYTES_MAX
 from twisted_kvs.core.keys import stored_key
-from twisted_kvs.core.messages.requests import Needs
+from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.core.values import from_stored
 
 from .lists import LIST, checked
@@ -64,9 +64,9 @@ def _parse(args: Args, *, may_store: bool) -> _SortOptions:
     return options
 
 
-def needs_of_sort(words: Sequence[bytes]) -> Needs:
+def needs_of_sort(words: Sequence[bytes]) -> StepKind:
     """Return whether a SORT only reads, or is a conditional write for the primary."""
-    return Needs.DECISION if sort_target(words) else Needs.READS
+    return StepKind.DECISION if sort_target(words) else StepKind.READS
 
 
 def sort(keyspace: Keyspace, args: Args, *, may_store: bool = True) -> Reply:

@@ -8,7 +8,7 @@ from twisted_kvs.commands.args import Args, wrong_count
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.replies import OK, Reply
 from twisted_kvs.commands.store_view import Held
-from twisted_kvs.core.messages.requests import Needs
+from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.core.values import from_stored
 
 from .expiry import TIME_OPTIONS, TimeUnit, due, due_of, renew
@@ -59,10 +59,10 @@ def set_(keyspace: Keyspace, args: Args) -> Reply:
     return _shown(args, before) if gets else OK
 
 
-def needs_of_set(words: Sequence[bytes]) -> Needs:
+def needs_of_set(words: Sequence[bytes]) -> StepKind:
     """Return whether a SET is a blind write, or a conditional one for the primary."""
     blind = _DEPENDENT.isdisjoint(map(bytes.upper, words[2:]))
-    return Needs.WRITES if blind else Needs.DECISION
+    return StepKind.WRITES if blind else StepKind.DECISION
 
 
 def setex(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:

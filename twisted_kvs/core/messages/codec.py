@@ -33,7 +33,7 @@ from .peer import (
     Vectors,
 )
 from .requests import Executed
-from .results import Changed, Read
+from .results import Read, WriteOutcome
 
 COMPRESS_ABOVE_BYTES = 1024
 SAMPLE_BYTES = 32 * 1024
@@ -162,7 +162,7 @@ def _actors(message: object) -> Iterable[str]:
             found.update(result.payload.vector, getattr(result, "early", None) or ())
             if isinstance(result, Read) and result.version:
                 found.add(result.version.actor)
-            elif isinstance(result, Changed) and result.executed:
+            elif isinstance(result, WriteOutcome) and result.executed:
                 found.add(result.executed.first[0])
         return found
     header = getattr(message, "header", None)

@@ -97,4 +97,4 @@ class DirectAnswer(PeerMessage, frozen=True, tag="DirectAnswer"):
     """The packed outcomes of steps; none if the read is declined.  For GETs, the stored
     values: empty if there is none, and ``DAMAGED`` if the GET must be routed."""
     early: WireVector | None = None
-    """See ``Changed.early``."""
+    """See ``WriteOutcome.early``."""

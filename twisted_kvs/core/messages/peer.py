@@ -95,7 +95,7 @@ class Cap(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return f"a cap of {size} bytes with {self.policy}" if size else "no cap"
 
 
-class Bypass(msgspec.Struct, frozen=True, kw_only=True):
+class DroppedEvictions(msgspec.Struct, frozen=True, kw_only=True):
     """
     The record that a replica has dropped tombstones of evictions without waiting for
     absent members, because they took too much space (R46).
@@ -162,7 +162,7 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     """The name of the sender's site; empty if it has none (R39)."""
     cap: Cap | None = None
     """The sender's cap on its data, to detect differing settings; None: it has none."""
-    bypass: Bypass | None = None
+    bypass: DroppedEvictions | None = None
     """The absent members without which the sender has dropped evictions (R46)."""
     lag_ms: Natural = 0
     """The sender's event loop lag, so that its load is not taken for distance (R40)."""
@@ -385,7 +385,7 @@ class PushAnswer(PeerMessage, frozen=True, tag="PushAnswer"):
     """The replica's version vector for the actors of the push."""
 
 
-class Tell(PeerMessage, frozen=True, kw_only=True, tag="Tell"):
+class AnnounceView(PeerMessage, frozen=True, kw_only=True, tag="Tell"):
     """Sends a view change to every member that was found alive (``update_view``)."""
 
     header: Header
@@ -396,8 +396,8 @@ class Tell(PeerMessage, frozen=True, kw_only=True, tag="Tell"):
     once, which may change roles."""
 
 
-class TellAnswer(PeerMessage, frozen=True, tag="TellAnswer"):
-    """Acknowledges ``Tell``."""
+class ViewAnswer(PeerMessage, frozen=True, tag="TellAnswer"):
+    """Acknowledges ``AnnounceView``."""
 
     header: Header
 
@@ -465,7 +465,7 @@ class Served(PeerMessage, frozen=True, tag="Served"):
     """The version vector of what these commands have read and written."""
     lamport: Natural
     early: WireVector | None = None
-    """See ``Changed.early``."""
+    """See ``WriteOutcome.early``."""
 
 
 class ServedAnswer(PeerMessage, frozen=True, tag="ServedAnswer"):
@@ -559,7 +559,7 @@ PeerRequest: TypeAlias = (
     | Forward
     | ForwardGets
     | DirectRead
-    | Tell
+    | AnnounceView
     | Join
     | Publish
     | CountSubscribers
@@ -577,7 +577,7 @@ PeerAnswer: TypeAlias = (
     | PreloadAnswer
     | Forwarded
     | DirectAnswer
-    | TellAnswer
+    | ViewAnswer
     | JoinAnswer
     | PublishAnswer
     | SubscriberCounts

@@ -92,10 +92,10 @@ class Sibling(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ts: Natural
     node: Natural
     joined: bool = False
-    """Whether this sibling is part of the CRDT merge in ``Examined.merged``."""
+    """Whether this sibling is part of the CRDT merge in ``VersionsResult.merged``."""
 
 
-class Examined(_Result, frozen=True, kw_only=True, tag="Examined"):
+class VersionsResult(_Result, frozen=True, kw_only=True, tag="Examined"):
     """The result of a VERSIONS request: all siblings of a key, also the losing ones."""
 
     siblings: list[Sibling]
@@ -152,10 +152,10 @@ class Replied(_Result, frozen=True, kw_only=True, tag="Replied"):
     list_reads: dict[str, ListRead] | None = None
     """The records that the steps have made (R49)."""
     early: WireVector | None = None
-    """See ``Changed.early``."""
+    """See ``WriteOutcome.early``."""
 
 
-class Changed(_Result, frozen=True, kw_only=True, tag="Changed"):
+class WriteOutcome(_Result, frozen=True, kw_only=True, tag="Changed"):
     """The result of a write request that was executed, now or in an earlier try."""
 
     executed: Executed | None
@@ -201,4 +201,6 @@ class Rejected(_Result, frozen=True, kw_only=True, tag="Rejected"):
         return error_of(self.code)(self.message, at=self.at)
 
 
-Result: TypeAlias = Read | Listed | Examined | Watched | Replied | Changed | Rejected
+Result: TypeAlias = (
+    Read | Listed | VersionsResult | Watched | Replied | WriteOutcome | Rejected
+)

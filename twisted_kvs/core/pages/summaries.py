@@ -6,7 +6,7 @@ Reads see the durable state, and each request that writes sees a state of its ow
 share one summary, which follows whoever has used it last: its *viewer*.
 
 Invariant: for that viewer, a summary is right for all names outside its ``dirty``
-paths.  For any other, it is right outside those and the ``unsettled`` ones.
+paths.  For any other, it is right outside those and the ``_unstored`` ones.
 """
 
 from __future__ import annotations
@@ -65,9 +65,9 @@ class Summary:
         """For each leaf that has items: their number, and their entries if ranked."""
         self._largest = 1
         self._viewer: object = None
-        self._unsettled = set(pages.unstored)
+        self._unstored = set(pages.unstored)
         """The paths at which viewers may differ."""
-        self._recent = set(self._unsettled)
+        self._recent = set(self._unstored)
         """Those that have changed since the last step began; it may have failed."""
 
     @property
@@ -88,14 +88,14 @@ class Summary:
         if ranked and source.ranking is not None:
             self.ranking = Ranking(SortedList(source.ranking.entries))
             self.ranking.untrack()
-        self.dirty = self.dirty | self._unsettled | self._recent | set(pages.unstored)
-        self._viewer, self._unsettled, self._recent = None, set(pages.unstored), set()
+        self.dirty = self.dirty | self._unstored | self._recent | set(pages.unstored)
+        self._viewer, self._unstored, self._recent = None, set(pages.unstored), set()
         return self
 
     def note(self, path: str) -> None:
         """Note that the items under a path have changed, for some viewer."""
         self.dirty.add(path)
-        self._unsettled.add(path)
+        self._unstored.add(path)
         self._recent.add(path)
 
     def follow(self, pages: PageTree, viewer: object) -> None:
@@ -106,9 +106,9 @@ class Summary:
         self.dirty.update(self._recent)
         self._recent = set()
         if viewer != self._viewer:
-            self.dirty.update(self._unsettled)
+            self.dirty.update(self._unstored)
             self._viewer = viewer
-            self._unsettled.intersection_update(pages.unstored)
+            self._unstored.intersection_update(pages.unstored)
 
     def refresh(self, pages: PageTree, budget: float) -> bool:
         """Reread about so many dirty leaves; return whether none is left."""

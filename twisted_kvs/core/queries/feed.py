@@ -30,7 +30,7 @@ from twisted_kvs.core.databases import (
 )
 from twisted_kvs.core.keys import NO_KEY
 from twisted_kvs.core.payload import Checkpoint
-from twisted_kvs.core.replica.cuts import below
+from twisted_kvs.core.replica.lost_ranges import below
 from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.rows import ROWS, head_of, is_internal, outside, rows_of

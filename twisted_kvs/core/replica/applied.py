@@ -27,15 +27,15 @@ from twisted_kvs.core.causality import (
     own_writes,
 )
 from twisted_kvs.core.gc.retired_actors import NOTHING, Retired
-from twisted_kvs.core.messages.peer import Bypass
+from twisted_kvs.core.messages.peer import DroppedEvictions
 from twisted_kvs.core.versions import Version
 from twisted_kvs.core.wire import WireVector, on_wire
 
 from .commits import CommitCollector
 from .crdt_editor import CrdtEditor
-from .cuts import Cuts
 from .executed import ExecutedRequests
 from .graveyard import Graveyard
+from .lost_ranges import Cuts
 from .membership import Membership
 from .outcomes import Frontier
 from .pending import PendingSiblings
@@ -181,7 +181,9 @@ class AppliedState:
             self.shared_generation = generation
             self._commits.state_changed()
 
-    def set_bypass(self, bypass: Bypass | None, forgotten: bytes = b"") -> None:
+    def set_bypass(
+        self, bypass: DroppedEvictions | None, forgotten: bytes = b""
+    ) -> None:
         """Store ``ReplicaState.bypass`` and its filter with the next commit (R46)."""
         self.bypass, self.forgotten = bypass, forgotten
         self._commits.state_changed()

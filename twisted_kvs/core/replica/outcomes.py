@@ -95,7 +95,7 @@ class Compacted(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """The number of seals written; ordinary writes, to be pushed to peers (R9)."""
 
 
-class Taken(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+class PushResult(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """The result of applying the writes that a peer has pushed."""
 
     commit: int

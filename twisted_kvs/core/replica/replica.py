@@ -65,7 +65,7 @@ from twisted_kvs.core.versions import (
 
 from .applied import AppliedState
 from .crdt_editor import CrdtEditor
-from .outcomes import Compacted, Minted, Stage, Taken
+from .outcomes import Compacted, Minted, PushResult, Stage
 from .reader import Change
 from .stage_changes import ValidateStage
 from .staging import refuse_early, refuse_floor
@@ -332,7 +332,7 @@ class Replica(AppliedState):
 
     def apply_push(
         self, versions: list[Version], lamport: int, executed: Sequence[Executed] = ()
-    ) -> Taken:
+    ) -> PushResult:
         """
         Apply the versions that a peer has pushed, as far as each is the next write of
         its actor (R8).
@@ -359,7 +359,7 @@ class Replica(AppliedState):
             self._vv = vv
             self.hear_lamport(lamport)
             self.executed.add_known(executed, vv)
-        return Taken(commit=self.last_commit, gap=gap, taken=taken)
+        return PushResult(commit=self.last_commit, gap=gap, taken=taken)
 
     @property
     def is_replayable(self) -> bool:

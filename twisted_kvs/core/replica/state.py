@@ -9,7 +9,7 @@ import msgspec
 
 from twisted_kvs.core.causality import Actor, Dot, Name, VersionVector
 from twisted_kvs.core.cluster.view import NO_MEMBERSHIP, ViewRecord
-from twisted_kvs.core.messages.peer import Bypass
+from twisted_kvs.core.messages.peer import DroppedEvictions
 from twisted_kvs.core.versions import Version
 from twisted_kvs.core.wire import Cuts, Natural, WireVector
 
@@ -55,7 +55,7 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     release, which kept no graves: the floor is used then."""
     cuts: Cuts = {}
     """``vv`` also covers the writes above these, which were given up as lost (R28)."""
-    bypass: Bypass | None = None
+    bypass: DroppedEvictions | None = None
     """The absent members without which tombstones of evictions were dropped.  Their
     late writes are evicted if such a tombstone may have hidden them (R46)."""
     forgotten: bytes = b""

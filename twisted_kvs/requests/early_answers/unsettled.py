@@ -20,14 +20,14 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, VersionVector, join, leq
 from twisted_kvs.core.errors import KVSError, WritesLost
 from twisted_kvs.core.messages.requests import RequestOptions
-from twisted_kvs.core.messages.results import Changed, Rejected, Replied, Result
+from twisted_kvs.core.messages.results import Rejected, Replied, Result, WriteOutcome
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.wire import WireVector, on_wire
 from twisted_kvs.metrics import CommitMetrics
 
 
 @dataclass(eq=False, repr=False)
-class Unsettled:
+class UnsettledWrites:
     """What this node's Redis clients have seen in early answers."""
 
     _log = Logger()
@@ -63,7 +63,7 @@ class Unsettled:
         """
         if losses != self.losses:
             return
-        if isinstance(result, (Changed, Replied)):
+        if isinstance(result, (WriteOutcome, Replied)):
             self.add(result.early)
         elif isinstance(result, Rejected) and result.code == WritesLost.code:
             self.vector, self.losses = EMPTY, losses + 1

@@ -34,11 +34,11 @@ from twisted_kvs.core.messages.results import Entry, Rejected, Watched
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Checkpoint, Payload, join_payloads
 from twisted_kvs.core.queries.feed import Feed, FeedPage, Place, from_reader
 from twisted_kvs.core.versions import etag
+from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.requests.freshness.causal_fetch import CausalFetch
 from twisted_kvs.requests.local.listing_throttle import PageThrottle
-from twisted_kvs.requests.local.queries import Lookups
+from twisted_kvs.requests.local.queries import LocalQueries
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.routing.forwarding import Forwarder
 from twisted_kvs.requests.tokens import ClientTokens
@@ -91,7 +91,7 @@ class Watches:
         forwarder: Forwarder,
         fetch: CausalFetch,
         tokens: ClientTokens,
-        lookups: Lookups,
+        queries: LocalQueries,
         throttle: PageThrottle,
     ) -> None:
         self.runtime = runtime
@@ -102,7 +102,7 @@ class Watches:
         self._forwarder = forwarder
         self._fetch = fetch
         self._tokens = tokens
-        self._lookups = lookups
+        self._queries = queries
         self._relaying = False
         self.heard: Payload = EMPTY_PAYLOAD
         """Covers the changes that replicas have reported to this relaying node.  It is
@@ -259,13 +259,13 @@ class Watches:
         self, page: FeedPage, payload: Payload, options: WatchOptions
     ) -> Watched:
         """Turn a page into the result for a reader that has sent ``payload``."""
-        replica, lookups = self.replica_set.replica, self._lookups
+        replica, queries = self.replica_set.replica, self._queries
         if _wants_hidden(options):
             entries = [
-                lookups.whole_entry(key, siblings) for key, siblings in page.keys
+                queries.whole_entry(key, siblings) for key, siblings in page.keys
             ]
         else:
-            entry, values = lookups.entry, options.values
+            entry, values = queries.entry, options.values
             entries = [
                 entry(key, siblings, values=values) for key, siblings in page.keys
             ]

@@ -14,7 +14,7 @@ from twisted_kvs.commands.command import Trait
 from twisted_kvs.commands.table import traits_of
 from twisted_kvs.core.errors import NotServing
 from twisted_kvs.core.messages.requests import Operation
-from twisted_kvs.replication.standing import OwnStanding
+from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.requests.request import KeyRequest
 
 

@@ -17,6 +17,7 @@ from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.forwards import DirectRead, Forward, ForwardGets
 from twisted_kvs.core.messages.peer import (
     NOT_SERVING,
+    AnnounceView,
     AskEvicted,
     AskReceipts,
     AskVote,
@@ -37,8 +38,7 @@ from twisted_kvs.core.messages.peer import (
     Push,
     Refused,
     Served,
-    Tell,
-    TellAnswer,
+    ViewAnswer,
 )
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.eviction.outdated import OutdatedWrites
@@ -195,10 +195,10 @@ class PeerAnswers:
                 return self.outdated.answer(request)
             case AskVote():
                 return await self.voter.answer(sender, boot_id, request)
-            case Tell():
+            case AnnounceView():
                 self.view_requests.told(sender, request)
                 await self.committer.durable(self.replica.last_commit)
-                return TellAnswer(self.messenger.header())
+                return ViewAnswer(self.messenger.header())
             case Join():
                 await self.in_flight.run(self.view_requests.admit(sender))
                 return JoinAnswer(self.messenger.header())

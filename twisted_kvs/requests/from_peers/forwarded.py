@@ -26,9 +26,9 @@ from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import UNREAD
+from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.pushes import Pushes
-from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.requests.reads import ReadRequests
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.routing.router import Router

@@ -36,7 +36,7 @@ class Backlog(NamedTuple):
     pending: int
 
 
-class Backlogs:
+class ConsumerLag:
     """Keeps track of the streams with consumer groups, and counts them in turns."""
 
     def __init__(self, keyspace: Callable[[], Keyspace], order: PrimaryOrder) -> None:

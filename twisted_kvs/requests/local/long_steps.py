@@ -34,7 +34,7 @@ from twisted_kvs.core.replica.snapshot_view import SnapshotView
 from twisted_kvs.core.rows import head_of
 from twisted_kvs.core.versions import Antichain
 from twisted_kvs.lua.process import LuaProcess
-from twisted_kvs.replication.standing import OwnStanding
+from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.requests.freshness.catching_up import check_caught_up
 from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.request import KeyRequest

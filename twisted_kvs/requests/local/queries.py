@@ -17,11 +17,11 @@ from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.turn_budget import TURN_BUDGET_S
-from twisted_kvs.commands.excerpts import Excerpt, is_sequence, read_first
+from twisted_kvs.commands.collection_chunks import read_portion
 from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.list_chunks import Excerpt, is_sequence, read_first
 from twisted_kvs.commands.list_reads import made_by
 from twisted_kvs.commands.meter import BYTE_US, REQUEST_US, RunLater
-from twisted_kvs.commands.portions import read_portion
 from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.commands.store_view import (
     NO_POPS,
@@ -39,13 +39,13 @@ from twisted_kvs.core.gc.key_counts import KeyCounts, recounted, shown_at
 from twisted_kvs.core.messages.requests import Hidden
 from twisted_kvs.core.messages.results import (
     Entry,
-    Examined,
     FateName,
     Listed,
     Read,
     Rejected,
     Replied,
     Sibling,
+    VersionsResult,
 )
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.queries.listing import find_page, join_upto, read_keys
@@ -82,7 +82,7 @@ _KEYS_AHEAD = 10
 values may be large."""
 
 
-class Lookups:
+class LocalQueries:
     """Lists keys and versions, and runs read-only steps, on the durable state."""
 
     def __init__(
@@ -422,7 +422,7 @@ class Lookups:
         omitted += len(versions) - len(hidden)
         return replace(entry, hidden=tuple(hidden), omitted=omitted)
 
-    def list_versions(self, request: KeyRequest) -> Examined:
+    def list_versions(self, request: KeyRequest) -> VersionsResult:
         """
         Return the siblings of a key.  If the request names a write by its dot, also say
         whether that is shown, hidden, replaced or unknown.
@@ -459,7 +459,7 @@ class Lookups:
             for version in siblings
         ]
         dot = request.options.dot
-        return Examined(
+        return VersionsResult(
             siblings=listed,
             etag=read.etag,
             fate=self._fate(dot, siblings, counted) if dot else None,

@@ -15,7 +15,7 @@ from twisted_kvs.core.causality import Dot, VersionVector, covers, leq
 from twisted_kvs.core.messages.requests import RequestOptions
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import Settings
-from twisted_kvs.replication.standing import OwnStanding
+from twisted_kvs.replication.catch_up_state import OwnStanding
 
 
 class SiteRules:

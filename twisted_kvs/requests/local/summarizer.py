@@ -2,7 +2,7 @@
 Builds the summaries of large collections in the background, in slices (R47).
 
 Commands wait for some of them.  The others are built ahead, and kept up to date, at the
-primary and at the replica that would take over from it.  It also shows ``Backlogs``
+primary and at the replica that would take over from it.  It also shows ``ConsumerLag``
 the streams that it meets.
 """
 
@@ -28,7 +28,7 @@ from twisted_kvs.core.values import CRDT
 from twisted_kvs.core.versions import visible
 from twisted_kvs.replication.primary import PrimaryOrder
 
-from .consumer_lag import Backlogs
+from .consumer_lag import ConsumerLag
 
 _NOTED_MAX = 10_000
 """With more changed collections than this, the node searches all rows instead."""
@@ -53,7 +53,7 @@ class Summarizer:
         members: Members,
         replica: Replica,
         order: PrimaryOrder,
-        backlogs: Backlogs,
+        backlogs: ConsumerLag,
         *,
         on_ready: Callable[[str], None],
     ) -> None:

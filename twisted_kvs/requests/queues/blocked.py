@@ -14,7 +14,7 @@ from twisted_kvs.core.errors import Overloaded
 from twisted_kvs.core.messages.peer import Served, ServedAnswer
 from twisted_kvs.core.messages.requests import Ticket
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.requests.early_answers.unsettled import Unsettled
+from twisted_kvs.requests.early_answers.unsettled import UnsettledWrites
 
 BLOCKED_MAX = 5000
 """Limit for the blocked clients of one node."""
@@ -38,7 +38,7 @@ class Blocked(Protocol):
 class BlockedClients:
     """Finds the waiting commands of this node's clients by their tickets."""
 
-    def __init__(self, runtime: Runtime, unsettled: Unsettled) -> None:
+    def __init__(self, runtime: Runtime, unsettled: UnsettledWrites) -> None:
         self._runtime, self._unsettled = runtime, unsettled
         self._numbers = count(1)
         self._blocked: dict[Ticket, Blocked] = {}

@@ -16,11 +16,11 @@ from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.peer import Served, ServedAnswer
 from twisted_kvs.core.messages.requests import Ticket
-from twisted_kvs.core.messages.results import Changed, Result
+from twisted_kvs.core.messages.results import Result, WriteOutcome
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
-from twisted_kvs.requests.early_answers.unsettled import Unsettled
+from twisted_kvs.requests.early_answers.unsettled import UnsettledWrites
 from twisted_kvs.requests.majority.keys import MajorityKeys
 from twisted_kvs.requests.request import KeyRequest
 
@@ -30,7 +30,7 @@ SEND_S = 3.0
 """Time limit for the message with the outcomes of a node's blocked clients."""
 
 
-class Dispatcher:
+class BlockedPopServer:
     """Keeps a primary's queue of blocked commands, and sends out their outcomes."""
 
     def __init__(
@@ -41,7 +41,7 @@ class Dispatcher:
         primary_order: PrimaryOrder,
         messenger: Messenger,
         majority: MajorityKeys,
-        unsettled: Unsettled,
+        unsettled: UnsettledWrites,
         serve: Callable[[str], Awaitable[object]],
     ) -> None:
         """
@@ -102,7 +102,7 @@ class Dispatcher:
                 self._sending.pop(ticket, None)
             return
         vector, lamport = result.payload
-        early = result.early if isinstance(result, Changed) else None
+        early = result.early if isinstance(result, WriteOutcome) else None
         for node in dict.fromkeys([ticket.node for ticket in served]):
             own = [one for one in served.items() if one[0].node == node]
             ensureDeferred(self._send(node, Served(own, dict(vector), lamport, early)))

@@ -26,7 +26,7 @@ from twisted_kvs.core.versions import has_any_value
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
 
-from .blocked_pops import Dispatcher
+from .blocked_pops import BlockedPopServer
 from .confirmations import Confirmations
 
 ASK_AFTER_S = 1.0
@@ -55,7 +55,7 @@ class Redelivery:
     confirmations: Confirmations
     undo: Callable[[list[list[str]]], Awaitable[list[Reply]]]
     """Runs the command that undoes a pop, once for each list of arguments."""
-    dispatcher: Dispatcher
+    dispatcher: BlockedPopServer
     restored: int = 0
     """How many elements this node has put back."""
     _seen_at: dict[str, float] = field(default_factory=dict)

@@ -37,11 +37,11 @@ from twisted_kvs.core.messages.peer import (
     Standing,
 )
 from twisted_kvs.core.messages.requests import Operation
-from twisted_kvs.core.messages.results import Changed, Replied, Result
+from twisted_kvs.core.messages.results import Replied, Result, WriteOutcome
 from twisted_kvs.core.replica.executed import forwarding_id
+from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.requests.request import SLOW_S, KeyRequest
 
 from .hedging import HedgedRead
@@ -346,7 +346,11 @@ class Forwarder:
         if result is None:
             self._members.skip(name)
             raise PeerError(f"{name} sent a wrong answer to a forwarded request")
-        if isinstance(result, Changed) and result.executed and result.executed.digest:
+        if (
+            isinstance(result, WriteOutcome)
+            and result.executed
+            and result.executed.digest
+        ):
             replica.executed.add_forwarded(result.executed, result.payload.vector)
         if result.staleness_s is None:
             return result

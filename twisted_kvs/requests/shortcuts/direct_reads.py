@@ -25,13 +25,13 @@ from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import visible
 from twisted_kvs.core.wire import WireVector
 from twisted_kvs.peers.api import Reply
+from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
-from twisted_kvs.requests.early_answers.unsettled import Unsettled
-from twisted_kvs.requests.local.queries import Lookups
+from twisted_kvs.requests.early_answers.unsettled import UnsettledWrites
+from twisted_kvs.requests.local.queries import LocalQueries
 from twisted_kvs.requests.request import KeyRequest
 
 LIMIT_S, PAUSE_S = 0.1, 1.0
@@ -49,9 +49,9 @@ class DirectReads:
     primary_order: PrimaryOrder
     standing: OwnStanding
     messenger: Messenger
-    lookups: Lookups
+    queries: LocalQueries
     early: EarlyAnswers
-    unsettled: Unsettled
+    unsettled: UnsettledWrites
 
     def __post_init__(self) -> None:
         self._replica = self.replica_set.replica
@@ -142,7 +142,7 @@ class DirectReads:
             deadline=self.runtime.now() + LIMIT_S,
             asker_left=lambda: False,
         )
-        found = self.lookups.query(request, early)
+        found = self.queries.query(request, early)
         if not found.fresh:
             return DECLINED
         vector, lamport = found.payload

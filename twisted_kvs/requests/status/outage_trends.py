@@ -34,7 +34,7 @@ class _Sample(NamedTuple):
     is_at_cap: bool
 
 
-class Outlook:
+class OutageTrends:
     """Follows the state of one node over time, for its status and its metrics."""
 
     def __init__(

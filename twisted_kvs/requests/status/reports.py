@@ -18,6 +18,7 @@ from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.release import RELEASE
 from twisted_kvs.eviction.evictor import Evictor
 from twisted_kvs.metrics import CommitMetrics
+from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.compactor import Compactor
 from twisted_kvs.replication.deltas import DeltaReceiver, Pulls
 from twisted_kvs.replication.exchange import Exchanges
@@ -25,14 +26,13 @@ from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.seed_join import SeedJoin
-from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.requests.feed.watching import Watches
 from twisted_kvs.requests.freshness.causal_fetch import CausalFetch
 from twisted_kvs.requests.majority.keys import MajorityKeys
 from twisted_kvs.requests.queues.redelivery import Redelivery
 from twisted_kvs.requests.steps.pattern_advice import PatternAdvice
 
-from .outage_trends import Outlook, full_in_s
+from .outage_trends import OutageTrends, full_in_s
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,7 +116,7 @@ class Reports:
         fetch: CausalFetch,
         watches: Watches,
         redelivery: Redelivery,
-        outlook: Outlook,
+        trends: OutageTrends,
         advice: PatternAdvice,
         majority: MajorityKeys,
     ) -> None:
@@ -126,7 +126,7 @@ class Reports:
         self._compactor, self._lost_writes = compactor, lost_writes
         self._fetch, self._watches = fetch, watches
         self._primary_order, self._redelivery = primary_order, redelivery
-        self._evictor, self._outlook, self._advice = evictor, outlook, advice
+        self._evictor, self._trends, self._advice = evictor, trends, advice
         self._majority = majority
 
     def store(self) -> StoreFigures:
@@ -160,7 +160,7 @@ class Reports:
         """Return the values of the node's metrics."""
         replica_set, compactor = self._replica_set, self._compactor
         exchanges, watches = self._exchanges, self._watches
-        peers, blocked = sorted(self._members.peers), self._outlook.blocked_s()
+        peers, blocked = sorted(self._members.peers), self._trends.blocked_s()
         compared = map(self._compare_auth_file, peers)
         sites = self._members.sites
         return Figures(
@@ -189,14 +189,14 @@ class Reports:
             seals=compactor.seals,
             doubted_merges=compactor.doubted,
             compaction_blocked_s={peer: blocked.get(peer, 0.0) for peer in peers},
-            compaction_waiting_bytes=self._outlook.waiting_bytes(),
-            growth_bytes_per_s=self._outlook.growth_bytes_per_s(),
-            has_primary=self._outlook.no_primary_s() is None,
+            compaction_waiting_bytes=self._trends.waiting_bytes(),
+            growth_bytes_per_s=self._trends.growth_bytes_per_s(),
+            has_primary=self._trends.no_primary_s() is None,
             missing_writers=len(compactor.missing()),
             lost_writes=self._lost_writes.given_up,
             site=self._runtime.settings.site,
             peer_sites={
-                peer: site for peer in peers if (site := self._outlook.site_of(peer))
+                peer: site for peer in peers if (site := self._trends.site_of(peer))
             },
             site_primaries={
                 s: name for s in self._sites() if (name := self._primary(s))
@@ -210,7 +210,7 @@ class Reports:
         """Return the members of each site that this node has heard of."""
         members, found = self._members, dict[str, list[Name]]()
         for name in members.view.order or (members.me,):
-            if site := self._outlook.site_of(name):
+            if site := self._trends.site_of(name):
                 found.setdefault(site, []).append(name)
         return found
 
@@ -237,10 +237,10 @@ class Reports:
         says why the node has not joined its cluster yet (R37), or is null.
         """
         members, replica_set = self._members, self._replica_set
-        compactor, outlook = self._compactor, self._outlook
+        compactor, trends = self._compactor, self._trends
         replica, committer = replica_set.replica, replica_set.committer
         durable, view = replica.durable, members.view
-        blocked, no_primary_s = outlook.blocked_s().items(), outlook.no_primary_s()
+        blocked, no_primary_s = trends.blocked_s().items(), trends.no_primary_s()
         blocked_s = {name: round(seconds, 1) for name, seconds in blocked}
         return {
             "name": members.me,
@@ -281,9 +281,9 @@ class Reports:
                 "held_up_s": blocked_s,
                 "blocked_since": {
                     name: round(at.wall_us / 1e6)
-                    for name, at in outlook.blocked_since.items()
+                    for name, at in trends.blocked_since.items()
                 },
-                "waiting_bytes": outlook.waiting_bytes(),
+                "waiting_bytes": trends.waiting_bytes(),
                 "missing": compactor.missing(),
             },
             "protocol": {
@@ -335,7 +335,7 @@ class Reports:
 
     def _disk(self) -> dict[str, object]:
         free, _ = self._replica_set.storage.disk_space() or (None, None)
-        growth = round(self._outlook.growth_bytes_per_s(), 1)
+        growth = round(self._trends.growth_bytes_per_s(), 1)
         return {
             "free_bytes": free,
             "growth_bytes_per_s": growth,
@@ -354,7 +354,7 @@ class Reports:
         behind = self._replica_set.lag_s(peer)
         return {
             "alive": peer in self._members.alive(),
-            "site": self._outlook.site_of(peer) or None,
+            "site": self._trends.site_of(peer) or None,
             "round_trip_s": round(self._members.sites.round_trip_s(peer), 6) or None,
             "release": state.release,
             "auth_file": self._compare_auth_file(peer),

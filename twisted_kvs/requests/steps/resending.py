@@ -19,9 +19,9 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.replies import Reply, pack_reply, unpack_reply
 from twisted_kvs.commands.steps import ALONE, LEAVE_SITE, MAJORITY, NOT_READY
 from twisted_kvs.core.errors import MAYBE_EXECUTED, KVSError, Unanswered
-from twisted_kvs.core.messages.results import Changed, Result
+from twisted_kvs.core.messages.results import Result, WriteOutcome
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.requests.early_answers.unsettled import Unsettled
+from twisted_kvs.requests.early_answers.unsettled import UnsettledWrites
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.routing.policy import RETRY_S
 from twisted_kvs.requests.routing.repeats import SENT_BACK, Repeated, rest_id
@@ -30,19 +30,19 @@ _UNKNOWN = pack_reply(Unanswered(MAYBE_EXECUTED))
 
 
 @dataclass(eq=False, repr=False)
-class Rests:
+class StepResender:
     """Sends the rests of repeated requests."""
 
     runtime: Runtime
     route: Callable[[KeyRequest], Awaitable[Result]]
     bring_to_site: Callable[[Payload], Awaitable[None]]
-    unsettled: Unsettled
+    unsettled: UnsettledWrites
 
-    async def finish(self, repeated: Repeated) -> Changed:
+    async def finish(self, repeated: Repeated) -> WriteOutcome:
         """Return the result of a repeated request with an outcome for each step."""
         request, steps = repeated.request, list(repeated.request.options.steps)
         result = _joined(replace(repeated, replies=[]), repeated)
-        last: Changed | None = repeated
+        last: WriteOutcome | None = repeated
         numbers, leaving = count(), None
         while last is not None and (at := len(result.replies)) < len(steps):
             why = SENT_BACK.get(last.replies[0])
@@ -67,7 +67,7 @@ class Rests:
         unknown = [_UNKNOWN] * (len(steps) - len(result.replies))
         return replace(result, replies=result.replies + unknown)
 
-    async def _leave_site(self, rest: KeyRequest) -> Changed | None:
+    async def _leave_site(self, rest: KeyRequest) -> WriteOutcome | None:
         """Send only the first step of a rest, to the cluster's primary (R43, R48)."""
         first, me = rest.options.steps[:1], self.runtime.me
         if (seen := rest.options.early) is not None and rest.options.site:
@@ -85,7 +85,7 @@ class Rests:
             await self.bring_to_site(decided.payload)
         return decided
 
-    async def _send(self, rest: KeyRequest) -> Changed | None:
+    async def _send(self, rest: KeyRequest) -> WriteOutcome | None:
         """Return the result of a rest; None if it has failed, or its time is up."""
         now = self.runtime.now()
         if now >= rest.limit:
@@ -96,7 +96,7 @@ class Rests:
             result = await self.route(replace(rest, deadline=deadline))
         except KVSError:
             return None
-        return result if isinstance(result, Changed) else None
+        return result if isinstance(result, WriteOutcome) else None
 
 
 def _denies_writes(outcome: Reply) -> bool:
@@ -113,14 +113,14 @@ def _denies_writes(outcome: Reply) -> bool:
     )
 
 
-def _joined(before: Changed, last: Changed) -> Changed:
+def _joined(before: WriteOutcome, last: WriteOutcome) -> WriteOutcome:
     """Return one result for the steps of two; a refusal holds only for the last try."""
     replies = [
         _UNKNOWN if _denies_writes(unpack_reply(one)) else one
         for one in last.replies
         if one not in SENT_BACK
     ]
-    return Changed(
+    return WriteOutcome(
         executed=last.executed or before.executed,
         payload=last.payload,
         fresh=before.fresh and last.fresh,

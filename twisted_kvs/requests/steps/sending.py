@@ -38,16 +38,16 @@ from twisted_kvs.core.errors import (
 )
 from twisted_kvs.core.messages.requests import (
     WRITES_MAX,
-    Needs,
     Operation,
     RequestOptions,
     Step,
+    StepKind,
     Write,
 )
-from twisted_kvs.core.messages.results import Changed, Rejected, Replied, Result
+from twisted_kvs.core.messages.results import Rejected, Replied, Result, WriteOutcome
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.replication.primary import PrimaryOrder
-from twisted_kvs.requests.early_answers.unsettled import Unsettled
+from twisted_kvs.requests.early_answers.unsettled import UnsettledWrites
 from twisted_kvs.requests.local.site_rules import SiteRules
 from twisted_kvs.requests.queues.confirmations import Confirmations, Settle
 from twisted_kvs.requests.reads import ReadRequests
@@ -58,7 +58,7 @@ from twisted_kvs.requests.routing.repeats import SENT_BACK, Repeated
 from twisted_kvs.requests.write.writes import WriteRequests
 
 from .pattern_advice import PatternAdvice
-from .resending import Rests
+from .resending import StepResender
 
 SHARED_BYTES_MAX = 256 * 1024
 """Limit for the arguments of steps that share a request."""
@@ -70,7 +70,7 @@ for how long that of an HTTP client is."""
 class Routing(Struct, frozen=True, gc=False):
     """Where and how steps run; those with equal routing can share a request."""
 
-    needs: Needs
+    needs: StepKind
     ordered: bool
     """Whether the steps go to the primary even if they have no condition."""
     recent: bool = False
@@ -90,7 +90,7 @@ class StepBatch(Struct):
     plans: list[StepPlan] = []
     keys: int = 0
     size: int = 0
-    needs: Needs = Needs.READS
+    needs: StepKind = StepKind.READS
     """What the most demanding step needs, which decides how the batch is routed."""
 
     def add(self, other: StepBatch) -> bool:
@@ -159,7 +159,9 @@ class _HttpClient:
         if isinstance(result, Replied):
             return [SENT_BACK.get(b"".join(result.replies))]
         return [
-            unpack_reply(result.replies[0]) if isinstance(result, Changed) else None
+            unpack_reply(result.replies[0])
+            if isinstance(result, WriteOutcome)
+            else None
         ]
 
     def takes_pops(self) -> bool:
@@ -183,7 +185,7 @@ class StepRequests:
         forwarder: Forwarder,
         reads: ReadRequests,
         writes: WriteRequests,
-        unsettled: Unsettled,
+        unsettled: UnsettledWrites,
     ) -> None:
         self.unsettled = unsettled
         self._runtime = runtime
@@ -192,7 +194,9 @@ class StepRequests:
         self._sites, self.rules, self._advice = sites, site_rules, advice
         self._reads = reads
         self._writes = writes
-        self._rests = Rests(runtime, writes.route, self.bring_to_site, unsettled)
+        self._resender = StepResender(
+            runtime, writes.route, self.bring_to_site, unsettled
+        )
         self.confirmations = Confirmations(runtime, self._confirm)
         unsettled.on_settled.append(self.confirmations.follow)
 
@@ -200,7 +204,7 @@ class StepRequests:
         """Return whether steps with this routing will probably go to another node."""
         if routing.majority:
             return True
-        if routing.ordered or routing.needs is Needs.DECISION:
+        if routing.ordered or routing.needs is StepKind.DECISION:
             order = self._primary_order.of(routing.site)
             return not (order.is_primary and self._reads.answers_alone)
         return not self._reads.answers_alone
@@ -225,14 +229,14 @@ class StepRequests:
 
         A step that meets an element to pop at another replica is sent again, to the
         cluster's primary (R43).  One that is not ready is sent again after a pause, and
-        a long one alone.  None of them can have run: ``Rests`` finishes the steps that
-        may have.
+        a long one alone.  None of them can have run: ``StepResender`` finishes the
+        steps that may have.
 
         :param since: when the first try was not ready.
         """
         waits = None if since is None else (since, self._runtime.now())
         # The last try of a blocked pop is routed as a write, but may fetch a pop.
-        if Needs.DECISION in (routing.needs, batch.needs):
+        if StepKind.DECISION in (routing.needs, batch.needs):
             running = self._decide(client, batch, routing, client.waits)
         else:
             running = client.send(batch, routing)
@@ -278,7 +282,7 @@ class StepRequests:
         leaving = StepBatch()
         for one in takewhile(batch.plans[0].__eq__, batch.plans):
             leaving.add(StepBatch.of(one))
-        return self.run(client, leaving, Routing(Needs.DECISION, True))
+        return self.run(client, leaving, Routing(StepKind.DECISION, True))
 
     def _decide(
         self, client: StepClient, batch: StepBatch, routing: Routing, repeats: bool
@@ -320,7 +324,7 @@ class StepRequests:
         client_left: Callable[[], bool] | None = None,
         *,
         early: bool = False,
-    ) -> Deferred[Replied | Changed]:
+    ) -> Deferred[Replied | WriteOutcome]:
         """
         Make one request of steps, for Redis clients or for this node itself.
 
@@ -337,7 +341,7 @@ class StepRequests:
         seen = unsettled.option() if early else None
         losses = unsettled.losses
 
-        def send(payload: Payload, began: float) -> Deferred[Replied | Changed]:
+        def send(payload: Payload, began: float) -> Deferred[Replied | WriteOutcome]:
             options = RequestOptions(
                 steps=self._steps_of(plans, routing),
                 max_staleness_s=0.0 if routing.recent else None,
@@ -364,11 +368,11 @@ class StepRequests:
 
     async def _after_waits(
         self,
-        send: Callable[[Payload, float], Deferred[Replied | Changed]],
+        send: Callable[[Payload, float], Deferred[Replied | WriteOutcome]],
         payload: Payload,
         to_settle: VersionVector,
         stays: bool,
-    ) -> Replied | Changed:
+    ) -> Replied | WriteOutcome:
         if to_settle:
             payload = await self.unsettled.into(payload, to_settle)
         if not stays:
@@ -383,11 +387,11 @@ class StepRequests:
             await self.bring_to_site(result.payload)
         return result
 
-    def _answered(self, result: Result, losses: int) -> Replied | Changed:
+    def _answered(self, result: Result, losses: int) -> Replied | WriteOutcome:
         self.unsettled.learn(result, losses)
         if isinstance(result, Rejected):
             raise result.error
-        assert isinstance(result, (Replied, Changed)), result
+        assert isinstance(result, (Replied, WriteOutcome)), result
         self._learn_reads(result)
         return result
 
@@ -395,7 +399,7 @@ class StepRequests:
         self, plans: Sequence[StepPlan], routing: Routing
     ) -> tuple[Step, ...]:
         """Return the steps to send, with the records of reads of their lists (R49)."""
-        if routing.needs is not Needs.READS:
+        if routing.needs is not StepKind.READS:
             self._advice.look_at(plans)
         reads = self.rules.list_reads
         return tuple(
@@ -408,7 +412,7 @@ class StepRequests:
         )
 
     def _learn_reads(self, result: Result) -> Result:
-        if isinstance(result, Replied | Changed) and result.list_reads:
+        if isinstance(result, Replied | WriteOutcome) and result.list_reads:
             self.rules.list_reads.learn(result.list_reads)
         return result
 
@@ -457,7 +461,10 @@ class StepRequests:
                 # A replica that lacks the receipts must replace them all the same.
                 past = await self.unsettled.into(past, self.unsettled.vector)
             # Without the barriers of ``request``: a stopping node has no time for them.
-            routing, until = Routing(Needs.WRITES, True), self._runtime.now() + limit_s
+            routing, until = (
+                Routing(StepKind.WRITES, True),
+                self._runtime.now() + limit_s,
+            )
             await self._send((), routing, past, options, until=until, waits=True)
             return
         request = KeyRequest(
@@ -526,9 +533,9 @@ class StepRequests:
         await self._forwarder.ready()
         checked = {write.key for write in conditions}
         others = [Write(key) for key in dict.fromkeys(plan.keys) if key not in checked]
-        ordered = plan.needs is not Needs.READS
+        ordered = plan.needs is not StepKind.READS
         # The conditions of HTTP clients are exclusive in the whole cluster (R39).
-        stays = ordered and not conditions and plan.needs is not Needs.DECISION
+        stays = ordered and not conditions and plan.needs is not StepKind.DECISION
         stays = stays and not self.rules.is_ordered(plan)
         routing = Routing(plan.needs, ordered, site=self._sites.own if stays else "")
         if self.rules.needs_majority(plan):
@@ -556,14 +563,14 @@ class StepRequests:
         waits: bool = False,
         client_left: Callable[[], bool] | None = None,
     ) -> Deferred[Result]:
-        reads = routing.needs is Needs.READS
+        reads = routing.needs is StepKind.READS
         order = self._primary_order.of(routing.site)
-        decided, is_plain = routing.needs is Needs.DECISION, not routing.majority
+        decided, is_plain = routing.needs is StepKind.DECISION, not routing.majority
         options = replace(
             options,
             decided=decided,
             origin=self._runtime.me if decided else None,
-            once=routing.needs is Needs.MERGES,
+            once=routing.needs is StepKind.MERGES,
             # A read that the primary has begun is in the order, however late it ends.
             ordered=routing.ordered and not (reads and order.is_primary and is_plain),
             site=routing.site,
@@ -587,7 +594,7 @@ class StepRequests:
 
     def _finish_repeat(self, result: Result) -> Result | Deferred[Result]:
         if isinstance(result, Repeated):
-            return ensureDeferred(self._rests.finish(result))
+            return ensureDeferred(self._resender.finish(result))
         return result
 
 

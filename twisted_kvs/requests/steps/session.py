@@ -21,13 +21,19 @@ from twisted_kvs.core.causality import EMPTY, Name, VersionVector, including, jo
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.forwards import GETS_MAX, DirectAnswer
 from twisted_kvs.core.messages.requests import (
-    Needs,
     Operation,
     RequestOptions,
     Selection,
+    StepKind,
     Write,
 )
-from twisted_kvs.core.messages.results import Changed, Listed, Rejected, Replied, Result
+from twisted_kvs.core.messages.results import (
+    Listed,
+    Rejected,
+    Replied,
+    Result,
+    WriteOutcome,
+)
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.settings import LARGE_BYTES
@@ -43,7 +49,7 @@ from .shared_requests import Done, HasLeft, Part, SharedRequests
 LONG_REPLY_BYTES = 128 * 1024
 """Longer replies are decoded in a turn that has time for them."""
 # Attributes of an enum are slow before Python 3.12.
-_PUT, _BATCH, _READS = Operation.PUT, Operation.BATCH, Needs.READS
+_PUT, _BATCH, _READS = Operation.PUT, Operation.BATCH, StepKind.READS
 
 
 class RedisSession:
@@ -272,7 +278,7 @@ class RedisSession:
         return outcomes
 
     def outcomes(
-        self, result: Replied | Changed
+        self, result: Replied | WriteOutcome
     ) -> list[Reply] | Deferred[list[Reply]]:
         """Add the result of a request to the session, and return its outcomes."""
         self._take(result)
@@ -330,7 +336,7 @@ class RedisSession:
 
     def _written(self, result: Result, losses: int, count: int = 0) -> list[Reply]:
         self._unsettled.learn(result, losses)
-        if not (isinstance(result, Changed) and result.early and self._owed):
+        if not (isinstance(result, WriteOutcome) and result.early and self._owed):
             self.has_past()
             self._take(result)
         return [OK] * count
@@ -354,7 +360,7 @@ class RedisSession:
         self.learn(result.payload)
         if isinstance(result, Rejected):
             raise result.error
-        if isinstance(result, Changed) and result.executed and not result.early:
+        if isinstance(result, WriteOutcome) and result.executed and not result.early:
             self.written = including(self.written, result.executed.last)
 
 

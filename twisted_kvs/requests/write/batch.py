@@ -30,7 +30,7 @@ from twisted_kvs.core.messages.requests import (
     Executed,
     ListRead,
 )
-from twisted_kvs.core.messages.results import Changed, Result
+from twisted_kvs.core.messages.results import Result, WriteOutcome
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.executed import LONG_BYTES_MAX, shortened
 from twisted_kvs.core.replica.hidden_siblings import put_hidden
@@ -39,8 +39,8 @@ from twisted_kvs.core.replica.outcomes import Minted
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.versions import Antichain
 from twisted_kvs.core.wire import WireVector
+from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
 from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.request import KeyRequest
@@ -209,7 +209,7 @@ class BatchWriter:
         fresh: bool,
     ) -> None:
         """Answer a request before the commit of the state that it has used (R55)."""
-        changed = Changed(
+        changed = WriteOutcome(
             executed=executed,
             payload=accepted.request.payload,
             fresh=fresh,
@@ -255,7 +255,7 @@ class BatchWriter:
         fresh = fresh and not batch.unread
         is_large = batch.size > LARGE_BYTES
         for accepted, executed in zip(batch.accepted, done, strict=True):
-            changed = Changed(
+            changed = WriteOutcome(
                 executed=executed,
                 payload=payload,
                 fresh=fresh,
@@ -270,7 +270,7 @@ class BatchWriter:
                 accepted.result.callback(changed)
 
     async def _answer_later(
-        self, accepted: Accepted, changed: Changed, last: Minted
+        self, accepted: Accepted, changed: WriteOutcome, last: Minted
     ) -> None:
         copies = await self.pending_acks.copies(accepted.request, last.version.dot)
         fresh = changed.fresh and self.standing.is_write_fresh(was_fresh=True)

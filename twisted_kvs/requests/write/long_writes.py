@@ -16,7 +16,7 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import DiskFull, NotPrimary, StorageFull, TooLarge
-from twisted_kvs.core.messages.results import Changed, Rejected, Result
+from twisted_kvs.core.messages.results import Rejected, Result, WriteOutcome
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.long_batch import LongBatch
 from twisted_kvs.core.settings import LARGE_BYTES, transfer_s
@@ -31,7 +31,7 @@ from twisted_kvs.requests.local.long_steps import (
     Outdated,
 )
 from twisted_kvs.requests.majority.keys import MajorityKeys
-from twisted_kvs.requests.queues.blocked_pops import Dispatcher
+from twisted_kvs.requests.queues.blocked_pops import BlockedPopServer
 from twisted_kvs.requests.request import KeyRequest
 
 from .acks import LOOK_MAX_S, LOOK_S
@@ -61,7 +61,7 @@ class LongWrites:
     executor: WriteExecutor
     batch_writer: BatchWriter
     primary_order: PrimaryOrder
-    dispatcher: Dispatcher
+    dispatcher: BlockedPopServer
     evictor: Evictor
     exchanges: Exchanges
     majority: MajorityKeys
@@ -211,7 +211,9 @@ class LongWrites:
     async def _copied(self, answer: Deferred[Result], batch: OpenBatch) -> Result:
         """Wait until a near replica has pulled a staged batch; longer if large."""
         runtime, replica_set, result = self.runtime, self.replica_set, await answer
-        if not (batch.accepted and isinstance(result, Changed) and result.executed):
+        if not (
+            batch.accepted and isinstance(result, WriteOutcome) and result.executed
+        ):
             return result
         for name in replica_set.serving_peers():
             ensureDeferred(self._announce(name))

@@ -35,10 +35,10 @@ from twisted_kvs.core.pages.tree import NotReady
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import MEDIA_TYPE_MAX, write_stored
+from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.large_values import PIECE_BYTES, LargeValues
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.replication.standing import OwnStanding
 from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
 from twisted_kvs.requests.freshness.catching_up import Postponed, check_caught_up
 from twisted_kvs.requests.freshness.causal_fetch import CausalFetch

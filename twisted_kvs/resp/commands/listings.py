@@ -19,7 +19,7 @@ from twisted_kvs.core.databases import (
 )
 from twisted_kvs.core.errors import Forbidden
 from twisted_kvs.core.gc.key_counts import KeyCount
-from twisted_kvs.core.messages.requests import COUNTS, LISTED_MAX, Needs, Selection
+from twisted_kvs.core.messages.requests import COUNTS, LISTED_MAX, Selection, StepKind
 from twisted_kvs.core.messages.results import Entry
 from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.flushes import Flush
@@ -67,7 +67,9 @@ async def _page(
             limit=limit - len(entries),
             values=values,
         )
-        page = await client.shared.session.page(selection, client.routing(Needs.READS))
+        page = await client.shared.session.page(
+            selection, client.routing(StepKind.READS)
+        )
         entries += page.entries
         if page.next is not None:
             return entries, page.next
@@ -178,7 +180,7 @@ async def keys(client: RedisClient, args: Args) -> Reply:
 async def dbsize(client: RedisClient, args: Args) -> Reply:
     """DBSIZE: return the number of keys in the client's database."""
     prefixes = _prefixes(client, args.database, b"")
-    page = await client.shared.session.page(COUNTS, client.routing(Needs.READS))
+    page = await client.shared.session.page(COUNTS, client.routing(StepKind.READS))
     if page.counts is not None:
         return page.counts.get(args.database, KeyCount()).keys
     return await _walk(client, prefixes, lambda page: client.shared.turn.keep())

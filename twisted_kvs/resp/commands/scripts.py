@@ -9,7 +9,7 @@ from twisted_kvs.commands.scripts.source import parse_script
 from twisted_kvs.commands.steps import plan
 from twisted_kvs.commands.table import KILL
 from twisted_kvs.core.errors import Forbidden
-from twisted_kvs.core.messages.requests import Needs
+from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.requests.steps.sending import Routing, StepBatch
 from twisted_kvs.resp.client import Later, RedisClient
 
@@ -32,8 +32,8 @@ async def _kill(client: RedisClient) -> Reply:
     sites = dict.fromkeys([node.members.sites.own, ""])
     # Scripts run at any of the primaries, or after READONLY at the client's node.
     for routing in (
-        Routing(Needs.READS, False),
-        *[Routing(Needs.READS, True, site=site) for site in sites],
+        Routing(StepKind.READS, False),
+        *[Routing(StepKind.READS, True, site=site) for site in sites],
     ):
         [outcome] = await node.steps.run(client, batch, routing)
         if isinstance(outcome, Forbidden):

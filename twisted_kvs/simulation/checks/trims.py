@@ -79,8 +79,8 @@ class TrimChecks:
 
     def watch(self, process: Process) -> None:
         """Begin to see the reads of a new process."""
-        lookups = process.node.reads._lookups
-        query, run = lookups.query, lookups._long_steps.run
+        queries = process.node.reads._queries
+        query, run = queries.query, queries._long_steps.run
 
         def short(request: KeyRequest, early: WireVector | None = None) -> Replied:
             replied = query(request, early)
@@ -94,7 +94,7 @@ class TrimChecks:
 
             return run(request, watched)
 
-        vars(lookups)["query"], vars(lookups._long_steps)["run"] = short, long
+        vars(queries)["query"], vars(queries._long_steps)["run"] = short, long
 
     def _read(
         self, process: Process, request: KeyRequest, early: WireVector | None = None

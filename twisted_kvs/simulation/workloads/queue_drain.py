@@ -40,7 +40,7 @@ class QueueDrain:
         self.streams.finish()
         self.workers.finish(linger_s=SERVED_S + SERVED_TRIPS * trip_s)
         self.cluster.advance(LOOK_S + trip_s)
-        self._await(lambda: self._unsettled() or self._left(RECEIPTS, seals=False))
+        self._await(lambda: self._obstacle() or self._left(RECEIPTS, seals=False))
         self._compare_replicas()
         self.workers.connect(self.testbed.primary(), self._drain())
         for key in self.streams.deletes:
@@ -84,7 +84,7 @@ class QueueDrain:
     def _replicas(self) -> list[Process]:
         return [p for p in self.cluster.processes if p.node.members.is_replica]
 
-    def _unsettled(self) -> str | None:
+    def _obstacle(self) -> str | None:
         """Return why the cluster is not ready for the final reads; None if it is."""
         nodes, timeline = self.cluster.nodes.values(), self.testbed.timeline
         if timeline.find([Cause.FULL_DISK], since=timeline.now - DISK_RETRY_S):

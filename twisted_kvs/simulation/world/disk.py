@@ -38,11 +38,11 @@ from twisted_kvs.storage.sqlite.directory import (
     IDENTITY_FILE,
     StoreDirectory,
 )
-from twisted_kvs.storage.sqlite.fresh import select_stored
-from twisted_kvs.storage.sqlite.narrowing import narrow_database
 from twisted_kvs.storage.sqlite.schema import create_database
+from twisted_kvs.storage.sqlite.split_copy import narrow_database
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.thread import CallersThread
+from twisted_kvs.storage.sqlite.write_buffer import select_stored
 
 T = TypeVar("T")
 

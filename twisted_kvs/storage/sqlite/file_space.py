@@ -53,7 +53,7 @@ PACKED_SHARE = 4
 its rows were removed."""
 
 
-class Due(enum.IntEnum):
+class MaintenanceTask(enum.IntEnum):
     """Maintenance that the store has to do between commits."""
 
     NOTHING = 0
@@ -159,15 +159,15 @@ class FileSpace:
             self._connection.execute(f"PRAGMA max_page_count = {_PAGES_MAX}").fetchall()
 
     @property
-    def due(self) -> Due:
+    def due(self) -> MaintenanceTask:
         if self._pages * self._page_bytes >= CHECKPOINT_BYTES:
-            return Due.CHECKPOINT
+            return MaintenanceTask.CHECKPOINT
         # While a reader holds the log, a vacuum would only make it longer.
         if self._free_max is not None and not self.held_since:
-            return Due.GIVE_BACK
+            return MaintenanceTask.GIVE_BACK
         if self._pack_wanted and not self.held_since:
-            return Due.PACK
-        return Due.CUT if self._cut else Due.NOTHING
+            return MaintenanceTask.PACK
+        return MaintenanceTask.CUT if self._cut else MaintenanceTask.NOTHING
 
     def checkpoint(self) -> int:
         """

@@ -23,11 +23,11 @@ from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.storage.api import END, Cursor, Expiry
 
 from .columns import AllColumns
-from .fresh import select_stored
 from .liveness import IS_DEAD, IS_HIDDEN, IS_LIVE
 from .pieces import IS_CRDT
 from .queries import EXPIRED, EXPIRING, json_list
 from .schema import read_meta
+from .write_buffer import select_stored
 
 SLICE_ROWS, SLICE_BYTES = 200, 2 * 2**20
 """Limits for the values of one transaction; commits wait for it."""

@@ -1,9 +1,9 @@
 """
 Counts the keys that clients can read in an SQLite store (R24), and their bytes (R45).
 
-Invariant: ``Readable.size`` is the sum of ``counted_bytes`` over all keys, and
-``Readable.keys`` counts what ``shown_after`` returns for them.  Only rows in no stage
-count, and no value that has expired by ``Readable.until``.
+Invariant: ``LiveTotals.size`` is the sum of ``counted_bytes`` over all keys, and
+``LiveTotals.keys`` counts what ``shown_after`` returns for them.  Only rows in no stage
+count, and no value that has expired by ``LiveTotals.until``.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.rows import is_internal
 from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import has_eviction
-from twisted_kvs.storage.api import END, Cursor, Expiry, Readable
+from twisted_kvs.storage.api import END, Cursor, Expiry, LiveTotals
 
 from .columns import ActorNumbers, AllColumns, Columns
-from .fresh import select_stored
 from .liveness import ANY_LIVENESS
 from .pieces import IS_CRDT, LENGTH
 from .queries import EXPIRED, EXPIRING, KEYS_AT_ONCE, OF_KEY, json_list
+from .write_buffer import select_stored
 
 PASSED_ROWS, PASSED_BYTES = 2000, 64 * 2**20
 """Limits for the values whose expiry one commit takes into account."""
@@ -57,7 +57,7 @@ _ORDINARY = select_stored(f"dot, CAST(key AS BLOB), {LENGTH}, expires", "+stage 
 
 
 class ReadableRows:
-    """Computes the next ``Readable`` of a store; call it before the rows change."""
+    """Computes the next ``LiveTotals`` of a store; call it before the rows change."""
 
     def __init__(self, connection: apsw.Connection, actors: ActorNumbers) -> None:
         self._execute, self._actors = connection.execute, actors
@@ -65,9 +65,9 @@ class ReadableRows:
             DECIDED_MAX, size=lambda siblings, shown: 1
         )
 
-    def measure(self) -> Readable:
+    def measure(self) -> LiveTotals:
         """Count a store that has no count yet; this reads all rows."""
-        counted, found = Readable(), self._execute(_ORDINARY)
+        counted, found = LiveTotals(), self._execute(_ORDINARY)
         while some := list(islice(found, KEYS_AT_ONCE)):
             lone = [(r[0], r[1].decode(errors="replace"), r[2], r[3]) for r in some]
             counted = changed_alone(counted, [], lone)
@@ -80,11 +80,11 @@ class ReadableRows:
 
     def changed(
         self,
-        before: Readable,
+        before: LiveTotals,
         keys: Iterable[str],
         removed: Collection[int],
         added: Sequence[AllColumns] = (),
-    ) -> Readable:
+    ) -> LiveTotals:
         """Count the removal of some rows of ``keys``, and the addition of others."""
         old, gone = self._rows(keys), set(removed)
         new = [row for row in old if row[0] not in gone]
@@ -96,13 +96,13 @@ class ReadableRows:
         """Return those of ``keys`` that count, as their rows are now."""
         return self._shown(_by_key(self._rows(keys)), until, {})
 
-    def folded(self, before: Readable, keys: list[str], dots: set[int]) -> Readable:
+    def folded(self, before: LiveTotals, keys: list[str], dots: set[int]) -> LiveTotals:
         """Count that some rows of ``keys`` leave their stage."""
         old = self._rows(keys)
         new = [(*row[:6], 0) if row[0] in dots else row for row in old]
         return self._recounted(before, old, new, before.until)
 
-    def passed(self, before: Readable, wall_us: int) -> Readable:
+    def passed(self, before: LiveTotals, wall_us: int) -> LiveTotals:
         """Move ``until`` towards a time, also back, by a limited number of values."""
         until, (expires, dot) = Expiry(wall_us, END), before.until
         is_back = until < before.until
@@ -128,17 +128,17 @@ class ReadableRows:
 
     def _recounted(
         self,
-        before: Readable,
+        before: LiveTotals,
         old: list[_Row],
         new: list[_Row],
         until: Expiry,
         unstored: Mapping[int, Columns] | None = None,
-    ) -> Readable:
+    ) -> LiveTotals:
         had, has = _by_key(old), _by_key(new)
         size = before.size - _size(had, before.until) + _size(has, until)
         gone = self._shown(had, before.until, {})
         come = self._shown(has, until, unstored or {})
-        return Readable(size, until, recounted(before.keys, gone, come))
+        return LiveTotals(size, until, recounted(before.keys, gone, come))
 
     def _shown(
         self, keys: list[list[_Row]], until: Expiry, unstored: Mapping[int, Columns]
@@ -172,15 +172,17 @@ class ReadableRows:
 
 
 def changed_alone(
-    before: Readable, removed: list[LoneRow], added: list[LoneRow]
-) -> Readable:
+    before: LiveTotals, removed: list[LoneRow], added: list[LoneRow]
+) -> LiveTotals:
     """Count the removal and the addition of rows without siblings."""
     size, until, counts = before
     gone, come = _unexpired(removed, until), _unexpired(added, until)
     size += sum([value_bytes(row[1], row[2]) for row in come])
     size -= sum([value_bytes(row[1], row[2]) for row in gone])
     had, has = [*map(_shown, gone)], [*map(_shown, come)]
-    return Readable(size, until, counts if had == has else recounted(counts, had, has))
+    return LiveTotals(
+        size, until, counts if had == has else recounted(counts, had, has)
+    )
 
 
 def _unexpired(rows: list[LoneRow], until: Expiry) -> list[LoneRow]:

@@ -16,9 +16,9 @@ from collections.abc import Sequence
 import apsw
 import msgspec
 
-from .fresh import select_stored
 from .liveness import IS_DEAD, IS_LIVE, KEY_HASH
 from .schema import is_indexed_by_liveness
+from .write_buffer import select_stored
 
 PLACES = 2**16
 MARKED_MAX = PLACES // 8

@@ -12,10 +12,10 @@ import msgspec
 
 from twisted_kvs.core.values import UNREAD
 
-from .fresh import select_stored
 from .liveness import ANY_LIVENESS, IS_DEAD, IS_LIVE
 from .marks import IS_MARKED
 from .pieces import LENGTH
+from .write_buffer import select_stored
 
 CHANGED = (
     select_stored("dot, key, stage", "dot > ?1 AND dot <= ?2")  # noqa: S608  # constant

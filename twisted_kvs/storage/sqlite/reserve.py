@@ -32,7 +32,7 @@ from twisted_kvs.core.replica.staging import COUNTER_PROBE
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.settings import MIB
 
-from .file_space import Due, file_bytes
+from .file_space import MaintenanceTask, file_bytes
 from .writing import ROW_BYTES, CommitWriter
 
 T = TypeVar("T")
@@ -86,7 +86,7 @@ class Reserve:
             if found.st_blocks * 512 < found.st_size:
                 self._ballast.unlink()  # A sparse copy holds no room.
 
-    def tend(self) -> Due:
+    def tend(self) -> MaintenanceTask:
         """Measure the room, and restore the ballast; return what is due."""
         if not self._groups:
             return self._writer.due
@@ -95,7 +95,7 @@ class Reserve:
         if self.missing_bytes or self._space.is_sparing:
             if self._rested_at != self._space.written:
                 with suppress(DiskFull):
-                    self.run(lambda: self._writer.maintain(Due.REST))
+                    self.run(lambda: self._writer.maintain(MaintenanceTask.REST))
                 self._rested_at = self._space.written
             self._space.set_sparing(bool(self.missing_bytes))
         self.was_near = self.is_near

@@ -8,15 +8,15 @@ import apsw
 from msgspec.structs import replace
 
 from twisted_kvs.core.gc.usage import measure
-from twisted_kvs.storage.api import Outline, first_outlines
+from twisted_kvs.storage.api import VersionSummary, first_outlines
 from twisted_kvs.storage.tally import Tally
 
 from .columns import ActorNumbers
-from .fresh import select_stored
 from .key_counts import ReadableRows
 from .pieces import LENGTH
 from .queries import LIVE_FROM_KEY
 from .schema import Record
+from .write_buffer import select_stored
 
 _OUTLINE = f"key, {LENGTH}, ts, expires, dot"
 BY_DOT = select_stored(_OUTLINE, "dot > ?1 AND dot <= ?2") + " ORDER BY dot"
@@ -33,10 +33,10 @@ _SIZES = select_stored(f"CAST(key AS BLOB), {LENGTH}, expires, stage", "1")
 
 def scan(
     connection: apsw.Connection, query: str, bounds: tuple[int, int]
-) -> list[Outline]:
+) -> list[VersionSummary]:
     """Return the first outlines of ``BY_DOT`` or ``BY_EXPIRY``."""
     with closing(connection.execute(query, bounds)) as rows:
-        return first_outlines(Outline(*row) for row in rows)
+        return first_outlines(VersionSummary(*row) for row in rows)
 
 
 def with_usage(connection: apsw.Connection, record: Record) -> Record:

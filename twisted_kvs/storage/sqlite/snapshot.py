@@ -33,10 +33,10 @@ from twisted_kvs.storage.tally import Tally
 
 from .columns import Columns
 from .damage import DatabaseReader, reads
-from .fresh import select_stored
 from .liveness import KEY_HASH
 from .pieces import LENGTH
 from .schema import Record
+from .write_buffer import select_stored
 
 # A large value is read only when it is known to fit into the part.
 _SMALL = f"CASE WHEN {LENGTH} <= {LARGE_BYTES} THEN value END"

@@ -39,16 +39,24 @@ from twisted_kvs.core.replica.reader import Change
 from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaState
 from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import Antichain, Version, maximal
-from twisted_kvs.storage.api import END, Cursor, Expiry, Outline, Readable, Storage
+from twisted_kvs.storage.api import (
+    END,
+    Cursor,
+    Expiry,
+    LiveTotals,
+    Storage,
+    VersionSummary,
+)
 from twisted_kvs.storage.faults import explain, is_damage
 from twisted_kvs.storage.journal import Journal
 from twisted_kvs.storage.progress import Progress
 from twisted_kvs.storage.tally import Tally
 
 from .columns import ActorNumbers, Columns
+from .compaction_queries import UncompactedRows
 from .damage import DamagedValues, reads
 from .directory import StoreDirectory
-from .file_space import WAL_BYTES_MAX, Due, checkpoint_beside, file_bytes
+from .file_space import WAL_BYTES_MAX, MaintenanceTask, checkpoint_beside, file_bytes
 from .hiding import has_unhidden
 from .pieces import Prefetched, read_values_of
 from .queries import (
@@ -79,7 +87,6 @@ from .schema import (
 )
 from .snapshot import SqliteSnapshot
 from .thread import CallRunner
-from .unsettled import UnsettledRows
 from .writing import CommitWriter
 
 T = TypeVar("T")
@@ -162,7 +169,7 @@ class SqliteStorage(Storage):
             self._writer = CommitWriter(opened[0], record)
             self._reader = opened[1]
             self._actors = ActorNumbers(self._reader, on_damage=self._damaged.note)
-            self._unsettled = UnsettledRows(self._reader, self._actors)
+            self._uncompacted = UncompactedRows(self._reader, self._actors)
             self._directory.adopt(identity)
             opened[0].set_busy_timeout(BUSY_MS)
             self._reserve = Reserve(self._writer, path, groups=self._groups)
@@ -250,7 +257,7 @@ class SqliteStorage(Storage):
         return self._tally.usage
 
     @property
-    def readable(self) -> Readable:
+    def readable(self) -> LiveTotals:
         return self._tally.readable
 
     @property
@@ -283,20 +290,20 @@ class SqliteStorage(Storage):
             tending = self._thread.run(reserve.tend).addCallback(self._tended)
             tending.addErrback(self._maintenance_failed)
 
-    def _tended(self, due: Due) -> None:
+    def _tended(self, due: MaintenanceTask) -> None:
         self._is_tending = False
         self._maintain(due)
 
     @reads
-    def by_counter(self, actor: Actor, above: int, upto: int) -> list[Outline]:
+    def by_counter(self, actor: Actor, above: int, upto: int) -> list[VersionSummary]:
         spans = self._actors.spans({actor: upto}, {actor: above})
         return scan(self._reader, BY_DOT, spans[0]) if spans else []
 
-    def by_key(self, first: str) -> Iterator[Outline]:
-        return starmap(Outline, self._stream(BY_KEY, first))
+    def by_key(self, first: str) -> Iterator[VersionSummary]:
+        return starmap(VersionSummary, self._stream(BY_KEY, first))
 
     @reads
-    def by_expiry(self, after: Expiry) -> list[Outline]:
+    def by_expiry(self, after: Expiry) -> list[VersionSummary]:
         return scan(self._reader, BY_EXPIRY, after)
 
     def count(self) -> int:
@@ -399,7 +406,7 @@ class SqliteStorage(Storage):
         )
 
     @reads
-    def unsettled(
+    def uncompacted(
         self,
         upto: VersionVector,
         after: Cursor,
@@ -412,7 +419,7 @@ class SqliteStorage(Storage):
         keys: dict[str, None] = {}
         looked, last, room = 0, after, bytes_max
         # One row more than wanted, to know whether there is another part.
-        rows = self._unsettled.rows(upto, after, (0, *tally.valid), versions_max + 1)
+        rows = self._uncompacted.rows(upto, after, (0, *tally.valid), versions_max + 1)
         for dot, key, length in rows:
             room -= len(key.encode()) + length
             if looked and (room < 0 or looked == versions_max):
@@ -426,7 +433,7 @@ class SqliteStorage(Storage):
     def pasts(
         self, upto: VersionVector, after: Cursor, *, versions_max: int
     ) -> tuple[Pasts | None, Cursor] | None:
-        return self._unsettled.pasts(upto, after, versions_max)
+        return self._uncompacted.pasts(upto, after, versions_max)
 
     @reads
     def expiring(
@@ -478,7 +485,7 @@ class SqliteStorage(Storage):
         if commit.forget_all:
             self._hold_reads()
 
-        def publish(written: tuple[Record, Due]) -> None:
+        def publish(written: tuple[Record, MaintenanceTask]) -> None:
             record, due = written
             writer.pieces.release()
             self._tally = record.tally(self._fences)
@@ -490,7 +497,7 @@ class SqliteStorage(Storage):
             # The writer only estimates the log, too roughly for a store with a cap.
             limit = self._wal_bytes_max
             self._log_share = self.wal_bytes / limit if limit < WAL_BYTES_MAX else 0
-            self._maintain(Due.CHECKPOINT if self._log_share > 1 else due)
+            self._maintain(MaintenanceTask.CHECKPOINT if self._log_share > 1 else due)
             done.callback(self._tally.result)
 
         def fail_with(failure: Failure) -> None:
@@ -506,7 +513,9 @@ class SqliteStorage(Storage):
         writing.addCallbacks(publish, fail_with)
         return done
 
-    def _write_commit(self, writer: CommitWriter, commit: Commit) -> tuple[Record, Due]:
+    def _write_commit(
+        self, writer: CommitWriter, commit: Commit
+    ) -> tuple[Record, MaintenanceTask]:
         """On the store's thread: return the commit's record, and what is due."""
         record = self._reserve.run(partial(writer.apply, commit), commit)
         self._progress.committed(record.serial)
@@ -580,20 +589,20 @@ class SqliteStorage(Storage):
         It works in slices, so new commits do not wait for long.  Space that a snapshot
         still uses is not returned.
         """
-        self._maintain(Due.REST)
+        self._maintain(MaintenanceTask.REST)
 
-    def _maintain(self, due: Due) -> None:
+    def _maintain(self, due: MaintenanceTask) -> None:
         if due and not self._maintaining:
             self._maintaining = True
             self._maintained = ensureDeferred(self._maintain_while(due))
             self._maintained.addErrback(self._maintenance_failed)
 
-    async def _maintain_while(self, due: Due) -> None:
+    async def _maintain_while(self, due: MaintenanceTask) -> None:
         try:
             # In slices, so that commits can run between them.
             while due and (writer := self._writer) is not None:
                 writer.pieces.release()
-                if due is Due.CHECKPOINT or self._log_share > 1:
+                if due is MaintenanceTask.CHECKPOINT or self._log_share > 1:
                     async with self._checkpointing:
                         due = await self._checkpoint(writer)
                         self._log_share = 0
@@ -604,7 +613,7 @@ class SqliteStorage(Storage):
         finally:
             self._maintaining = False
 
-    async def _checkpoint(self, writer: CommitWriter) -> Due:
+    async def _checkpoint(self, writer: CommitWriter) -> MaintenanceTask:
         # This takes too long to let commits wait for it.  Afterwards the checkpoint on
         # the writing thread has little left to do.
         path = self._directory.database
@@ -693,13 +702,13 @@ class SqliteStorage(Storage):
 # These functions block, and run outside the reactor's thread.
 
 
-def _maintain_slice(writer: CommitWriter, due: Due) -> Due:
+def _maintain_slice(writer: CommitWriter, due: MaintenanceTask) -> MaintenanceTask:
     """Do one step of database maintenance, and return the kind that is due next."""
     writer.maintain(due)
     return writer.due
 
 
-def _checkpoint_slice(writer: CommitWriter) -> tuple[int, Due]:
+def _checkpoint_slice(writer: CommitWriter) -> tuple[int, MaintenanceTask]:
     """Checkpoint the log; return its size, and the maintenance that is due."""
     return writer.space.checkpoint(), writer.due
 

@@ -38,20 +38,11 @@ from twisted_kvs.storage.tally import Tally
 
 from . import queries as sql
 from .columns import COUNTER_BITS, HASH_MASK, ActorNumbers, AllColumns, join_hashes
-from .file_space import Due, FileSpace
-from .fresh import (
-    SMALL_BYTES,
-    SMALL_ROWS,
-    count_waiting,
-    is_move_due,
-    move_fresh,
-    move_some,
-    prepare_arrivals,
-    store_small,
-)
+from .compaction_queries import UncompactedRows
+from .fence_table import drop_listed, listed_stages, read_fence, store_listed
+from .file_space import FileSpace, MaintenanceTask
 from .hiding import hide_late, move_front, read_front
 from .key_counts import ReadableRows, changed_alone
-from .listed import drop_listed, listed_stages, read_fence, store_listed
 from .marks import KeyMarks
 from .pieces import PieceWriter, row_label
 from .scans import stored_stages
@@ -62,7 +53,16 @@ from .schema import (
     make_record,
     store_meta,
 )
-from .unsettled import UnsettledRows
+from .write_buffer import (
+    SMALL_BYTES,
+    SMALL_ROWS,
+    count_waiting,
+    is_move_due,
+    move_fresh,
+    move_some,
+    prepare_arrivals,
+    store_small,
+)
 
 T = TypeVar("T")
 _Present: TypeAlias = tuple[int, int, int, str]
@@ -103,7 +103,7 @@ class CommitWriter:
         # SQLite copies each page that a statement changes, to files if not told so.
         connection.execute("PRAGMA temp_store = MEMORY")
         self._actors = ActorNumbers(connection)
-        self._unsettled = UnsettledRows(connection, self._actors)
+        self._uncompacted = UncompactedRows(connection, self._actors)
         self._readable = ReadableRows(connection, self._actors)
         self._state: ReplicaState | None = None
         """The state that this process last committed, if any, to see what has
@@ -145,13 +145,13 @@ class CommitWriter:
         self._state = commit.state
         return record
 
-    def write_piece(self, steps: Iterator[bool]) -> tuple[bool, Due]:
+    def write_piece(self, steps: Iterator[bool]) -> tuple[bool, MaintenanceTask]:
         """
         Write one piece for ``preload``; return whether more follow, and what is due.
         """
         return self._in_transaction(lambda: next(steps, False)), self.due
 
-    def move_front(self, goal: Expiry) -> Due:
+    def move_front(self, goal: Expiry) -> MaintenanceTask:
         """Hide or show one slice of expired values; return what is due."""
         old = self.front
         self.front, keys = self._in_transaction(
@@ -171,55 +171,55 @@ class CommitWriter:
         return self._tally.count_fault
 
     @property
-    def due(self) -> Due:
+    def due(self) -> MaintenanceTask:
         due = self.space.due
-        if due is Due.CHECKPOINT:
+        if due is MaintenanceTask.CHECKPOINT:
             return due
         if self._garbage:
-            return Due.SWEEP
+            return MaintenanceTask.SWEEP
         if self._must_erase:
-            return Due.ERASE
+            return MaintenanceTask.ERASE
         if is_move_due(self._fresh):
-            return Due.MOVE
+            return MaintenanceTask.MOVE
         if self.pieces.has_excess:
-            return Due.PIECES
-        return Due.MARKS if self.marks.is_renewing and not due else due
+            return MaintenanceTask.PIECES
+        return MaintenanceTask.MARKS if self.marks.is_renewing and not due else due
 
-    def maintain(self, due: Due) -> None:
+    def maintain(self, due: MaintenanceTask) -> None:
         """
         Do one short step of database maintenance, such as a vacuum or a buffer flush.
 
-        For ``Due.CHECKPOINT`` call ``space.checkpoint`` instead.
+        For ``MaintenanceTask.CHECKPOINT`` call ``space.checkpoint`` instead.
 
         :param due: what to do.
         :raises DiskFull: if the disk is full.
         """
         match due:
-            case Due.SWEEP:
+            case MaintenanceTask.SWEEP:
                 self._in_transaction(self._sweep)
-            case Due.GIVE_BACK:
+            case MaintenanceTask.GIVE_BACK:
                 self.space.give_back()
-            case Due.PACK:
+            case MaintenanceTask.PACK:
                 self.space.pack()
-            case Due.CUT:
+            case MaintenanceTask.CUT:
                 self.space.cut()
-            case Due.MOVE:
+            case MaintenanceTask.MOVE:
                 self._in_transaction(self._move_some, begun=False)
-            case Due.MARKS:
+            case MaintenanceTask.MARKS:
                 self.marks.renew_slice()
-            case Due.PIECES:
+            case MaintenanceTask.PIECES:
                 self._in_transaction(self.pieces.sweep)
-            case Due.REST | Due.ERASE:
+            case MaintenanceTask.REST | MaintenanceTask.ERASE:
                 self._must_erase = False
                 self.pieces.keep_no_spare()
                 self._in_transaction(self._move_fresh)
-                if due is Due.REST:
+                if due is MaintenanceTask.REST:
                     self.space.rest(self._tally.versions)
                 else:
                     self.space.erase()
 
     def erase_soon(self) -> None:
-        """Make ``Due.ERASE`` due; any thread may call this."""
+        """Make ``MaintenanceTask.ERASE`` due; any thread may call this."""
         self._must_erase = True
 
     def value_bytes(self, commit: Commit) -> tuple[int, int]:
@@ -478,7 +478,7 @@ class CommitWriter:
             self.fences[stage] = validate.fence
 
     def _forget_pasts(self, commit: Commit) -> None:
-        smaller = sum(map(self._unsettled.forget_range, commit.forget_ranges))
+        smaller = sum(map(self._uncompacted.forget_range, commit.forget_ranges))
         if rows := self._stored_dots(commit.forget_pasts):
             encoded = sql.json_list(rows)
             if self._tally.valid:
@@ -489,7 +489,7 @@ class CommitWriter:
             keys = set() if commit.lone else {row[3] for row in self._present(rows)}
             until = self._tally.readable.until
             with self._tally.recounting(lambda: (0, self._readable.shown(keys, until))):
-                smaller += self._unsettled.forget(encoded)
+                smaller += self._uncompacted.forget(encoded)
         if smaller:
             pages = 1 + 2 * smaller * ROW_BYTES // PAGE_BYTES
             self.space.count(pages, removed=smaller)
@@ -628,7 +628,7 @@ class CommitWriter:
         self, versions: Sequence[Version], stage: int, *, lone: bool
     ) -> list[AllColumns]:
         if has_eviction(versions):
-            self._unsettled.note_evictions()
+            self._uncompacted.note_evictions()
         packed = [self._actors.pack(version, stage) for version in versions]
         # Until a stage is folded, a key without siblings may have dominated rows.
         if not lone or self._tally.valid:

@@ -16,7 +16,7 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
-from twisted_kvs.commands.excerpts import Excerpt
+from twisted_kvs.commands.list_chunks import Excerpt
 from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge, UnsupportedBody
 from twisted_kvs.core.messages.requests import HIDDEN_MAX, Hidden, Write
 from twisted_kvs.core.values import VALUE_BYTES_MAX

@@ -26,7 +26,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from twisted_kvs.commands.excerpts import is_sequence, part_of
+from twisted_kvs.commands.list_chunks import is_sequence, part_of
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple, Protocol
 
-from twisted_kvs.commands.excerpts import needs_rows
+from twisted_kvs.commands.list_chunks import needs_rows
 from twisted_kvs.core.causality import actor_name
 from twisted_kvs.core.messages.requests import (
     NOTHING_TO_DELETE,
@@ -14,7 +14,7 @@ from twisted_kvs.core.messages.requests import (
     RequestOptions,
     Write,
 )
-from twisted_kvs.core.messages.results import Changed, Listed, Rejected
+from twisted_kvs.core.messages.results import Listed, Rejected, WriteOutcome
 from twisted_kvs.core.payload import Payload, join_payloads
 from twisted_kvs.requests.api import NodeApi
 
@@ -97,7 +97,7 @@ class NodeTarget:
         )
         if isinstance(result, Rejected):
             raise result.error
-        assert isinstance(result, Changed), result
+        assert isinstance(result, WriteOutcome), result
         self.stale |= not result.fresh
         self._payload = join_payloads([self._payload, result.payload])
         done = result.executed

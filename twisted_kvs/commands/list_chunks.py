@@ -29,6 +29,7 @@ from twisted_kvs.core.pages.paths import from_cursor, to_cursor
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 
 from .args import Args, cursor_of, integer
+from .collection_chunks import PORTION_BYTES, PORTION_ITEMS, Portion, is_portion
 from .families.items import PART_LEAVES, listed
 from .families.lists import span
 from .families.streams import STREAM
@@ -36,7 +37,6 @@ from .keyspace import Keyspace
 from .late_elements import note_read
 from .meter import Meter
 from .pages import PagedItems
-from .portions import PORTION_BYTES, PORTION_ITEMS, Portion, is_portion
 from .replies import RedisError, Reply
 from .sequences.copies import GROUP_COPY, GroupCopy, copies_in, copy_in
 from .sequences.group_pages import group_page

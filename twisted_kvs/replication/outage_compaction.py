@@ -20,7 +20,7 @@ from twisted_kvs.core.causality import EMPTY, Name, VersionVector, actor_name, j
 from twisted_kvs.core.freed import FREED_BYTES_MIN
 from twisted_kvs.core.gc.key_filter import add_key
 from twisted_kvs.core.gc.usage import usage_of
-from twisted_kvs.core.messages.peer import Bypass
+from twisted_kvs.core.messages.peer import DroppedEvictions
 from twisted_kvs.core.replica.eviction import (
     free_expired,
     is_evicting,
@@ -31,7 +31,7 @@ from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.rows import is_internal
 from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import SEAL_TS, Version, has_eviction, is_freed_early
-from twisted_kvs.storage.api import END, Expiry, Outline, outlines_between
+from twisted_kvs.storage.api import END, Expiry, VersionSummary, outlines_between
 
 from .replica_set import ReplicaSet
 
@@ -176,11 +176,13 @@ class AbsenceCompaction:
         self._replica_set.committer.expect(made)
         return made
 
-    def _drop_seals(self, found: list[Outline], stable: VersionVector) -> None:
+    def _drop_seals(self, found: list[VersionSummary], stable: VersionVector) -> None:
         keys = {one.key: None for one in found if one.ts == SEAL_TS}
         self._replica_set.replica.drop_seals(list(keys), stable)
 
-    def _evictions(self, found: list[Outline], upto: VersionVector) -> list[Version]:
+    def _evictions(
+        self, found: list[VersionSummary], upto: VersionVector
+    ) -> list[Version]:
         """Return the winners of the keys that have only evictions below ``upto``."""
         antichains = self._replica_set.replica.antichains
         keys = {
@@ -212,7 +214,7 @@ class AbsenceCompaction:
     def _record(self, absence: Absence, budget: int) -> None:
         """Store the filter and the absent members, before the tombstones go."""
         replica = self._replica_set.replica
-        last = replica.bypass or Bypass(members=[], had={}, until_us=0)
+        last = replica.bypass or DroppedEvictions(members=[], had={}, until_us=0)
         new = sorted(absence.members.difference(last.members))
         for name in new:
             self._log.warn(
@@ -225,13 +227,15 @@ class AbsenceCompaction:
         had = {a: n for a, n in replica.durable.vv.items() if actor_name(a) in new}
         until_us = max(last.until_us, self._evicted_us)
         replica.set_bypass(
-            Bypass(members=last.members + new, had=last.had | had, until_us=until_us),
+            DroppedEvictions(
+                members=last.members + new, had=last.had | had, until_us=until_us
+            ),
             bytes(self._filter or b""),
         )
         self._bypassed_at |= dict.fromkeys(absence.members, self._runtime.now())
         self._were_sealed = False
 
-    def unheard(self, bypass: Bypass) -> Bypass | None:
+    def unheard(self, bypass: DroppedEvictions) -> DroppedEvictions | None:
         """
         Return the record without the members that have reported since they were
         bypassed: this node has all that those wrote meanwhile.  None if none is left.
@@ -244,5 +248,5 @@ class AbsenceCompaction:
             <= self._bypassed_at.get(name, -inf)
         ]
         had = {a: n for a, n in bypass.had.items() if actor_name(a) in names}
-        rest = Bypass(members=names, had=had, until_us=bypass.until_us)
+        rest = DroppedEvictions(members=names, had=had, until_us=bypass.until_us)
         return rest if names else None

@@ -18,13 +18,13 @@ from twisted_kvs.core.versions import SEAL_TS
 from twisted_kvs.storage.api import STORED_COUNTER_MAX, Cursor
 
 from .columns import ActorNumbers
-from .fresh import select_stored
 from .liveness import IS_DEAD
 from .pieces import IS_PLAIN_REFERENCE, LENGTH
-from .schema import IS_UNSETTLED
+from .schema import IS_UNCOMPACTED
+from .write_buffer import select_stored
 
 _INDEXED = "version INDEXED BY version_unsettled"
-_IS_WANTED = f"stage = ?1 AND {IS_UNSETTLED} AND dot > ?2 AND dot <= ?3"
+_IS_WANTED = f"stage = ?1 AND {IS_UNCOMPACTED} AND dot > ?2 AND dot <= ?3"
 _IS_SEAL = f"(length(value) = 0 AND ts = {SEAL_TS})"
 _IS_SHORT = (
     f"({IS_PLAIN_REFERENCE} OR {LENGTH} BETWEEN 1 AND {RANGE_VALUE_BYTES_MAX}"
@@ -50,7 +50,7 @@ def _select(columns: str, where: str) -> str:
 
 
 _FIRST = " ORDER BY dot LIMIT ?4"
-_UNSETTLED = _select(f"dot, key, {LENGTH}", _IS_WANTED) + _FIRST
+_UNCOMPACTED = _select(f"dot, key, {LENGTH}", _IS_WANTED) + _FIRST
 _END = f"SELECT max(dot) FROM ({_select('dot', _IS_WANTED)}{_FIRST})"  # noqa: S608  # constant
 # With max(), SQLite takes the other columns from that row.
 _LAST = (
@@ -68,7 +68,7 @@ _FORGET_DOTS = (
 )
 
 
-class UnsettledRows:
+class UncompactedRows:
     """Compaction's queries for rows that have a past or are tombstones."""
 
     def __init__(self, connection: apsw.Connection, actors: ActorNumbers) -> None:
@@ -90,7 +90,7 @@ class UnsettledRows:
         for span in self._spans(upto, after):
             yield from heapq.merge(
                 *[
-                    list(self._execute(_UNSETTLED, (stage, *span, limit)))
+                    list(self._execute(_UNCOMPACTED, (stage, *span, limit)))
                     for stage in stages
                 ]
             )

@@ -95,7 +95,7 @@ class Question(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     total_s: float
 
 
-class Conversation:
+class PeerCall:
     """One request to a peer, from connecting to the verified answer or a timeout."""
 
     _log = Logger()
@@ -105,7 +105,7 @@ class Conversation:
         question: Question,
         pool: PeerPool,
         wiring: Wiring,
-        ended: Callable[[Conversation], None],
+        ended: Callable[[PeerCall], None],
     ) -> None:
         """:param ended: called just before ``reply`` fires."""
         self.pool = pool

@@ -30,7 +30,6 @@ from twisted_kvs.storage.faults import explain
 from twisted_kvs.storage.tally import ActiveFence, Tally
 
 from .columns import HASH_MASK
-from .fresh import select_stored
 from .liveness import KEY_HASH
 from .pieces import copy_pieces
 from .schema import (
@@ -42,6 +41,7 @@ from .schema import (
     make_record,
     read_meta,
 )
+from .write_buffer import select_stored
 
 SLICE_ROWS = 2000
 """Rows copied per SQL statement when a store is split; progress is reported after

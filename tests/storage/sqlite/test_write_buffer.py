@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from tests.storage.commits import A, dots, hash_of, listed, run_of, version
 from twisted_kvs.core.values import DAMAGED
-from twisted_kvs.storage.sqlite import fresh
+from twisted_kvs.storage.sqlite import write_buffer
 
 from . import test_store as test_sqlite
 
@@ -45,7 +45,7 @@ class FreshTests(test_sqlite.SqliteCase):
 
     def test_large_values_are_moved_sooner(self) -> None:
         """Commits never wait for a move of hundreds of megabytes."""
-        value, most = b"1" * fresh.SMALL_BYTES, 0
+        value, most = b"1" * write_buffer.SMALL_BYTES, 0
         for counter in range(1, 100):
             self.put(version(A, counter, f"k{counter}", value=value))
             most = max(most, self.waiting())
@@ -53,8 +53,8 @@ class FreshTests(test_sqlite.SqliteCase):
 
     def test_a_backlog_of_removals(self) -> None:
         """Moves are short, and the removals that they leave stay few and in effect."""
-        self.patch(fresh, "FRESH_MAX", 10)
-        self.patch(fresh, "BACKLOG_MAX", 15)
+        self.patch(write_buffer, "FRESH_MAX", 10)
+        self.patch(write_buffer, "BACKLOG_MAX", 15)
         live, backlogs = run_of(A, range(1, 51), keys=50), []
         self.put(*live)
         for first in range(51, 251, 5):

@@ -19,7 +19,7 @@ from tests.storage.commits import (
     fields,
     hash_of,
     listed,
-    unsettled,
+    uncompacted,
     version,
 )
 from tests.storage.test_agreement import (
@@ -33,9 +33,9 @@ from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.replica.state import GraveyardChanges
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.storage.api import Storage
-from twisted_kvs.storage.sqlite import narrowing, schema
+from twisted_kvs.storage.sqlite import schema, split_copy
 from twisted_kvs.storage.sqlite.directory import DATABASE_FILE
-from twisted_kvs.storage.sqlite.narrowing import narrow_database
+from twisted_kvs.storage.sqlite.split_copy import narrow_database
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.thread import CallersThread
 
@@ -76,7 +76,7 @@ def shown(store: Storage, keys: frozenset[str]) -> list[object]:
         vv = snapshot.state.vv
         versions = sorted(listed(snapshot), key=lambda one: one.dot)
     changes, _ = store.changed({}, vv, examined_max=10_000)
-    (waiting,) = unsettled(store, vv)
+    (waiting,) = uncompacted(store, vv)
     return [
         [fields(one) for one in versions if one.key in keys],
         [(dot, key) for dot, key in changes if key in keys],
@@ -106,7 +106,7 @@ class HalvesTests(SynchronousTestCase):
         reindex: object,
     ) -> None:
         """Each half shows its keys as before, also after folding, and no others."""
-        self.patch(narrowing, "SLICE_ROWS", 3)
+        self.patch(split_copy, "SLICE_ROWS", 3)
         self.patch(schema, "_index_by_liveness", reindex)
         stores = TwoStores()
         try:
