@@ -13,6 +13,7 @@ import re
 import socket
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing
+from itertools import product
 from random import Random
 from typing import Any
 
@@ -38,6 +39,7 @@ _LAST = (
     "XRANGE {} - +",
 )
 OK = "+", b"OK"
+_NO_SHORTCUTS = "from twisted_kvs.requests import door; door.SHORTCUTS = False\n"
 _ALL_LONG = """
 from twisted_kvs.cluster import slices
 from twisted_kvs.commands import meter
@@ -235,17 +237,25 @@ class OracleTests(RedisServersCase):
         self.compare_all(seeds, TWISTD, KVS_REDIS_COMMIT_MS="50")
         self.assertTrue(any(early_count(node.name) for node in self.nodes))
 
+    def test_shortcuts(self) -> None:
+        """The same histories pass with and without shortcuts, at one node and three."""
+        first = SEED + 3 * HISTORIES
+        for size, switch in product((1, 3), ("", _NO_SHORTCUTS)):
+            command = "-c", switch + TWISTD[1], *TWISTD[2:]
+            self.compare_all(range(first, first + HISTORIES // 5), command, size)
+            self._discard_nodes()
+
     def compare_all(
-        self, seeds: range, command: Sequence[str], **settings: str
+        self, seeds: range, command: Sequence[str], size: int = 4, **settings: str
     ) -> None:
         """Run histories at a new cluster."""
-        *names, spare = free_names(5)
+        *names, spare = free_names(size + 1)
         redis = self.start_redis(spare)
         nodes = self.start_nodes(names, command, **settings)
         differences = []
         for seed in seeds:
             # All pairs of nodes come in turn.
-            first, second = nodes[seed % 4], nodes[seed // 4 % 4]
+            first, second = nodes[seed % size], nodes[seed // size % size]
             differences += self.compare(seed, [redis, redis, first, second])
         self.assertEqual(len(differences), 0, "\n\n".join(differences[:5]))
 

@@ -13,8 +13,8 @@ def _broken(says: str, old: str, new: str, test: str) -> Mutation:
 DIRECT_READS = (
     _broken(
         "a former primary answers a direct read",
-        "self.primary_order.of(read.site).is_primary",
-        "True",
+        "self.primary_order.of(site).is_primary and ",
+        "",
         "DeclineTests.test_no_longer_the_primary",
     ),
     _broken(
@@ -31,8 +31,8 @@ DIRECT_READS = (
     ),
     _broken(
         "a GET of a majority key is a direct read",
-        " and not self._shared.unusual.has(key):\n                return primary",
-        ":\n                return primary",
+        " if self._door.is_plain(key) else None",
+        "",
         "DeclineTests.test_majority_keys",
     ),
     Mutation(

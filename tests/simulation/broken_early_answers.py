@@ -73,7 +73,7 @@ EARLY_ANSWERS = (
     ),
     _broken(
         "a subscriber misses early writes",
-        "self._steps.unsettled.add(publish.early)",
+        "self._unsettled.add(publish.early)",
         "pass",
         "HealthyTests.test_subscriber",
     ),

@@ -33,8 +33,8 @@ JOURNAL = (
     ),
     _broken(
         "connections stay open after a loss",
-        "node.unsettled.on_lost.append(self._abort_all)",
-        "pass",
+        "open_session(self._abort_all)",
+        "open_session(lambda: None)",
     ),
     _broken(
         "commands go on without early writes that cannot be committed",

@@ -293,7 +293,7 @@ REPAIRS = (
     _undone(
         "R15",
         "a step runs although its node has become a proxy while it waited",
-        "check_caught_up(self._runtime, self._standing, accepted.request)",
+        "self._door.check(accepted.request)",
         "pass",
         test="protocol.test_catching_up.DemotionTests.test_first_command",
     ),

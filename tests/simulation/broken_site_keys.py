@@ -43,7 +43,7 @@ SITE_KEYS = (
     ),
     _ordered(
         "the fast path ignores ordered keys",
-        ("node.steps.rules.ordered_keys or ()", "()"),
+        ("self.site_rules.ordered_keys or ()", "()"),
     ),
     _ordered(
         "all keys leave their site if some are ordered",

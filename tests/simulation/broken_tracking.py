@@ -36,13 +36,13 @@ TRACKING = (
     ),
     _broken(
         "a silent feed is trusted",
-        "if done is None or not leq(below(",
-        "if done is not None and not leq(below(",
+        "if done is None or not leq(session",
+        "if done is not None and not leq(session",
         "test_a_lost_replica",
     ),
     _broken(
         "a feed that lacks what clients have read is trusted",
-        "leq(below(owed, durable.cuts), done)",
+        "leq(session.without_lost(owed), done)",
         "leq(EMPTY, done)",
         "test_a_feed_that_is_behind",
     ),

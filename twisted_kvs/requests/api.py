@@ -21,24 +21,20 @@ from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest
 from twisted_kvs.core.messages.requests import WatchOptions
 from twisted_kvs.core.payload import Payload, PayloadCodec
-from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.lua.process import LuaProcess
 
-from .early_answers.at_primary import EarlyAnswers
-from .early_answers.unsettled import UnsettledWrites
 from .feed.watching import Watch
-from .in_flight import InFlight
+from .freshness.session_past import SessionPast
 from .local.consumer_lag import ConsumerLag
-from .local.long_steps import LongSteps
 from .pubsub import PubSub
 from .queues.blocked import BlockedClients
 from .reads import ReadRequests
-from .shortcuts.direct_reads import DirectReads
 from .status.key_counts import KeyCounter
 from .status.peers import Peers
 from .status.reports import Reports
 from .steps.sending import StepRequests
+from .steps.session import RedisSession
 from .tokens import ClientTokens
 from .view_changes import ViewResult
 from .write.writes import WriteRequests
@@ -103,23 +99,35 @@ class PrimaryApi(Protocol):
         """List the replicas in the order in which they become the primary."""
 
 
+class DoorApi(Protocol):
+    """What the Redis port's shortcuts ask before they use the store; see ``Door``."""
+
+    has_shortcuts: bool
+
+    def is_plain(self, key: str) -> bool:
+        """Whether a GET or SET of this key may take a shortcut."""
+
+    def may_get(self, session: SessionPast, *, readonly: bool = False) -> bool:
+        """Whether a session's GETs may be answered from the store in this turn."""
+
+    def may_set(self, session: SessionPast) -> bool:
+        """Whether a session's SETs may be written here, without becoming steps."""
+
+    def show(self, key: str, wall_us: int, applied: bool = False) -> bytes:
+        """Return a stored value; empty if there is none, ``DAMAGED`` for a refusal."""
+
+
 class NodeApi(Protocol):
     """The whole interface that a port may use of its node."""
 
     me: Name
     runtime: Runtime
     stalls: Stalls
-    in_flight: InFlight
     payloads: PayloadCodec
     tokens: ClientTokens
     reads: ReadRequests
-    direct: DirectReads
-    early: EarlyAnswers
-    unsettled: UnsettledWrites
     writes: WriteRequests
     steps: StepRequests
-    long_steps: LongSteps
-    """Those that write."""
     blocked: BlockedClients
     pubsub: PubSub
     key_counter: KeyCounter
@@ -127,9 +135,6 @@ class NodeApi(Protocol):
     lua: LuaProcess
     peers: Peers
     reports: Reports
-    replica: Replica
-    """This node's copy of the data, for reading only.  The fast path of GET and SET
-    looks keys up here."""
 
     @property
     def settings(self) -> Settings:
@@ -142,6 +147,13 @@ class NodeApi(Protocol):
     @property
     def primary_order(self) -> PrimaryApi:
         """Which replica is the primary, and which ones would follow it."""
+
+    @property
+    def door(self) -> DoorApi:
+        """Says whether a shortcut may use this node's store."""
+
+    def open_session(self, on_lost: Callable[[], None]) -> RedisSession:
+        """Return the session for the clients of a new Redis port."""
 
     def obstacle(self, *, draining: bool) -> str | None:
         """Return why clients should use another node; None if this one is ready."""

@@ -40,6 +40,7 @@ from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.wire import on_wire
 from twisted_kvs.replication.messenger import Messenger
 
+from .early_answers.unsettled import UnsettledWrites
 from .steps.sending import StepRequests
 
 QUEUE_BYTES_MAX = 16 * 2**20
@@ -130,8 +131,9 @@ class PubSub:
         *,
         messenger: Messenger,
         steps: StepRequests,
+        unsettled: UnsettledWrites,
     ) -> None:
-        self._steps = steps
+        self._steps, self._unsettled = steps, unsettled
         self._runtime, self._members, self._messenger = runtime, members, messenger
         self._local_subscribers: Subscribers | None = None
         self._queues: dict[Name, _Backlog] = {}
@@ -167,7 +169,7 @@ class PubSub:
         """
         self.check()
         queues = self._live_queues()
-        early = self._steps.unsettled.vector, self._steps.unsettled.losses
+        early = self._unsettled.vector, self._unsettled.losses
         message = _Message(channel, text, past, early, self._punctual(queues))
         if not all(queues[member].has_room(message) for member in message.awaited):
             raise Overloaded(
@@ -252,7 +254,7 @@ class PubSub:
         """
         # The payloads of one node's messages only grow, so the last covers all.
         past, (seen, losses) = batch[-1].past, batch[-1].early
-        sites, unsettled = self._members.sites, self._steps.unsettled
+        sites, unsettled = self._members.sites, self._unsettled
         early = on_wire(seen) if seen and losses == unsettled.losses else None
         if early and sites.of(member) != sites.own:
             # The primary of that site will have these writes only after their commit.
@@ -306,7 +308,7 @@ class PubSub:
                 # writes that precede the messages (R39).
                 await self._steps.barrier(Payload(publish.vector, publish.lamport))
             if self._local_subscribers:
-                self._steps.unsettled.add(publish.early)
+                self._unsettled.add(publish.early)
             return PublishAnswer(await self._deliver(publish))
         finally:
             self._hearing.discard(boot_id)

@@ -9,7 +9,6 @@ to a replica that serves.  Only early answers show what is not durable (R55).
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TypeVar
 
 import msgspec
 from twisted.internet.defer import Deferred, succeed
@@ -17,7 +16,6 @@ from twisted.internet.defer import Deferred, succeed
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.meter import RunLater, RunLong
 from twisted_kvs.core.causality import Name, VersionVector, join, leq
-from twisted_kvs.core.crdt.contents import has_rows
 from twisted_kvs.core.errors import (
     Overloaded,
     StorageFull,
@@ -39,7 +37,6 @@ from twisted_kvs.core.messages.results import (
     Rejected,
     Replied,
     Result,
-    VersionsResult,
 )
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.values import DAMAGED
@@ -47,20 +44,19 @@ from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.lost_writes import LostWrites
 from twisted_kvs.replication.replica_set import ReplicaSet
 
+from .door import Door
 from .early_answers.at_primary import LACKS_EARLY, EarlyAnswers
 from .feed.watching import Watches
-from .freshness.catching_up import Postponed, check_caught_up
 from .freshness.causal_fetch import CausalFetch
 from .freshness.staleness import StalenessBound
 from .in_flight import InFlight
 from .local.listing_throttle import PageThrottle
 from .local.queries import LocalQueries
-from .request import TOO_BUSY, KeyRequest
+from .request import TOO_BUSY, KeyRequest, Postponed
 from .routing.forwarding import Forwarder
 from .routing.router import Router
 from .shortcuts.batched_gets import BatchedGets
 
-_Shown = TypeVar("_Shown", Read, Listed, VersionsResult, Replied, Replied | Rejected)
 RELISTS_MAX = 3
 """How often a page of keys is read again if it is stale only because pushes of new
 writes are still on their way."""
@@ -74,6 +70,7 @@ class ReadRequests:
         runtime: Runtime,
         replica_set: ReplicaSet,
         *,
+        door: Door,
         standing: OwnStanding,
         forwarder: Forwarder,
         router: Router,
@@ -87,6 +84,7 @@ class ReadRequests:
         early: EarlyAnswers,
     ) -> None:
         self._early = early
+        self._door = door
         self._runtime = runtime
         self._replica_set = replica_set
         self._standing = standing
@@ -107,12 +105,6 @@ class ReadRequests:
             alone=self._answer,
         )
 
-    @property
-    def answers_alone(self) -> bool:
-        """Whether this node reads for clients without asking any other node."""
-        spreads = self._runtime.settings.spread
-        return self._standing.serves and not (spreads or self._in_flight.stopping)
-
     async def wait_for(self, payload: Payload) -> None:
         """Wait until this node has all writes that a payload covers, or time is up."""
         deadline = self._runtime.now() + self._runtime.settings.request_s
@@ -122,30 +114,13 @@ class ReadRequests:
         self, key: str, payload: Payload, options: RequestOptions = NO_OPTIONS
     ) -> Read | Deferred[Result]:
         """Read a key for a client (R14)."""
-        alone = self.answers_alone
-        if alone and options.max_staleness_s is None:
-            read = self.at_once(key, payload)
-            if read is not None:
-                return read
+        door = self._door
+        if (read := door.read(key, payload, options)) is not None:
+            return read
         request = self._begin(Operation.GET, (Write(key),), payload, options)
-        if not alone and self._shared.takes(request):
+        if door.has_shortcuts and not door.serves and self._shared.takes(request):
             return self._shared.get(request)
         return self._in_flight.run(self._answer(request))
-
-    def at_once(self, key: str, payload: Payload) -> Read | None:
-        """
-        Read a key from this node's store without waiting; None if writes of the causal
-        payload are missing, or the value is damaged or may have rows.
-        """
-        replica = self._replica_set.replica
-        if self._early.owed and replica.antichains.is_pending(key):
-            return None
-        if payload.vector:
-            payload = replica.durable.expand(payload)
-        read = replica.read(key, payload, wall_us=self._runtime.wall_us())
-        value = read.version.value if read.version else None
-        is_whole = value != DAMAGED and not has_rows(value)
-        return self._flagged(read) if read.fresh and is_whole else None
 
     def look(
         self,
@@ -180,23 +155,12 @@ class ReadRequests:
     ) -> Deferred[Result]:
         """Run the read-only ``options.steps`` on these keys (R30)."""
         request = self._begin(Operation.QUERY, keys, payload, options, deadline)
-        if self._needs_no_wait(request):
+        if (state := self._door.state_for_query(request)) is not None:
             # Routing would choose this node, too, and add a fifth to the cost.
             with suppress(RunLater, RunLong, ValueDamaged):
-                early = self._early.applied_for(options)
-                if early or self._early.is_durable(options.early):
-                    return succeed(self._flagged(self._queries.query(request, early)))
+                replied = self._queries.query(request, state or None)
+                return succeed(self._door.flagged(replied))
         return self._in_flight.run(self._query(self._waiting(request, waits)))
-
-    def _needs_no_wait(self, request: KeyRequest) -> bool:
-        options, durable = request.options, self._replica_set.replica.durable
-        return (
-            not options.ordered
-            and options.max_staleness_s is None
-            and self.answers_alone
-            and leq(request.payload.vector, durable.vv)
-            and self._runtime.turn.has_time()
-        )
 
     def _waiting(self, request: KeyRequest, waits: bool) -> KeyRequest:
         if not waits:
@@ -267,13 +231,7 @@ class ReadRequests:
             and not meets(read.etag, options.unless)
         ):
             raise ValueDamaged("a value is damaged on the disk of this node")
-        return self._flagged(self._queries.with_elements(read))
-
-    def _flagged(self, found: _Shown) -> _Shown:
-        """Return a result, marked as stale if this node has not caught up."""
-        if self._standing.is_fresh:
-            return found
-        return msgspec.structs.replace(found, fresh=False)
+        return self._door.flagged(self._queries.with_elements(read))
 
     async def _answer(
         self, request: KeyRequest, replicas: list[Name] | None = None
@@ -285,7 +243,9 @@ class ReadRequests:
         Answer a read at this node, after pulling from other members if the client has
         bounded the staleness.
         """
-        check_caught_up(self._runtime, self._standing, request)
+        self._door.check(request)
+        if request.key:
+            self._door.check_key(request.key)
         request, since = await self._staleness_bound.prepare(request)
         if request.options.early and (lost := await self._early.fetch(request)):
             return lost
@@ -322,12 +282,12 @@ class ReadRequests:
         if request.options.early is None:
             return None
         await self._queries.wait_for_turn(request)
-        check_caught_up(self._runtime, self._standing, request)
+        self._door.check(request)
         if not self._early.has(request.options.early, request.options.site):
             raise Postponed(LACKS_EARLY)
         if early := self._early.applied_for(request.options):
             with suppress(RunLater, RunLong):
-                return self._flagged(self._queries.query(request, early))
+                return self._door.flagged(self._queries.query(request, early))
         return None
 
     async def _read_committed(self, request: KeyRequest) -> Result:
@@ -367,17 +327,17 @@ class ReadRequests:
             return self.show(request.key, request.payload, request.options)
         await self._queries.wait_for_turn(request)
         # Again: during the waits, this node may have reached a replica with the data.
-        check_caught_up(self._runtime, self._standing, request)
+        self._door.check(request)
         while request.operation is Operation.QUERY:
             try:
                 replied = self._queries.query(request)
                 # A barrier asks only whether the primary has the payload (R39).
                 is_barrier = self._standing.serves and not request.options.steps
-                return replied if is_barrier else self._flagged(replied)
+                return replied if is_barrier else self._door.flagged(replied)
             except RunLater:
                 await self._queries.wait_for_turn(request)
             except RunLong:
-                return self._flagged(await self._queries.query_long(request))
+                return self._door.flagged(await self._queries.query_long(request))
         found = await self._list(request)
         for _ in range(RELISTS_MAX):
             if (
@@ -396,12 +356,12 @@ class ReadRequests:
     async def _list(self, request: KeyRequest) -> Result:
         """Return a page of keys, or the versions of a key, as this node has them."""
         if request.options.selection == COUNTS:
-            return self._flagged(await self._queries.count_keys(request))
+            return self._door.flagged(await self._queries.count_keys(request))
         began = self._runtime.now()
         try:
             if request.operation is Operation.KEYS:
-                return self._flagged(self._queries.list_keys(request))
-            return self._flagged(self._queries.list_versions(request))
+                return self._door.flagged(self._queries.list_keys(request))
+            return self._door.flagged(self._queries.list_versions(request))
         except TooLarge as error:
             # Another replica would say the same.
             return Rejected.of(error)

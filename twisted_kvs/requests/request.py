@@ -9,7 +9,13 @@ import msgspec
 
 from twisted_kvs.commands.list_chunks import needs_rows
 from twisted_kvs.core.causality import EMPTY, VersionVector
-from twisted_kvs.core.errors import MAYBE_EXECUTED, KVSError, Overloaded, Unanswered
+from twisted_kvs.core.errors import (
+    MAYBE_EXECUTED,
+    KVSError,
+    NotServing,
+    Overloaded,
+    Unanswered,
+)
 from twisted_kvs.core.messages.requests import (
     NO_OPTIONS,
     Operation,
@@ -44,6 +50,13 @@ class ClientLeft(Overloaded):
         at: int | None = None,
     ) -> None:
         super().__init__(message, at=at)
+
+
+class Postponed(NotServing):
+    """
+    This node has not caught up but can still get the missing data, so a Redis request
+    must wait and be retried.
+    """
 
 
 class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):

@@ -13,8 +13,6 @@ the moment when the SETs are executed.
 from __future__ import annotations
 
 import re
-from collections.abc import Container
-from typing import NamedTuple, Protocol
 
 from msgspec import Struct
 
@@ -23,8 +21,8 @@ from twisted_kvs.core.databases import DATABASES, marked_key
 from twisted_kvs.core.errors import KVSError, TooLarge
 from twisted_kvs.core.messages.requests import WRITES_MAX, Write
 from twisted_kvs.core.values import CRDT, DAMAGED, from_stored, to_stored
-from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import Kind
+from twisted_kvs.requests.api import DoorApi
 
 from .wire import NIL, encode_error
 
@@ -61,26 +59,6 @@ FEW_WRITES = 32
 less than a separate one."""
 
 
-class Show(Protocol):
-    """A function that looks up the version that a read of a key shows."""
-
-    def __call__(self, key: str, *, wall_us: int) -> Version | None:
-        """Return the key's visible version, or None if the key has no value."""
-
-
-class Unusual(NamedTuple):
-    """The keys that the fast path leaves to the slow path."""
-
-    absent: Container[str]
-    """Those that this node never stores: reserved names, which are stored under other
-    keys, and the keys of other groups."""
-    ordered: Container[str] = ()
-    """Those whose commands leave this node's site (R48)."""
-
-    def has(self, key: str) -> bool:
-        return key in self.absent or key in self.ordered
-
-
 class NeedsSlowPath(Exception):
     """A fast-path batch must run on the slow path instead; nothing was written."""
 
@@ -105,8 +83,7 @@ class FastPath:
 
     def __init__(
         self,
-        show: Show,
-        unusual: Unusual,
+        door: DoorApi,
         *,
         protocol: int,
         database: int,
@@ -116,9 +93,9 @@ class FastPath:
     ) -> None:
         """
         Begin an empty batch.  It must be filled in this turn of the reactor, while the
-        caller's checks of the node still hold.
+        door's answer still holds.
         """
-        self._show, self._unusual = show, unusual
+        self._door = door
         self._writes_max = WRITES_MAX if may_write else 0
         self._mark = _MARKS[database]
         self._nil = NIL[protocol]
@@ -159,12 +136,12 @@ class FastPath:
         return at
 
     def _get(self, key: str) -> bool:
-        if self._writes and key not in self._unusual.ordered:
+        if self._writes and self._door.is_plain(key):
             self.late_gets.append((len(self._replies), key, self._writes.get(key)))
             self._replies.append(b"")
             self._results.append(_FOUND)
             return True
-        reply = find(self._show, key, self._wall_us, self._unusual)
+        reply = reply_to_get(self._door.show(key, self._wall_us))
         if reply is None:
             return False
         self._replies.append(reply or self._nil)
@@ -173,7 +150,7 @@ class FastPath:
         return True
 
     def _set(self, write: Write) -> bool:
-        if len(self._writes) == self._writes_max or self._unusual.has(write.key):
+        if len(self._writes) == self._writes_max or not self._door.is_plain(write.key):
             return False
         self._writes[write.key] = write
         self.size += len(write.value or b"")
@@ -181,7 +158,7 @@ class FastPath:
         self._results.append(_WRITTEN)
         return True
 
-    def answer_late_gets(self, show: Show, wall_us: int) -> None:
+    def answer_late_gets(self, wall_us: int) -> None:
         """
         Compute the replies to the GETs that follow a SET; call it just before the
         writes are executed.
@@ -190,7 +167,7 @@ class FastPath:
         """
         for place, key, written in self.late_gets:
             if written is None:
-                reply = find(show, key, wall_us, self._unusual)
+                reply = reply_to_get(self._door.show(key, wall_us, applied=True))
             else:
                 content = from_stored(written.value or b"")
                 reply = b"$%d\r\n%b\r\n" % (len(content), content)
@@ -212,24 +189,15 @@ class FastPath:
         return Answered(replies, self._results[:first] + failed)
 
 
-def find(show: Show, key: str, wall_us: int, unusual: Unusual) -> bytes | None:
+def reply_to_get(stored: bytes) -> bytes | None:
     """
-    Return the encoded reply to a fast-path GET; empty if the key has no value.
+    Return the encoded reply that shows a stored value; empty if there is no value.
 
     :returns: None if the command must take the slow path.
     """
-    if key in unusual.ordered:
-        return None
-    version = show(key, wall_us=wall_us)
-    if version is None:
-        return None if key in unusual.absent else b""
-    return reply_to_get(version.value)
-
-
-def reply_to_get(value: bytes | None) -> bytes | None:
-    """Return the encoded reply that shows a stored value; None if it is unusual."""
-    if value is not None and value[:1] == CRDT:
-        value = plain_of(value)
+    if not stored:
+        return b""
+    value = plain_of(stored) if stored[:1] == CRDT else stored
     if value is None or value == DAMAGED:
         return None
     content = from_stored(value)

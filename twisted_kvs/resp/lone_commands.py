@@ -16,7 +16,7 @@ from twisted_kvs.metrics import Kind
 from twisted_kvs.requests.steps.shared_requests import Part
 
 from .connection import READING, RUNNING, RedisConnection
-from .fast_path import WRITTEN, Answered, find, lone_command, reply_to_get
+from .fast_path import WRITTEN, Answered, lone_command, reply_to_get
 from .overload import FREE_BYTES
 from .pipeline import PipelineBatch
 from .tracing import Commands
@@ -40,6 +40,8 @@ class ShortcutConnection(RedisConnection):
         plain = lone_command(
             data, client.database, wall_us, state.settings.value_bytes_max
         )
+        if plain is not None and not self._interpreter.is_ordinary():
+            plain = None
         if isinstance(plain, str) and self._get_alone(data, plain, began, wall_us):
             return True
         try:
@@ -49,11 +51,15 @@ class ShortcutConnection(RedisConnection):
         self._since = self._woken = began
         self._overload_wait.since = None
         if isinstance(plain, str):
-            if primary := self._interpreter.primary_for(plain):
+            if not client.readonly and (primary := shared.session.primary_for(plain)):
                 self._begin(began, data)
                 shared.session.get(primary, plain, partial(self._has_got, data))
                 return True
-        elif plain is not None and (sets := self._interpreter.sets_for(plain)):
+        elif (
+            plain is not None
+            and (sets := shared.session.sets_for(plain))
+            and not client.has_left()
+        ):
             self._begin(began, data)
             done = partial(self._has_set, data)
             part = Part((plain,), 1, len(data), client.has_left, done)
@@ -89,13 +95,13 @@ class ShortcutConnection(RedisConnection):
 
     def _get_alone(self, data: bytes, key: str, began: float, wall_us: int) -> bool:
         state, shared = self._state, self._shared
-        if not (self.client.runs_here(writes=False) and self._interpreter.may_do_all()):
+        if not shared.node.door.may_get(shared.session, readonly=self.client.readonly):
             return False
         try:
             state.answers.check(1)
         except Overloaded:
             return False
-        reply = find(shared.session.show, key, wall_us, shared.unusual)
+        reply = reply_to_get(shared.node.door.show(key, wall_us))
         if reply is None:
             return False
         self.outbox.send_alone(reply or NIL[self.client.protocol])

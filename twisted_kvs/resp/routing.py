@@ -14,8 +14,6 @@ from twisted_kvs.cluster.turn_budget import TurnBudget
 from twisted_kvs.commands.command import Command, KeyPlaces, RedisCall
 from twisted_kvs.commands.replies import RedisError
 from twisted_kvs.commands.table import KEY_COMMANDS, ONE_AND_COUNTED, UNNAMED
-from twisted_kvs.core.databases import FIRST_PLAIN
-from twisted_kvs.core.keys import RESERVED
 from twisted_kvs.slots import SlotRange, slot_of
 
 from .master import Address, Master
@@ -44,18 +42,6 @@ class SlotRouter:
 
     def __init__(self, slot_range: SlotRange, master: Master, turn: TurnBudget) -> None:
         self._slot_range, self._master, self._turn = slot_range, master, turn
-        self._first, self._end = slot_range.slots.start, slot_range.slots.stop
-
-    def __contains__(self, key: object) -> bool:
-        """
-        Return whether the fast path must skip a key: reserved, or of another group.
-        """
-        assert isinstance(key, str)
-        # This runs for every miss of a cache, and ``SlotRange.has`` takes twice as
-        # long.  The keys of the fast path are ASCII, after the prefix of their database
-        # (R35).
-        name = (key[1:] if key < FIRST_PLAIN else key).encode()
-        return key in RESERVED or not self._first <= slot_of(name) < self._end
 
     def check(self, calls: Iterable[RedisCall], reached: Address) -> None:
         """

@@ -25,12 +25,11 @@ from twisted_kvs.commands.command import Trait
 from twisted_kvs.commands.replies import Reply
 from twisted_kvs.commands.steps import StepPlan
 from twisted_kvs.commands.table import KEY_COMMANDS, USED
-from twisted_kvs.core.causality import EMPTY, VersionVector, join, leq
+from twisted_kvs.core.causality import EMPTY, VersionVector, leq
 from twisted_kvs.core.databases import database_and_name
 from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.core.messages.results import Watched, WriteOutcome
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.replica.lost_ranges import below
 from twisted_kvs.core.versions import etag
 from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.requests.request import ClientLeft
@@ -260,12 +259,11 @@ class Tracking:
         Invalidate all keys if the feed is silent, or has not reported ``owed``: what
         the node had stored or shown at the last check.
         """
-        durable, clock = self._node.replica.durable, self._node.runtime.clock
+        session, clock = self._session, self._node.runtime.clock
         done, self._done = self._done, None
-        shown = join(durable.expand(self._session.past).vector, durable.vv)
-        self._timer = clock.callLater(CHECK_S, self._check, shown)
+        self._timer = clock.callLater(CHECK_S, self._check, session.known())
         # Checkpoints leave out the writes that were given up (R28).
-        if done is None or not leq(below(owed, durable.cuts), done):
+        if done is None or not leq(session.without_lost(owed), done):
             self._drop_all()
 
     def _drop_all(self) -> None:

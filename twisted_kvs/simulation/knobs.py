@@ -77,6 +77,7 @@ KNOBS: Mapping[str, tuple[float, ...]] = {
     "replication.row_sweeper.SLICE_ROWS": (10, 20),  # A tenth must be a row.
     "replication.row_sweeper.NOTED_MAX": _FEW,
     "replication.row_sweeper.WAITING_MAX": _FEW,
+    "requests.door.SHORTCUTS": (False, True),  # Half as often as other knobs.
     "requests.feed.watching.PIECE_BYTES": (1, 100),
     "requests.pubsub.BATCH_BYTES_MAX": (1, 2000),
     "requests.queues.redelivery._ASKED_MAX": (2, 5),

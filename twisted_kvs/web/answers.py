@@ -329,7 +329,7 @@ class Answers:
 
         Nothing in them needs an escape.
         """
-        number = self._node.replica.membership.view.numbers.get(actor_name(actor), 0)
+        number = self._node.members.view.numbers.get(actor_name(actor), 0)
         return (
             f'"node_id":{number},"causal_payload":"{token}","timestamp":"{stamp(ts)}"'
         )

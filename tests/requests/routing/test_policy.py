@@ -131,7 +131,7 @@ class RaceTests(ChangeCase):
         """The primary may stop right after its answer."""
         for number in range(40):
             one, two = (Write(f"k{number}", value, NO_VALUE) for value in (b"1", b"2"))
-            first = self.names.index(self.node(3).writes._primary_order.queue()[0])
+            first = self.names.index(self.node(3).primary_order.queue()[0])
             self.assertEqual(self.ask(first, PUT, one).status, 201)
             self.stop(first)
             other = (first + 1 + number % 2) % 3

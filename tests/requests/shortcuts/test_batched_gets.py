@@ -22,8 +22,8 @@ from twisted_kvs.core.messages.requests import NO_OPTIONS, RequestOptions
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.core.versions import etag
 from twisted_kvs.peers.api import Reply
+from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.from_peers.forwarded import ForwardedRequests
-from twisted_kvs.requests.reads import ReadRequests
 from twisted_kvs.web.answers import Answers
 from twisted_kvs.web.api import Answer
 
@@ -114,14 +114,14 @@ class SharedGetTests(ProxyCase):
     def test_a_read_that_fails_spoils_no_other(self) -> None:
         """The replica fails for one key; the others are answered, without a flag."""
         self.put("a", "1")
-        at_once = ReadRequests.at_once
+        at_once = Door.read_for_peer
 
-        def failing(keys: ReadRequests, key: str, payload: Payload) -> object:
+        def failing(keys: Door, key: str, payload: Payload) -> object:
             if key == "bad":
                 raise RuntimeError("a test")
             return at_once(keys, key, payload)
 
-        self.patch(ReadRequests, "at_once", failing)
+        self.patch(Door, "read_for_peer", failing)
         bad, good = self.get("bad"), self.get("a")
         self.assertEqual(self.value(good), "1")
         self.assertEqual(self.cluster.wait(bad).status, 404)

@@ -21,9 +21,8 @@ from twisted_kvs.metrics import Fallback
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.pushes import Pushes
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.requests.freshness.catching_up import Postponed
 from twisted_kvs.requests.freshness.staleness import StalenessBound
-from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.requests.request import KeyRequest, Postponed
 
 LACKS_EARLY = "this replica lacks the last writes of the former primary"
 

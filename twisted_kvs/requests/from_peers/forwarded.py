@@ -12,15 +12,15 @@ from msgspec.structs import replace
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.errors import NotServing, Removed, ValueDamaged
+from twisted_kvs.core.errors import NotServing, ValueDamaged
 from twisted_kvs.core.messages.forwards import (
     GETS_BYTES_MAX,
     Forward,
     Forwarded,
     ForwardGets,
 )
-from twisted_kvs.core.messages.peer import DAMAGED_VALUE, NOT_SERVING, Refused, Standing
-from twisted_kvs.core.messages.requests import Operation, meets
+from twisted_kvs.core.messages.peer import DAMAGED_VALUE, NOT_SERVING, Refused
+from twisted_kvs.core.messages.requests import meets
 from twisted_kvs.core.messages.results import Listed, Read, Rejected, Replied, Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.replica.replica import Replica
@@ -29,6 +29,7 @@ from twisted_kvs.core.values import UNREAD
 from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.pushes import Pushes
+from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.reads import ReadRequests
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.routing.router import Router
@@ -47,6 +48,7 @@ class ForwardedRequests:
     standing: OwnStanding
     primary_order: PrimaryOrder
     pushes: Pushes
+    door: Door
     router: Router
     reads: ReadRequests
     writes: WriteRequests
@@ -62,16 +64,12 @@ class ForwardedRequests:
         have to wait, or does not fit into the answer.
         """
         results: list[Result | None] = [None] * len(message.gets)
-        # Without a view, this node would answer as if it was the only member.
-        if self.standing.serves and self.members.view.entries:
-            room = GETS_BYTES_MAX if len(message.gets) > 1 else LARGE_BYTES
-            for place, get in enumerate(message.gets):
-                read = self.reads.at_once(get.key, Payload(get.vector, get.lamport))
-                if read is None:
-                    continue
+        room = GETS_BYTES_MAX if len(message.gets) > 1 else LARGE_BYTES
+        for place, get in enumerate(message.gets):
+            read = self.door.read_for_peer(get.key, Payload(get.vector, get.lamport))
+            if read is not None:
                 read = _light(read, get.unless)
-                size = _value_bytes(read)
-                if size <= room:
+                if (size := _value_bytes(read)) <= room:
                     room -= size
                     results[place] = read
         return Forwarded(self.replica.applied.lamport, results)
@@ -116,7 +114,10 @@ class ForwardedRequests:
             request = request.with_time_for_size(settings)
         self._unanswered[options.id] += 1
         try:
-            result = await self._refusal(request) or await self._run(request, sender)
+            if self.standing.searches:
+                # The sender knows no serving replica, and this node may become one.
+                await self.standing.search_ended()
+            result = self.door.refusal(request) or await self._run(request, sender)
         finally:
             self._unanswered[options.id] -= 1
             if not self._unanswered[options.id]:
@@ -162,28 +163,6 @@ class ForwardedRequests:
             return Rejected.of(error)
         except NotServing as error:
             return Refused(NOT_SERVING, str(error))
-
-    async def _refusal(self, request: KeyRequest) -> Refused | None:
-        """
-        Return why another replica should answer a forwarded request; None if this one
-        does.
-        """
-        if self.standing.searches:
-            # The sender knows no serving replica, so wait until this node may be one.
-            await self.standing.search_ended()
-        me = self.members.me
-        if self.members.removed:
-            return Refused(Removed.status, f"{me} was removed from the view")
-        if not self.members.view.entries:
-            # Just added, but the view has not arrived: this node would answer as if it
-            # was the only member.
-            return Refused(NOT_SERVING, f"{me} has no view yet")
-        if not self.members.is_replica or self.standing.level is Standing.LAGGING:
-            return Refused(NOT_SERVING, f"{me} is not a serving replica")
-        needs_all = request.conditional or request.operation is Operation.WATCH
-        if needs_all and not self.standing.serves:
-            return Refused(NOT_SERVING, f"{me} may lack writes")
-        return None
 
 
 def _value_bytes(result: Result) -> int:

@@ -34,8 +34,6 @@ from twisted_kvs.core.replica.snapshot_view import SnapshotView
 from twisted_kvs.core.rows import head_of
 from twisted_kvs.core.versions import Antichain
 from twisted_kvs.lua.process import LuaProcess
-from twisted_kvs.replication.catch_up_state import OwnStanding
-from twisted_kvs.requests.freshness.catching_up import check_caught_up
 from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.request import KeyRequest
 
@@ -76,7 +74,8 @@ class LongSteps:
     _: KW_ONLY
     writes: bool
     lua: LuaProcess
-    standing: OwnStanding
+    check: Callable[[KeyRequest], None]
+    """Raises an error if a request may not use this node's store now."""
     in_flight: InFlight
     may_block: Callable[[float], bool]
 
@@ -160,7 +159,7 @@ class LongStep(Slices):
             while True:
                 await self.wait(pause_s)
                 # The node may have become a proxy since the last attempt.
-                check_caught_up(self._runtime, self._steps.standing, self._request)
+                self._steps.check(self._request)
                 self.view.restart()
                 self._has_begun, self.seen = True, self.view.frontier.closed
                 self._notes_reads = not (self.view.locks or self.seen)

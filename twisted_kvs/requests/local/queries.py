@@ -26,7 +26,7 @@ from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.commands.store_view import (
     NO_POPS,
     READ_ONLY,
-    Lua,
+    NodeParts,
     StateReader,
     StoreView,
 )
@@ -72,7 +72,7 @@ from twisted_kvs.storage.api import END, is_full
 
 from .long_steps import LongStep, LongSteps
 from .site_rules import SiteRules
-from .store_views import applied_state, durable_state, node_parts
+from .store_views import applied_state, durable_state
 
 _Found = tuple[str, Antichain]
 _KEPT_BYTES_MAX = 16 * 1024
@@ -90,7 +90,7 @@ class LocalQueries:
         runtime: Runtime,
         members: Members,
         replica_set: ReplicaSet,
-        lua: Lua,
+        parts: NodeParts,
         *,
         may_block: Callable[[float], bool],
         site_rules: SiteRules,
@@ -100,7 +100,7 @@ class LocalQueries:
         self._may_block, self._site_rules = may_block, site_rules
         self._runtime, self._wall_us = runtime, runtime.wall_us
         replica = replica_set.replica
-        self._node = node_parts(runtime, replica, lua=lua, site_rules=site_rules)
+        self._parts = parts
         self._durable, self._applied = durable_state(replica), applied_state(replica)
         self._members = members
         self._replica_set = replica_set
@@ -234,7 +234,7 @@ class LocalQueries:
 
     def _store_view(self, state: StateReader, request: KeyRequest) -> StoreView:
         return StoreView(
-            node=self._node,
+            node=self._parts,
             state=state,
             writes=READ_ONLY,
             pops=NO_POPS,
@@ -265,7 +265,7 @@ class LocalQueries:
 
     def _durable_view(self) -> StoreView:
         return StoreView(
-            node=replace(self._node, holds=None, reads=None),
+            node=replace(self._parts, holds=None, reads=None),
             state=self._durable,
             writes=READ_ONLY,
             pops=NO_POPS,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 
 from twisted_kvs.cluster.runtime import Runtime
@@ -14,7 +14,12 @@ from .site_rules import SiteRules
 
 
 def node_parts(
-    runtime: Runtime, replica: Replica, *, lua: Lua, site_rules: SiteRules
+    runtime: Runtime,
+    replica: Replica,
+    *,
+    lua: Lua,
+    site_rules: SiteRules,
+    may_use: Callable[[str], bool],
 ) -> NodeParts:
     """Return the parts that reads and writes have in common."""
     return NodeParts(
@@ -22,7 +27,7 @@ def node_parts(
         lua=lua,
         summaries=replica.antichains.summaries,
         page_size=runtime.settings.page_size,
-        holds=runtime.holds,
+        holds=may_use,
         is_stable=replica.is_stable,
         reads=replica.recent_reads,
         id_keys=site_rules.id_keys,

@@ -84,11 +84,6 @@ class Forwarder:
         retries."""
 
     @property
-    def answers_alone(self) -> bool:
-        """Whether this node answers clients without asking any other node."""
-        return self._standing.serves and not self.runtime.settings.spread
-
-    @property
     def is_ready(self) -> bool:
         """Whether ``ready`` would return at once."""
         members = self._members

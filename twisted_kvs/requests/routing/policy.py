@@ -44,9 +44,8 @@ from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.probes import Probes
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.replication.takeover import Takeover
-from twisted_kvs.requests.freshness.catching_up import Postponed
 from twisted_kvs.requests.in_flight import InFlight
-from twisted_kvs.requests.request import KeyRequest
+from twisted_kvs.requests.request import KeyRequest, Postponed
 
 from .forwarding import Forwarder
 from .hedging import ALL_OVERLOADED

@@ -15,21 +15,20 @@ from twisted.python.failure import Failure
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.meter import RunLater, RunLong
-from twisted_kvs.core.causality import Name, VersionVector, join, leq
+from twisted_kvs.core.causality import Name, VersionVector, join
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.forwards import GETS_BYTES_MAX, DirectAnswer, DirectRead
 from twisted_kvs.core.messages.requests import Operation, RequestOptions, Step, Write
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import DAMAGED
-from twisted_kvs.core.versions import visible
 from twisted_kvs.core.wire import WireVector
 from twisted_kvs.peers.api import Reply
 from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
+from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.early_answers.unsettled import UnsettledWrites
 from twisted_kvs.requests.local.queries import LocalQueries
 from twisted_kvs.requests.request import KeyRequest
@@ -50,7 +49,7 @@ class DirectReads:
     standing: OwnStanding
     messenger: Messenger
     queries: LocalQueries
-    early: EarlyAnswers
+    door: Door
     unsettled: UnsettledWrites
 
     def __post_init__(self) -> None:
@@ -65,6 +64,7 @@ class DirectReads:
         if (
             self._order.is_primary
             or self.runtime.now() < self._paused_until
+            or not self.door.has_shortcuts
             or self.standing.searches
             or members.sites.is_solitary
             or members.removed
@@ -107,23 +107,12 @@ class DirectReads:
 
     def answer(self, read: DirectRead) -> DirectAnswer:
         """Answer at once as the primary, or decline."""
-        durable = self._replica.durable
-        past = durable.expand(Payload(read.vector, read.lamport))
-        if not (
-            self.primary_order.of(read.site).is_primary
-            and self.members.view.entries  # Else it believes itself alone.
-            and leq(past.vector, durable.vv)
-            and self.runtime.turn.has_time()
-        ):
+        past = self._replica.durable.expand(Payload(read.vector, read.lamport))
+        seen = read.early and self._expanded(read.early)
+        if (state := self.door.state_for_peer(past, seen, read.site)) is None:
             return DECLINED
-        early, seen = None, read.early and self._expanded(read.early)
-        if not self.early.is_durable(seen):
-            if seen is not None and self.early.has(seen, read.site):
-                early = self.early.for_read(read.site)
-            if early is None:
-                return DECLINED
         try:
-            return (self._run if read.steps else self._get)(read, past, early)
+            return (self._run if read.steps else self._get)(read, past, state or None)
         except (RunLater, RunLong, KVSError):
             return DECLINED
 
@@ -152,15 +141,9 @@ class DirectReads:
         self, read: DirectRead, past: Payload, early: WireVector | None
     ) -> DirectAnswer:
         replica, keys, wall_us = self._replica, read.keys, self.runtime.wall_us()
-        siblings = replica.antichains.applied if early else replica.antichains.durable
         values, room = [], GETS_BYTES_MAX if len(keys) > 1 else LARGE_BYTES
         for key in keys:
-            value = DAMAGED
-            if room > 0:
-                version = visible(siblings(key), wall_us=wall_us)
-                value = b"" if version is None else version.value or DAMAGED
-                if version and replica.recent_reads:
-                    replica.recent_reads.note(key, wall_us)
+            value = self.door.show(key, wall_us) if room > 0 else DAMAGED
             room -= len(value)
             values.append(value if room >= 0 else DAMAGED)
         if early:

@@ -47,6 +47,7 @@ from twisted_kvs.core.messages.requests import (
 from twisted_kvs.core.messages.results import Rejected, Replied, Result, WriteOutcome
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.early_answers.unsettled import UnsettledWrites
 from twisted_kvs.requests.local.site_rules import SiteRules
 from twisted_kvs.requests.queues.confirmations import Confirmations, Settle
@@ -179,6 +180,7 @@ class StepRequests:
         runtime: Runtime,
         primary_order: PrimaryOrder,
         *,
+        door: Door,
         sites: Sites,
         site_rules: SiteRules,
         advice: PatternAdvice,
@@ -187,8 +189,9 @@ class StepRequests:
         writes: WriteRequests,
         unsettled: UnsettledWrites,
     ) -> None:
-        self.unsettled = unsettled
+        self._unsettled = unsettled
         self._runtime = runtime
+        self._door = door
         self._forwarder = forwarder
         self._primary_order = primary_order
         self._sites, self.rules, self._advice = sites, site_rules, advice
@@ -206,8 +209,8 @@ class StepRequests:
             return True
         if routing.ordered or routing.needs is StepKind.DECISION:
             order = self._primary_order.of(routing.site)
-            return not (order.is_primary and self._reads.answers_alone)
-        return not self._reads.answers_alone
+            return not (order.is_primary and self._door.serves)
+        return not self._door.serves
 
     def may_mix(self) -> bool:
         """
@@ -333,7 +336,7 @@ class StepRequests:
         :param early: whether the clients take an answer before the commit (R55).
         :raises KVSError: if nothing was written, or with ``Unanswered`` maybe nothing.
         """
-        unsettled, stays = self.unsettled, routing.site == self._sites.own
+        unsettled, stays = self._unsettled, routing.site == self._sites.own
         is_ordered = routing.ordered or (
             self._sites.is_solitary and self._primary_order.is_primary
         )
@@ -374,7 +377,7 @@ class StepRequests:
         stays: bool,
     ) -> Replied | WriteOutcome:
         if to_settle:
-            payload = await self.unsettled.into(payload, to_settle)
+            payload = await self._unsettled.into(payload, to_settle)
         if not stays:
             # The cluster's primary must not undo a write that this site has finished.
             payload = await self.barrier(payload) or payload
@@ -388,7 +391,7 @@ class StepRequests:
         return result
 
     def _answered(self, result: Result, losses: int) -> Replied | WriteOutcome:
-        self.unsettled.learn(result, losses)
+        self._unsettled.learn(result, losses)
         if isinstance(result, Rejected):
             raise result.error
         assert isinstance(result, (Replied, WriteOutcome)), result
@@ -459,7 +462,7 @@ class StepRequests:
             await self._forwarder.ready()
             if not self._primary_order.is_primary:
                 # A replica that lacks the receipts must replace them all the same.
-                past = await self.unsettled.into(past, self.unsettled.vector)
+                past = await self._unsettled.into(past, self._unsettled.vector)
             # Without the barriers of ``request``: a stopping node has no time for them.
             routing, until = (
                 Routing(StepKind.WRITES, True),

@@ -17,7 +17,7 @@ from twisted.internet.defer import Deferred, ensureDeferred, fail
 
 from twisted_kvs.commands.replies import OK, Reply, unpack_reply
 from twisted_kvs.commands.steps import StepPlan
-from twisted_kvs.core.causality import EMPTY, Name, VersionVector, including, join, leq
+from twisted_kvs.core.causality import EMPTY, Name, VersionVector, including, join
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.forwards import GETS_MAX, DirectAnswer
 from twisted_kvs.core.messages.requests import (
@@ -34,16 +34,17 @@ from twisted_kvs.core.messages.results import (
     Result,
     WriteOutcome,
 )
-from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
-from twisted_kvs.core.replica.outcomes import Frontier
-from twisted_kvs.core.settings import LARGE_BYTES
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.replica.lost_ranges import below
 from twisted_kvs.core.values import DAMAGED
-from twisted_kvs.core.versions import Version, visible
-from twisted_kvs.requests.api import NodeApi
+from twisted_kvs.requests.door import Door
+from twisted_kvs.requests.freshness.session_past import SessionPast
+from twisted_kvs.requests.reads import ReadRequests
 from twisted_kvs.requests.request import ClientLeft, KeyRequest
-from twisted_kvs.requests.shortcuts.direct_reads import DECLINED
+from twisted_kvs.requests.shortcuts.direct_reads import DECLINED, DirectReads
+from twisted_kvs.requests.write.writes import WriteRequests
 
-from .sending import Routing, StepBatch
+from .sending import Routing, StepBatch, StepRequests
 from .shared_requests import Done, HasLeft, Part, SharedRequests
 
 LONG_REPLY_BYTES = 128 * 1024
@@ -52,85 +53,86 @@ LONG_REPLY_BYTES = 128 * 1024
 _PUT, _BATCH, _READS = Operation.PUT, Operation.BATCH, StepKind.READS
 
 
-class RedisSession:
-    """
-    The causal session that all Redis clients of a node share; runs their commands.
-    """
+class RedisSession(SessionPast):
+    """Runs the commands of a node's Redis clients, and remembers what they saw."""
 
-    def __init__(self, node: NodeApi) -> None:
-        self._node, self._replica = node, node.replica
-        self._reads = node.replica.recent_reads
-        self.past: Payload = EMPTY_PAYLOAD
-        """Covers every write that any of the clients has seen or made."""
+    def __init__(
+        self,
+        door: Door,
+        on_lost: Callable[[], None],
+        *,
+        reads: ReadRequests,
+        writes: WriteRequests,
+        steps: StepRequests,
+        direct: DirectReads,
+    ) -> None:
+        """:param on_lost: closes all connections, because early answers were lost."""
+        super().__init__(door.replica_set.replica)
+        self._runtime = runtime = door.runtime
+        self._door = door
+        self._reads, self._writes = reads, writes
+        self._requests, self._direct_reads = steps, direct
         self.written: VersionVector = EMPTY
         """Covers the writes of the clients' commands, at whichever node; for WAIT."""
-        self._owed, self._unsettled = node.early.owed, node.unsettled
+        self._owed, self._unsettled = door.early.owed, door.unsettled
         self._unsettled.on_settled.append(self._settled)
-        self._unsettled.on_lost.append(self._lost)
-        self._is_early = bool(node.settings.redis_commit_ms)
-        self._covering: Frontier | None = None
-        """A durable state that covers ``past``; while it is current, reads compare no
-        version vectors."""
+        self._unsettled.on_lost += self._lost, on_lost
+        is_early = bool(runtime.settings.redis_commit_ms)
         self._gets: list[tuple[str, Callable[[bytes], None]]] = []
         """The GETs for the primary: those under way, then those of the next message."""
-        self._direct = Routing(_READS, True, site=node.settings.site)
+        self._direct = Routing(_READS, True, site=runtime.settings.site)
         """The routing of the steps that may be a direct read."""
         self._steps: SharedRequests[Routing, StepPlan] = SharedRequests(
-            node.runtime.now,
+            runtime.now,
             postpone=self._postpone,
             send=self._send,
-            is_eager=self._is_early,
+            is_eager=is_early,
         )
         self.sets: SharedRequests[None, Write] = SharedRequests(
-            node.runtime.now,
-            postpone=self._postpone
-            if self._is_early
-            else node.writes.coalescer.call_before_flush,
+            runtime.now,
+            postpone=self._postpone if is_early else writes.coalescer.call_before_flush,
             send=self._write,
-            is_eager=self._is_early,
+            is_eager=is_early,
         )
-        """Takes the unconditional SETs of the fast path, if ``answers_alone``."""
-        self.forwarded_sets: SharedRequests[None, Write] = SharedRequests(
-            node.runtime.now, postpone=self._postpone, send=self._write, is_eager=True
+        """Takes the unconditional SETs that this node writes itself."""
+        self._forwarded_sets: SharedRequests[None, Write] = SharedRequests(
+            runtime.now, postpone=self._postpone, send=self._write, is_eager=True
         )
         """Takes the lone SETs for a healthy primary."""
 
-    def answers_alone(self) -> bool:
-        """
-        Return whether reads may use the local store in this turn of the reactor.
+    def settle_within(self, limit_s: float) -> Deferred[bool]:
+        """Wait until all that the clients have seen is durable; False if time is up."""
+        return self._unsettled.settle_within(limit_s)
 
-        They may if this node has caught up, and has all that its clients have seen.
-        """
-        if not self.has_past():
-            return False
-        seen = self._unsettled.vector
-        if not self._owed:
-            return not seen or leq(seen, self._replica.durable.vv)
-        early = self._node.early.for_read(self._direct.site)
-        if early is not seen:
-            if early is None or not leq(seen, early):
-                return False
-            self._unsettled.add(early)
-        return True
+    async def export(self) -> Payload:
+        """Return a payload with which a client goes on at another node."""
+        await self._unsettled.settle(self._unsettled.vector)
+        self._catch_up()
+        return self.past
 
-    def takes_sets(self) -> bool:
-        """``answers_alone`` for SETs, whose executor checks the unsettled writes."""
-        return self.has_past() if self._is_early else self.answers_alone()
+    async def adopt(self, packed: Payload) -> bool:
+        """Join another node's session; return whether its writes have arrived."""
+        payload, members = self._replica.durable.expand(packed), self._door.members
+        if members.sites.own or not members.is_replica:
+            # Before the payload is shared, or the node's other clients would wait, too.
+            arrived = await self._requests.barrier(payload)
+            self.learn(payload)
+            return arrived is not None
+        self.learn(payload)
+        await self._reads.wait_for(payload)
+        return self._catch_up()
 
-    def has_past(self) -> bool:
-        """Return whether this node has caught up, and has all writes of ``past``."""
+    def _catch_up(self) -> bool:
+        return self._door.serves and self.advance()
+
+    def known(self) -> VersionVector:
+        """Return the writes that this node has stored, or has shown to its clients."""
         durable = self._replica.durable
-        if not self._node.reads.answers_alone:
-            return False
-        if durable is not self._covering:
-            # A causally closed version vector covers all that this turn shows.
-            if durable.closed is not durable.vv or not leq(
-                self.past.vector, durable.vv
-            ):
-                return False
-            self.past = Payload(durable.vv, durable.lamport)
-            self._covering = durable
-        return True
+        return join(durable.expand(self.past).vector, durable.vv)
+
+    def without_lost(self, vector: VersionVector) -> VersionVector:
+        """Leave out the writes that the cluster has given up (R28)."""
+        return below(vector, self._replica.durable.cuts)
 
     def _settled(self, vector: VersionVector) -> None:
         self.learn(Payload(vector, 0))
@@ -138,36 +140,6 @@ class RedisSession:
 
     def _lost(self) -> None:
         self.written = EMPTY  # Its clients are gone.
-
-    def show(self, key: str, *, wall_us: int) -> Version | None:
-        """Return a key's visible version; call only if ``answers_alone``."""
-        if self._owed:
-            return self.show_applied(key, wall_us=wall_us)
-        version = visible(self._replica.antichains.durable(key), wall_us=wall_us)
-        if self._reads and version:
-            self._reads.note(key, wall_us)
-        return version
-
-    def show_applied(self, key: str, *, wall_us: int) -> Version | None:
-        """
-        Return a key's visible version as a write sees it, with uncommitted changes.
-        """
-        version = visible(self._replica.antichains.applied(key), wall_us=wall_us)
-        if self._reads and version:
-            self._reads.note(key, wall_us)
-        return version
-
-    def learn(self, payload: Payload) -> None:
-        """
-        Join a causal payload into the session, so that later reads see its writes.
-        """
-        covering = self._covering
-        if covering is None or not leq(payload.vector, covering.vv):
-            vector, lamport = self.past
-            self.past = Payload(
-                join(vector, payload.vector), max(lamport, payload.lamport)
-            )
-            self._covering = None
 
     def send(
         self, batch: StepBatch, routing: Routing, has_left: Callable[[], bool]
@@ -183,12 +155,13 @@ class RedisSession:
         writes = routing.needs is not _READS
         if writes and has_left():
             return fail(ClientLeft())
-        is_local_read = not (writes or self._node.steps.travel(routing))
+        is_local_read = not (writes or self._requests.travel(routing))
         # A message costs more than the wait for others, if there are any.
-        shares = self._node.in_flight.count and self._node.steps.travel(routing)
+        shares = self._door.in_flight.count and self._requests.travel(routing)
         if (
             routing.alone
             or is_local_read
+            or not self._door.has_shortcuts
             or (not shares and self._steps.skips(routing))
         ):
             return self._send(routing, batch.plans, has_left if writes else None)
@@ -199,21 +172,30 @@ class RedisSession:
         self._steps.add(routing, Part(batch.plans, batch.keys, batch.size, left, done))
         return outcomes
 
+    def sets_for(self, write: Write) -> SharedRequests[None, Write] | None:
+        """Return the queue for a client's single SET; None if the SET needs a step."""
+        if not self._door.is_plain(write.key):
+            return None
+        if self._door.may_set(self):
+            return self.sets
+        # The primary counts a TTL from when it runs the step.
+        is_direct = not write.expires and self._direct_reads.primary()
+        return self._forwarded_sets if is_direct else None
+
     def set(self, sets: SharedRequests[None, Write], part: Part[Write]) -> None:
         """Execute one client's single SET, with those of others if there are many."""
-        shares = sets is self.forwarded_sets and self._node.in_flight.count
+        shares = sets is self._forwarded_sets and self._door.in_flight.count
         if (shares or not sets.skips(None)) and sets.share(None, part):
             return
         try:
-            if sets is self.sets and part.size <= LARGE_BYTES:
-                writing = self._node.writes.set_here(
-                    part.items[0], self.past, self._options(), part.has_left
-                ).addCallback(self._written, self._unsettled.losses, 1)
-            else:
-                writing = self._write(None, part.items, part.has_left)
+            writing = self._write(None, part.items, part.has_left)
         except KVSError:
             writing = fail()
         writing.addBoth(part.done)
+
+    def primary_for(self, key: str) -> Name | None:
+        """Return the node that may get a single GET as a direct read, if any."""
+        return self._direct_reads.primary() if self._door.is_plain(key) else None
 
     def get(self, primary: Name, key: str, done: Callable[[bytes], None]) -> None:
         """Ask the primary for a key's value, as in ``DirectAnswer.replies`` (R54)."""
@@ -230,7 +212,7 @@ class RedisSession:
                 values = [DAMAGED] * len(gets)
             del self._gets[: len(gets)]
             if self._gets:
-                self._send_gets(self._node.direct.primary())
+                self._send_gets(self._direct_reads.primary())
             for (_, done), value in zip(gets, values, strict=True):
                 done(value)
 
@@ -238,7 +220,7 @@ class RedisSession:
             answered(DECLINED)
         else:
             keys = [key for key, _ in gets]
-            self._node.direct.ask(primary, self.past, keys, (), answered)
+            self._direct_reads.ask(primary, self.past, keys, (), answered)
 
     def _replies(self, answer: DirectAnswer) -> list[bytes]:
         self.learn(self._replica.durable.expand(Payload(answer.vector, answer.lamport)))
@@ -246,8 +228,8 @@ class RedisSession:
 
     def _postpone(self, call: Callable[[], None]) -> bool:
         # Steps may go to another node, which is worth sharing even if this one is idle.
-        if not self._node.writes.coalescer.call_before_flush(call):
-            self._node.runtime.clock.callLater(0, call)
+        if not self._writes.coalescer.call_before_flush(call):
+            self._runtime.clock.callLater(0, call)
         return True
 
     def _send(
@@ -257,7 +239,7 @@ class RedisSession:
         client_left: HasLeft | None = None,
     ) -> Deferred[list[Reply]]:
         def request() -> Deferred[list[Reply]]:
-            return self._node.steps.request(
+            return self._requests.request(
                 plans, routing, self.past, client_left, early=True
             ).addCallback(self.outcomes)
 
@@ -269,12 +251,12 @@ class RedisSession:
             else:
                 outcomes.callback(list(map(unpack_reply, replies)))
 
-        primary = self._node.direct.primary() if routing == self._direct else None
+        primary = self._direct_reads.primary() if routing == self._direct else None
         if primary is None or not all(map(_is_simple, plans)):
             return request()
         outcomes: Deferred[list[Reply]] = Deferred()
         keys, steps = [one.keys[0] for one in plans], [one.step for one in plans]
-        self._node.direct.ask(primary, self.past, keys, tuple(steps), answered)
+        self._direct_reads.ask(primary, self.past, keys, tuple(steps), answered)
         return outcomes
 
     def outcomes(
@@ -287,7 +269,7 @@ class RedisSession:
         return list(map(unpack_reply, result.replies))
 
     async def _unpack_long(self, replies: list[bytes]) -> list[Reply]:
-        await self._node.runtime.turn.keep()
+        await self._runtime.turn.keep()
         return list(map(unpack_reply, replies))
 
     def _write(
@@ -297,13 +279,13 @@ class RedisSession:
         last = tuple({write.key: write for write in writes}.values())
         operation = _BATCH if len(last) > 1 else _PUT
         options, losses = self._options(), self._unsettled.losses
-        writing = self._node.writes.change(
+        writing = self._writes.change(
             operation, last, self.past, options, waits=True, client_left=client_left
         )
         return writing.addCallback(self._written, losses, len(writes))
 
     def _options(self) -> RequestOptions:
-        sites, seen = self._node.members.sites, self._unsettled.option()
+        sites, seen = self._door.members.sites, self._unsettled.option()
         return RequestOptions(ordered=not sites.is_solitary, site=sites.own, early=seen)
 
     def write_and_read(
@@ -317,8 +299,8 @@ class RedisSession:
 
         :param read: answers the GETs; called just before the writes are executed.
         """
-        node, now = self._node, self._node.runtime.now()
-        node.in_flight.check()
+        runtime, now = self._runtime, self._runtime.now()
+        self._door.in_flight.check()
         request = KeyRequest(
             operation=_BATCH,
             writes=writes,
@@ -326,18 +308,20 @@ class RedisSession:
                 site=self._direct.site, early=self._unsettled.option()
             ),
             payload=self.past,
-            deadline=now + node.settings.request_s,
-            waits_until=now + node.settings.redis_wait_s,
+            deadline=now + runtime.settings.request_s,
+            waits_until=now + runtime.settings.redis_wait_s,
             client_left=client_left,
             read_first=read,
         )
         losses = self._unsettled.losses
-        return node.writes.coalescer.execute(request).addCallback(self._written, losses)
+        return self._writes.coalescer.execute(request).addCallback(
+            self._written, losses
+        )
 
     def _written(self, result: Result, losses: int, count: int = 0) -> list[Reply]:
         self._unsettled.learn(result, losses)
         if not (isinstance(result, WriteOutcome) and result.early and self._owed):
-            self.has_past()
+            self._catch_up()
             self._take(result)
         return [OK] * count
 
@@ -345,11 +329,11 @@ class RedisSession:
         """Return a page of keys, with all that the clients have seen (R24)."""
         options = RequestOptions(
             selection=selection,
-            ordered=routing.ordered and self._node.steps.travel(routing),
+            ordered=routing.ordered and self._requests.travel(routing),
             max_staleness_s=0.0 if routing.recent else None,
             site=routing.site,
         )
-        reads = self._node.reads
+        reads = self._reads
         await self._unsettled.settle(self._unsettled.vector)
         page = await reads.look(Operation.KEYS, "", self.past, options, waits=True)
         self._take(page)

@@ -35,17 +35,14 @@ from twisted_kvs.core.pages.tree import NotReady
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import MEDIA_TYPE_MAX, write_stored
-from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.large_values import PIECE_BYTES, LargeValues
-from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
-from twisted_kvs.requests.freshness.catching_up import Postponed, check_caught_up
 from twisted_kvs.requests.freshness.causal_fetch import CausalFetch
 from twisted_kvs.requests.freshness.staleness import StalenessBound
 from twisted_kvs.requests.in_flight import InFlight
-from twisted_kvs.requests.request import KeyRequest
-from twisted_kvs.requests.routing.forwarding import Forwarder
+from twisted_kvs.requests.request import KeyRequest, Postponed
 from twisted_kvs.requests.routing.router import Router
 
 from .coalescer import WriteCoalescer
@@ -54,7 +51,6 @@ from .long_writes import LongWrites
 
 LOCKED_S = 0.02
 """The pause before a write is tried again whose key a long step has locked (R52)."""
-_PUT = Operation.PUT  # Attributes of an enum are slow before Python 3.12.
 
 
 class WriteRequests:
@@ -65,8 +61,7 @@ class WriteRequests:
         runtime: Runtime,
         replica_set: ReplicaSet,
         *,
-        forwarder: Forwarder,
-        primary_order: PrimaryOrder,
+        door: Door,
         router: Router,
         fetch: CausalFetch,
         staleness_bound: StalenessBound,
@@ -75,13 +70,11 @@ class WriteRequests:
         early: EarlyAnswers,
         large_values: LargeValues,
         in_flight: InFlight,
-        standing: OwnStanding,
         on_executed: Callable[[], None],
     ) -> None:
         self._runtime = runtime
         self._replica_set = replica_set
-        self._forwarder = forwarder
-        self._primary_order = primary_order
+        self._door = door
         self._router = router
         self._fetch, self._early = fetch, early
         self._staleness_bound = staleness_bound
@@ -91,7 +84,6 @@ class WriteRequests:
             runtime, replica_set.committer, executor, on_executed=on_executed
         )
         self._in_flight = in_flight
-        self._standing = standing
         self._under_way: dict[str, list[Deferred[None]]] = {}
         """The unanswered write requests that have a client's idempotency key, each with
         the retries that wait for it."""
@@ -138,67 +130,22 @@ class WriteRequests:
             and request.conditional
             and any(write.key in keys for write in writes)
         ):
-            return self.route(request.with_options(majority=True, site=""))
-        if request.has_lists:
+            request = request.with_options(majority=True, site="")
+        elif request.has_lists:
             # Like an RPUSH: if two replicas executed the batch, the lists would have
             # each element twice (R42).
             if not request.conditional:
-                site = self._forwarder.sites.own
+                site = settings.site
                 request = request.with_options(ordered=True, once=True, site=site)
             return self.route(request)
-        if (
-            self._forwarder.answers_alone
-            and not request.is_large
-            and not self._replica_set.committer.refuses_data
-            and (deadline is None or waits or self._has_just_begun(deadline))
-            and options.id not in self._under_way
-            and options.max_staleness_s is None
-            and not self._executor.lacks(request)
-            and not (request.needs_primary and self._must_ask(request))
-        ):
+        if self._door.may_write(request, now) and options.id not in self._under_way:
             executing = self.coalescer.execute(request)
             return executing.addErrback(self._reroute, request, now)
         return self.route(request)
 
-    def set_here(
-        self,
-        write: Write,
-        payload: Payload,
-        options: RequestOptions,
-        client_left: Callable[[], bool] | None,
-    ) -> Deferred[Result]:
-        """``change`` for a small SET that the fast path has checked in this turn."""
-        now, settings = self._runtime.now(), self._runtime.settings
-        request = KeyRequest(
-            operation=_PUT,
-            writes=(write,),
-            options=options,
-            payload=payload,
-            deadline=now + settings.request_s,
-            waits_until=now + settings.redis_wait_s,
-            client_left=client_left,
-        )
-        return self.coalescer.execute(request).addErrback(self._reroute, request, now)
-
     def route(self, request: KeyRequest) -> Deferred[Result]:
         """Let the routing policy find the node that executes a write request."""
         return self._in_flight.run(self._answer_once(request))
-
-    def _has_just_begun(self, deadline: float) -> bool:
-        """
-        Whether nearly all of a write's time limit is left, so that it may wait for the
-        disk as long as a new request does.
-        """
-        settings = self._runtime.settings
-        return deadline - self._runtime.now() > settings.request_s - settings.push_ack_s
-
-    def _must_ask(self, request: KeyRequest) -> bool:
-        """
-        Whether a request for the primary needs other nodes: this node is not the
-        primary, or does not know an ETag that the request expects (R23).
-        """
-        order = self._primary_order.of(request.options.site)
-        return not order.is_primary or self._executor.names_unknown(request)
 
     def _reroute(
         self, failure: Failure, request: KeyRequest, began: float
@@ -246,18 +193,18 @@ class WriteRequests:
         causal payload names.
         """
         if self._executor.find(request) is None:
-            check_caught_up(self._runtime, self._standing, request)
+            self._door.check(request)
             if request.is_large:
                 return await self._execute_large(request)
             request, _ = await self._staleness_bound.prepare(request)
             if request.options.early and (lost := await self._early.fetch(request)):
                 return lost
-            if self._executor.lacks(request):
+            if self._door.lacks(request):
                 wait = self._fetch.for_read if request.judges else self._fetch.for_write
                 await wait(request.key, request.payload.vector, request.deadline)
                 payload = self._replica_set.replica.durable.expand(request.payload)
                 request = replace(request, payload=payload)
-            if request.conditional and self._executor.names_unknown(request):
+            if request.conditional and self._door.lacks_etag(request):
                 await self._staleness_bound.pull_from(
                     self._replica_set.serving_peers(), request
                 )

@@ -144,7 +144,7 @@ async def _keyspace(client: RedisClient) -> Fields:
     if token is not None and not token.reads_all:
         return {}
     shared = client.shared
-    await shared.node.unsettled.settle_within(shared.node.settings.read_try_s)
+    await shared.session.settle_within(shared.node.settings.read_try_s)
     counts = await shared.node.key_counter.databases(shared.session.past, rest=REST)
     return {
         f"db{number}": f"keys={one.keys},expires={one.expiring},"

@@ -29,7 +29,7 @@ async def _wait(client: RedisClient, args: Args) -> list[Reply]:
     if limit_s < 0:
         raise RedisError("ERR timeout is negative")
     limit_s, began = min(limit_s or WAIT_MAX_S, WAIT_MAX_S), node.runtime.now()
-    if not await node.unsettled.settle_within(limit_s):
+    if not await client.shared.session.settle_within(limit_s):
         return [0, 0]
     copies = await node.peers.wait_for_copies(
         client.shared.session.written,
@@ -59,20 +59,10 @@ async def move_session(client: RedisClient, args: Args) -> Reply:
     client.token()
     session, node = shared.session, shared.node
     if not args:
-        await node.unsettled.settle(node.unsettled.vector)
-        session.has_past()
         _, complete = shared.open_tokens([])
-        return complete(node.tokens.encode(session.past)).encode()
+        return complete(node.tokens.encode(await session.export())).encode()
     packed, _ = shared.open_tokens([args.take().decode("latin-1")])
-    payload = node.replica.durable.expand(packed)
-    if node.members.sites.own or not node.members.is_replica:
-        # Before the payload is shared, or the node's other clients would wait, too.
-        arrived = await node.steps.barrier(payload)
-        session.learn(payload)
-        return int(arrived is not None)
-    session.learn(payload)
-    await node.reads.wait_for(payload)
-    return int(session.has_past())
+    return int(await session.adopt(packed))
 
 
 def choose_reads(client: RedisClient, args: Args, *, here: bool) -> Reply:

@@ -1,0 +1,317 @@
+"""
+The door to this node's store: says whether a request may use it, and what it may show.
+
+A *shortcut* answers a common request without the retry loop of ``routing/``.  Each one
+asks the door, and holds no rule of its own.  After a no the request is routed, so a no
+costs only time.  A yes holds for the present turn of the reactor.
+
+A routed request that ends at this node passes the door, too: see ``check``.
+"""
+
+from __future__ import annotations
+
+from dataclasses import KW_ONLY, dataclass
+from typing import TypeVar
+
+import msgspec
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.command import Trait
+from twisted_kvs.commands.table import traits_of
+from twisted_kvs.core.causality import VersionVector, leq
+from twisted_kvs.core.crdt.contents import has_rows
+from twisted_kvs.core.databases import in_words
+from twisted_kvs.core.errors import BadRequest, Removed
+from twisted_kvs.core.keys import RESERVED
+from twisted_kvs.core.messages.peer import NOT_SERVING, Refused, Standing
+from twisted_kvs.core.messages.requests import Operation, RequestOptions, meets
+from twisted_kvs.core.messages.results import (
+    Listed,
+    Read,
+    Rejected,
+    Replied,
+    VersionsResult,
+)
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.values import DAMAGED
+from twisted_kvs.core.versions import visible
+from twisted_kvs.core.wire import WireVector
+from twisted_kvs.replication.catch_up_state import OwnStanding
+from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.replication.replica_set import ReplicaSet
+
+from .early_answers.at_primary import EarlyAnswers
+from .early_answers.unsettled import UnsettledWrites
+from .freshness.session_past import SessionPast
+from .in_flight import InFlight
+from .local.long_steps import LongSteps
+from .local.site_rules import SiteRules
+from .request import KeyRequest, Postponed
+
+SHORTCUTS = True
+"""False turns off all shortcuts, and the sharing of requests.  Tests compare both."""
+DURABLE: WireVector = {}
+"""Names the state on disk.  Any other vector names the state with early answers."""
+_Shown = TypeVar("_Shown", Read, Listed, VersionsResult, Replied, Replied | Rejected)
+
+
+@dataclass(eq=False, repr=False)
+class Door:
+    """Decides whether this node reads or writes a key by itself."""
+
+    runtime: Runtime
+    members: Members
+    replica_set: ReplicaSet
+    _: KW_ONLY
+    standing: OwnStanding
+    primary_order: PrimaryOrder
+    in_flight: InFlight
+    early: EarlyAnswers
+    unsettled: UnsettledWrites
+    long_writes: LongSteps
+    site_rules: SiteRules
+
+    def __post_init__(self) -> None:
+        self.has_shortcuts = SHORTCUTS
+        self._replica, self._owed = self.replica_set.replica, self.early.owed
+        self._settings, self._holds = self.runtime.settings, self.runtime.holds
+        self._own_order = self.primary_order.of(self._settings.site)
+        self._ordered_keys = self.site_rules.ordered_keys or ()
+
+    # Rules for every way in.
+
+    def may_use(self, key: str) -> bool:
+        """Whether this node may read or write a key at all: its group holds it (G2)."""
+        return self._holds is None or self._holds(key)
+
+    def check_key(self, key: str) -> None:
+        """Refuse a key that a port should have sent elsewhere; it would seem absent."""
+        if not self.may_use(key):
+            raise BadRequest(f"{in_words(key)} does not belong to this node")
+
+    @property
+    def serves(self) -> bool:
+        """Whether this node has caught up, and takes its clients' requests itself."""
+        return self.standing.serves and not (
+            self._settings.spread or self.in_flight.stopping
+        )
+
+    def flagged(self, found: _Shown) -> _Shown:
+        """Return a result, marked as stale if this node has not caught up (R15)."""
+        if self.standing.is_fresh:
+            return found
+        return msgspec.structs.replace(found, fresh=False)
+
+    def _state(self, seen: VersionVector | None, site: str) -> WireVector | None:
+        """
+        Return the state that a read may show at once; None if it must wait (R55).
+
+        :param seen: the unsettled writes of its clients; None: they take no early
+            answer.
+        """
+        if not self._owed:
+            return DURABLE if not seen or leq(seen, self._replica.durable.vv) else None
+        applied = None if seen is None else self.early.for_read(site)
+        return applied if applied is seen or self.early.has(seen, site) else None
+
+    # GET and SET of Redis clients.
+
+    def is_plain(self, key: str) -> bool:
+        """Whether a key is stored under its own name, and stays at its site (R48)."""
+        return (
+            key not in self._ordered_keys and key not in RESERVED and self.may_use(key)
+        )
+
+    def may_get(self, session: SessionPast, *, readonly: bool = False) -> bool:
+        """
+        Whether a session's GETs may be answered from the store.  If they will show
+        uncommitted writes, these become unsettled.
+
+        :param readonly: whether the client has chosen to read without the primary.
+        """
+        if not self._runs_commands(session, readonly):
+            return False
+        state = self._state(self.unsettled.vector, self._settings.site)
+        if state:
+            self.unsettled.add(state)
+        return state is not None
+
+    def may_set(self, session: SessionPast) -> bool:
+        """Whether a session's SETs may be written here, without becoming steps."""
+        if self.long_writes.running:
+            return False  # Only a step waits alone for a locked key (R52).
+        if self._settings.redis_commit_ms:
+            # The write names the unsettled writes, and its execution checks them.
+            return self._runs_commands(session, False)
+        return self.may_get(session)
+
+    def _runs_commands(self, session: SessionPast, readonly: bool) -> bool:
+        return (
+            (self._own_order.is_primary or readonly or self.members.sites.is_solitary)
+            and self.has_shortcuts
+            and self.serves
+            and session.advance()
+        )
+
+    def show(self, key: str, wall_us: int, applied: bool = False) -> bytes:
+        """
+        Return the stored value for a GET that the door has just allowed.
+
+        :param applied: whether it follows a write, and so sees uncommitted ones.
+        :returns: empty if the key has no value; ``DAMAGED`` if the GET needs a step.
+        """
+        if not self.is_plain(key):
+            return DAMAGED
+        stored, reads = self._replica.antichains, self._replica.recent_reads
+        siblings = stored.applied(key) if applied or self._owed else stored.durable(key)
+        version = visible(siblings, wall_us=wall_us)
+        if version is None:
+            return b""
+        if reads:
+            reads.note(key, wall_us)
+        return version.value or DAMAGED
+
+    # Steps that only read.
+
+    def state_for_query(self, request: KeyRequest) -> WireVector | None:
+        """Return the state on which a client's steps may run now; None: route them."""
+        options = request.options
+        if options.ordered or options.max_staleness_s is not None or not self.serves:
+            return None
+        return self._state_after(request.payload, options.early, options.site)
+
+    def state_for_peer(
+        self, past: Payload, seen: VersionVector | None, site: str
+    ) -> WireVector | None:
+        """Return the state that a direct read may show; None: decline it (R54)."""
+        # Without a view, this node believes itself alone.
+        if self.primary_order.of(site).is_primary and self.members.view.entries:
+            return self._state_after(past, seen, site)
+        return None
+
+    def _state_after(
+        self, past: Payload, seen: VersionVector | None, site: str
+    ) -> WireVector | None:
+        has_past = leq(past.vector, self._replica.durable.vv)
+        if has_past and self.has_shortcuts and self.runtime.turn.has_time():
+            return self._state(seen, site)
+        return None
+
+    # GET over HTTP.
+
+    def read(self, key: str, payload: Payload, options: RequestOptions) -> Read | None:
+        """Answer a client's GET without waiting; None if it must be routed (R14)."""
+        if self.serves and options.max_staleness_s is None:
+            return self._read(key, payload)
+        return None
+
+    def read_for_peer(self, key: str, payload: Payload) -> Read | None:
+        """Answer a GET of a forwarded batch; None if it must be sent alone (R13)."""
+        if self.standing.serves and self.members.view.entries:
+            return self._read(key, payload)
+        return None
+
+    def _read(self, key: str, payload: Payload) -> Read | None:
+        replica = self._replica
+        awaits_commit = self._owed and replica.antichains.is_pending(key)
+        if awaits_commit or not (self.has_shortcuts and self.may_use(key)):
+            return None
+        if payload.vector:
+            payload = replica.durable.expand(payload)
+        read = replica.read(key, payload, wall_us=self.runtime.wall_us())
+        value = read.version.value if read.version else None
+        is_whole = value != DAMAGED and not has_rows(value)
+        return self.flagged(read) if read.fresh and is_whole else None
+
+    # Writes.
+
+    def may_write(self, request: KeyRequest, now: float) -> bool:
+        """Whether a write needs nothing but this node's disk (R3)."""
+        options, settings = request.options, self._settings
+        if not (self.has_shortcuts and self.serves):
+            return False
+        # These need other nodes first: for votes, preloads, or their latest writes.
+        if options.majority or request.is_large or options.max_staleness_s is not None:
+            return False
+        # The queue lets each write wait for the disk as long as a new request may.
+        is_late = request.deadline - now < settings.request_s - settings.push_ack_s
+        if is_late and not request.waits:
+            return False
+        if self.replica_set.committer.refuses_data or self.lacks(request):
+            return False
+        return not request.needs_primary or (
+            self.primary_order.of(options.site).is_primary
+            and not self.lacks_etag(request)
+        )
+
+    def lacks(self, request: KeyRequest) -> bool:
+        """Whether a write depends on writes of its payload that this node lacks."""
+        replica, vector = self._replica, request.payload.vector
+        if leq(vector, replica.durable.vv):
+            return False
+        if request.judges:
+            return bool(replica.lacks(request.key, vector))
+        return replica.applied_lacks(request.key, vector)
+
+    def lacks_etag(self, request: KeyRequest) -> bool:
+        """Whether a client expects an unknown ETag, whose write may be on its way."""
+        for write in request.writes:
+            if write.expects:
+                etag = self._replica.etag(write.key, wall_us=self.runtime.wall_us())
+                if not meets(etag, write.expects):
+                    return True
+        return False
+
+    # Routed requests.
+
+    def refusal(self, request: KeyRequest) -> Refused | None:
+        """Return why another replica should take a forwarded request, if one should."""
+        me = self.members.me
+        if self.members.removed:
+            return Refused(Removed.status, f"{me} was removed from the view")
+        if not self.members.view.entries:
+            # Just added, but the view has not arrived: this node would answer as if it
+            # was the only member.
+            return Refused(NOT_SERVING, f"{me} has no view yet")
+        if not self.members.is_replica or self.standing.level is Standing.LAGGING:
+            return Refused(NOT_SERVING, f"{me} is not a serving replica")
+        needs_all = request.conditional or request.operation is Operation.WATCH
+        if needs_all and not self.standing.serves:
+            return Refused(NOT_SERVING, f"{me} may lack writes")
+        return None
+
+    def check(self, request: KeyRequest) -> None:
+        """
+        Check that a request may run on this store, which may not have caught up.
+
+        An HTTP answer of such a node is marked as stale.  A Redis reply has no mark, so
+        its client would take nil for the truth (R15).
+
+        :raises Postponed: if a Redis request would use data that this node lacks and
+            can still get.  Any forwarded request may come from a Redis client.
+        """
+        if (
+            not self.standing.serves
+            and (request.waits or request.asker_left is not None)
+            and (self.standing.reaches_missing_data or _has_just_stalled(self.runtime))
+            and _shows_store(request)
+        ):
+            raise Postponed("this node has not caught up with the others; try again")
+
+
+def _has_just_stalled(runtime: Runtime) -> bool:
+    """Whether peers may seem dead only because this node has not read its sockets."""
+    return runtime.now() - runtime.stalls.last() < runtime.settings.probe_s
+
+
+def _shows_store(request: KeyRequest) -> bool:
+    """
+    Return whether a request's result depends on stored data: it lists keys, or has
+    Redis commands other than blind writes.
+    """
+    return request.operation is Operation.KEYS or any(
+        Trait.BLIND not in traits_of(name)
+        for step in request.options.steps
+        for name, _, _ in step.commands
+    )
