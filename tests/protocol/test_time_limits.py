@@ -1,4 +1,4 @@
-"""R30, R40: every request gets its answer in the promised time."""
+"""R58, R40: every request gets its answer in the promised time."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class RoundTripTests(SynchronousTestCase):
 
 
 class ReplyTimeTests(FailoverCase):
-    """The waits on the way of a command do not add up (R30)."""
+    """The waits on the way of a command do not add up (R58)."""
 
     def test_many_silent_tries(self) -> None:
         """All tries of an increment together end within the promised 12 s."""

@@ -1,4 +1,4 @@
-"""A busy node is slow, not wrong: all commands share the budget of a turn (R30)."""
+"""A busy node is slow, not wrong: all commands share the budget of a turn (R60)."""
 
 from __future__ import annotations
 

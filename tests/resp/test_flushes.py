@@ -1,4 +1,4 @@
-"""Scripts and FLUSHDB clear many keys (R30, R52)."""
+"""Scripts and FLUSHDB clear many keys (R57, R52)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A plain SET at another node travels to the primary as a write, not a step (R30)."""
+"""A plain SET at another node travels to the primary as a write, not a step (R59)."""
 
 from __future__ import annotations
 

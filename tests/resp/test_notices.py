@@ -1,4 +1,4 @@
-"""Work that cannot pause runs after a notice to the peers, and has a limit (R30)."""
+"""Work that cannot pause runs after a notice to the peers, and has a limit (R58)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands of a pipeline, and those of one turn, share commits (R30)."""
+"""The commands of a pipeline, and those of one turn, share commits (R59)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands of different clients share a request, but not their fate (R30)."""
+"""The commands of different clients share a request, but not their fate (R59)."""
 
 from __future__ import annotations
 

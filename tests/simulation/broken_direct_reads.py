@@ -1,4 +1,4 @@
-"""Ways to break the rules for direct reads (R54) and forwarded SETs (R30)."""
+"""Ways to break the rules for direct reads (R54) and forwarded SETs (R59)."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ DIRECT_READS = (
         "DeclineTests.test_majority_keys",
     ),
     Mutation(
-        "R30",
+        "R59",
         "a locked key holds up the forwarded SETs of other clients",
         (("is_first_forward and request.is_plain_set", "False"),),
         test="tests.resp.test_forwarded_sets.ForwardedSetTests.test_locked_key",

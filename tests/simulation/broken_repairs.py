@@ -202,14 +202,14 @@ REPAIRS = (
         ".test_a_copy_replaces_no_write_that_another_key_names",
     ),
     _undone(
-        "R30",
+        "R58",
         "the search of a starting node is no part of a command's second",
         "await send(payload, began)",
         "await send(payload, self._runtime.now())",
         test="protocol.test_time_limits.ReplyTimeTests.test_command_is_forwarded_late",
     ),
     _undone(
-        "R30",
+        "R58",
         "a node confirms a request that it has passed on to a silent primary",
         "return [one for one in ids if one not in silent]",
         "return ids",
@@ -217,14 +217,14 @@ REPAIRS = (
         ".test_request_that_is_passed_on_to_a_silent_primary",
     ),
     _undone(
-        "R30",
+        "R58",
         "the primary does not learn how little time a late command has left",
         "request = request.with_options(fetch_s=left_s)",
         "pass",
         test="protocol.test_time_limits.ReplyTimeTests.test_command_is_forwarded_late",
     ),
     _undone(
-        "R30",
+        "R58",
         "each silent try of an increment begins its time limit again",
         "route.discount_busy_time(self.runtime.now(), idle_s=settings.dead_after_s)",
         "route.ends_at = self.runtime.now() + settings.failover_s",

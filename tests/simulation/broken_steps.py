@@ -31,12 +31,18 @@ STEPS = (
         ((_STAYS, "stays = self.readonly"),),
     ),
     Mutation(
-        "R30",
+        "R59",
         "a step does not see the earlier ones of its request",
         (("edits,\n            step.token,", "{}, step.token,"),),
     ),
     Mutation(
-        "R30",
+        "R60",
+        "a turn has time for any amount of work",
+        (("self._now() - self._began <= TURN_BUDGET_S", "True"),),
+        test="tests.test_turn_budget.TurnBudgetTests.test_work_waits_for_the_next_turn",
+    ),
+    Mutation(
+        "R57",
         "WATCH misses that a key was created and deleted",
         (
             (" and mark != _ABSENT:", ":"),
@@ -223,39 +229,39 @@ STEPS = (
         ".test_an_earlier_vector_is_not_covered",
     ),
     Mutation(
-        "R30",
+        "R58",
         "a peer is skipped without a reason",
         ((_PEER, f"{_PEER}        peer.silent |= self.runtime.rng.random() < 0.1\n"),),
     ),
     Mutation(
-        "R30",
+        "R58",
         "a busy primary is taken for a silent one",
         (("awaited.silent_ticks = 0", "pass"),),
         test="tests.resp.test_failover.SlownessTests"
         ".test_a_plain_write_waits_for_a_slow_disk",
     ),
     Mutation(
-        "R30",
+        "R58",
         "each late refusal begins the wait for a primary again",
         (("if is_busy:\n                route.", "if True:\n                route."),),
         test="tests.resp.test_failover.SlownessTests"
         ".test_late_refusals_of_an_idle_primary",
     ),
     Mutation(
-        "R30",
+        "R58",
         "the time at a busy primary counts as a wait for the next one",
         (("max(now - self.tried_at - idle_s, 0)", "0"),),
         test="tests.resp.test_failover.SlownessTests"
         ".test_late_refusals_of_a_busy_primary",
     ),
     Mutation(
-        "R30",
+        "R58",
         "a notice does not extend the primary's allowed silence",
         (("self.members.expect_silence(peer)", "pass"),),
         test="tests.resp.test_notices.NoticeTests.test_peers_wait",
     ),
     Mutation(
-        "R30",
+        "R58",
         "a notice expires while the step runs",
         (("began < self._may_block_until", "runtime.now() < self._may_block_until"),),
         test="tests.resp.test_notices.NoticeTests.test_slow_start",

@@ -73,11 +73,11 @@ class Peer:
     """When messages to the peer began to fail, after its last answer; None if none
     has."""
     blocked_until: float = 0.0
-    """Until when a long step that the peer has announced excuses its silence (R30)."""
+    """Until when a long step that the peer has announced excuses its silence (R58)."""
     silent: bool = False
     """Whether the peer, as the primary, has left a request unanswered for too long, and
     has answered nothing since.  Unconditional commands then do not wait for it
-    (R30)."""
+    (R58)."""
     unreachable: bool = False
     """Whether, since its last answer, the peer has refused a connection, or messages to
     it have failed for ``dead_after_s``.  This node then leaves it out of the failover
@@ -410,7 +410,7 @@ class Members:
         return not self.peer(name).unreachable
 
     def expect_silence(self, name: Name) -> None:
-        """Record that a peer is about to do work that cannot pause (R30)."""
+        """Record that a peer is about to do work that cannot pause (R58)."""
         runtime = self._runtime
         self.peer(name).blocked_until = runtime.now() + runtime.settings.dead_after_s
 

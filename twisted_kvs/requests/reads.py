@@ -153,7 +153,7 @@ class ReadRequests:
         deadline: float,
         waits: bool = False,
     ) -> Deferred[Result]:
-        """Run the read-only ``options.steps`` on these keys (R30)."""
+        """Run the read-only ``options.steps`` on these keys (R57)."""
         request = self._begin(Operation.QUERY, keys, payload, options, deadline)
         if (state := self._door.state_for_query(request)) is not None:
             # Routing would choose this node, too, and add a fifth to the cost.

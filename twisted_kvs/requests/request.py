@@ -139,7 +139,7 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
     def after_busy_primary(self, waited_s: float) -> KeyRequest:
         """
         Return a Redis request with a later deadline: its time at a busy primary does
-        not count as a wait for a failover (R30).  Other requests keep their deadline.
+        not count as a wait for a failover (R58).  Other requests keep their deadline.
         """
         deadline = min(self.deadline + waited_s, self.limit)
         return msgspec.structs.replace(self, deadline=deadline)
@@ -174,7 +174,7 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_plain_set(self) -> bool:
-        """Whether it has SETs of Redis clients for the primary, as writes (R30)."""
+        """Whether it has SETs of Redis clients for the primary, as writes (R59)."""
         options = self.options
         return options.ordered and not (
             options.steps or self.once or self.operation.reads

@@ -1,5 +1,5 @@
 """
-``POST /v1/commands``: run Redis commands on keys as one transaction (R30).
+``POST /v1/commands``: run Redis commands on keys as one transaction (R57).
 
 As in a batch, all of them are executed or none: an error of one discards the others.
 """

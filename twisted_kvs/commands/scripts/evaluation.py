@@ -1,5 +1,5 @@
 """
-EVAL: runs a Lua script atomically, with all its commands on one ``Keyspace`` (R30).
+EVAL: runs a Lua script atomically, with all its commands on one ``Keyspace`` (R57).
 
 The script can handle an error that Redis would raise too, and its earlier writes stay.
 It can also catch the refusal of a command that this store lacks.  Any other error, or a

@@ -234,14 +234,14 @@ class Hello(PeerMessage, frozen=True, tag="Hello"):
     takes_over: bool = False
     """Whether the sender wants to become the primary (R38)."""
     awaits: RequestIds = []
-    """The requests that the sender has forwarded, and still waits for (R30)."""
+    """The requests that the sender has forwarded, and still waits for (R58)."""
     site: SiteName = ""
     """The site whose primary the sender wants to become; empty: the cluster (R39)."""
     fetches: bool = False
     """Whether the sender wants its site's turn to pull a large delta from another site;
     one node at a time does that, to save bandwidth (R41)."""
     blocks: bool = False
-    """Whether work that cannot pause is about to block the sender (R30)."""
+    """Whether work that cannot pause is about to block the sender (R58)."""
     reads: Annotated[
         dict[Natural, Natural], msgspec.Meta(max_length=READS_SENT_MAX)
     ] = {}

@@ -143,7 +143,7 @@ class Watched(
 
 
 class Replied(_Result, frozen=True, kw_only=True, tag="Replied"):
-    """The result of read-only Redis commands (R30)."""
+    """The result of read-only Redis commands (R57)."""
 
     replies: list[bytes]
     """The packed outcome of each step that has run; see ``commands/steps.py``.  Empty,

@@ -82,7 +82,7 @@ class StalenessBound:
         # its condition excludes.
         names, skipped = request.options.tried, request.options.skipped
         if skipped or (names and request.options.steps):
-            # The last write of a replica that fails may be at any other one (R30).
+            # The last write of a replica that fails may be at any other one (R58).
             failed = {*names, *skipped, *self._left_out(request)}
             names = (
                 *names,

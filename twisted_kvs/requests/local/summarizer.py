@@ -38,7 +38,7 @@ _SLICES = 4
 """A slice reads this part of a step's pages: another client may wait for three."""
 _CHANGED_STEPS_MAX = 8
 """A slice rereads at most the pages of so many steps for writers: more than they can
-change in one turn without a long step (R30)."""
+change in one turn without a long step (R52)."""
 _STREAM = ValueKind.STREAM.head
 _HEAD_LEAVES = 2
 """To find and read a head counts as so many leaves."""

@@ -5,7 +5,7 @@ They see what any of them has seen or written, also when another node answers.  
 that keep a pool of connections need that.
 
 A step is a command or transaction that a replica runs atomically.  The commands of one
-turn of the reactor share a request if they write, or go to another node (R30).
+turn of the reactor share a request if they write, or go to another node (R59).
 """
 
 from __future__ import annotations

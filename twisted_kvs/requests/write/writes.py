@@ -2,7 +2,7 @@
 The entry of the write path: finds the node that executes a write request, and first
 fetches the writes that the request depends on.
 
-A request is a single write or delete, a batch, or Redis commands (R13, R22, R23, R30).
+A request is a single write or delete, a batch, or Redis commands (R13, R22, R23, R57).
 """
 
 from __future__ import annotations

@@ -323,6 +323,6 @@ class QueueChecks:
         excuse = find(_REFUSES, call.sent - SILENT_S, end)
         excuse = excuse or find((*_OUTSIDE, Cause.STOP), call.sent, end, call.node)
         if call.error.startswith("UNKNOWN"):
-            # A replica keeps no long reply for the second copy of a request (R30).
+            # A replica keeps no long reply for the second copy of a request (R57).
             excuse = excuse or find((Cause.DUPLICATE,), call.sent, end)
         self._demand("no error", not call.error, excuse, call)
