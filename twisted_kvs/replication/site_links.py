@@ -171,7 +171,10 @@ class IdleLinks:
         return neighbours(self._members) if is_idle else []
 
     def thin_out(self, targets: list[Name]) -> list[Name]:
-        """Replace the idle peers among the targets of a round by those that are due."""
+        """
+        Return the peers to gossip with in this round: the targets that are not idle,
+        and the idle peers that the failure detector needs to hear from now.
+        """
         idle, sites = self._idle_peers(), self._members.sites
         chosen = [name for name in targets if name not in idle]
         for site in sorted({sites.of(name) or "" for name in idle}):

@@ -41,7 +41,7 @@ from .write.writes import WriteRequests
 
 
 class MembersApi(Protocol):
-    """What a port may read of the cluster's membership; see ``Members``."""
+    """What a port may read of the cluster's members and their roles."""
 
     sites: Sites
 
@@ -82,9 +82,7 @@ class MembersApi(Protocol):
 
 
 class PrimaryApi(Protocol):
-    """
-    What a port may read of the primary and the failover order; see ``PrimaryOrder``.
-    """
+    """What a port may read of the primary and the failover order."""
 
     @property
     def is_primary(self) -> bool:
@@ -100,7 +98,7 @@ class PrimaryApi(Protocol):
 
 
 class DoorApi(Protocol):
-    """What the Redis port's shortcuts ask before they use the store; see ``Door``."""
+    """The checks that the Redis port's shortcuts make before they use the store."""
 
     has_shortcuts: bool
 

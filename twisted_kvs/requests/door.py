@@ -107,8 +107,8 @@ class Door:
         """
         Return the state that a read may show at once; None if it must wait (R55).
 
-        :param seen: the unsettled writes of its clients; None: they take no early
-            answer.
+        :param seen: the unsettled writes that its clients have seen; None if the
+            clients accept no early answers.
         """
         if not self._owed:
             return DURABLE if not seen or leq(seen, self._replica.durable.vv) else None

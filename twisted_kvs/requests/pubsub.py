@@ -75,7 +75,8 @@ class _Message:
     text: bytes
     past: Payload
     early: tuple[VersionVector, int]
-    """The vector and the losses of ``UnsettledWrites`` when it was published (R55)."""
+    """The unsettled writes when the message was published, and how often early answers
+    had been lost by then (R55)."""
     awaited: set[Name]
     heard: int = 0
     done: Deferred[None] = field(default_factory=Deferred)

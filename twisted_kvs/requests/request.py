@@ -76,7 +76,7 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
     writes."""
     unanswered_at: float | None = None
     """When a replica got this request and did not answer.  Set only if the request must
-    not take effect twice, as an ``INCR``, or if it ``is_plain_set``."""
+    not take effect twice, as an ``INCR``, or carries plain SETs for the primary."""
     upto: VersionVector = EMPTY
     """A version vector that covers the forwarding node's versions of the request's
     keys, so that the write replaces them (R13)."""
@@ -174,7 +174,10 @@ class KeyRequest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_plain_set(self) -> bool:
-        """Whether it has SETs of Redis clients for the primary, as writes (R59)."""
+        """
+        Whether the request carries unconditional Redis SETs to the primary, as plain
+        writes instead of steps (R59).
+        """
         options = self.options
         return options.ordered and not (
             options.steps or self.once or self.operation.reads

@@ -109,7 +109,7 @@ class ViewRequests:
         """
         Add a node at its own request, and send the view to it and the members (R37).
 
-        Unlike ``update``, this probes only the new node.  A joining node repeats its
+        Only the new node is probed, not the members.  A joining node repeats its
         request every second, which must not change which members are believed alive.
 
         :raises KVSError: with the reason if the node is not added.

@@ -82,6 +82,6 @@ class Closing:
         self._timer = self._clock.callLater(0, self._end, error)
 
     def stay(self) -> None:
-        """Keep the connection open until the next ``look``."""
+        """Cancel the timer that would close the connection."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()

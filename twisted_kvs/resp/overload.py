@@ -6,8 +6,8 @@ from twisted_kvs.core.errors import TooLarge
 from twisted_kvs.limits.admission import PortState
 
 PATIENCE_S, OVERLOADED_S = 0.5, 5.0
-"""Both count from when a connection meets overload.  During the first its commands
-wait; for the rest of the second they are refused at once."""
+"""Two periods that begin when a connection meets overload.  Its commands wait until the
+first ends, and are then refused at once until the second ends."""
 FREE_BYTES = 64 * 1024
 """This much input of a connection does not count against the limit for bodies."""
 PIPELINE_SHARE = 4

@@ -73,7 +73,7 @@ class CommandReader:
         self._long: io.BytesIO | None = None
         """The beginning of an argument that is longer than ``WINDOW_BYTES``."""
         self._long_bytes = 0
-        """The announced length of that argument."""
+        """The announced length of the long argument that is arriving."""
 
     @property
     def held_bytes(self) -> int:

@@ -157,7 +157,10 @@ class Tracking:
         routing: Routing,
         has_left: Callable[[], bool],
     ) -> list[Reply]:
-        """Send a tracker's steps as ``RedisSession.send`` does, and note their keys."""
+        """
+        Send a tracker's steps in a request of their own, and note the keys that they
+        read and write.  Return the outcomes of the steps that have run.
+        """
         running = tracker.running = tracker.running or _Running(self._number)
         session, plans = self._session, batch.plans
         read, written, overwrites = _uses(plans)
@@ -315,7 +318,10 @@ def _uses(plans: Sequence[StepPlan]) -> tuple[list[bytes], list[bytes], bool]:
 
 
 def _with_used_keys(plan: StepPlan) -> StepPlan:
-    """Let a step that may use other keys than it names, as a script does, list them."""
+    """
+    Return a step that also reports which keys it has used, if it may use keys that it
+    does not name, as a script does.
+    """
     if not plan.uses_others:
         return plan
     commands = [*plan.step.commands, (USED.name.encode(), [], 0)]

@@ -251,7 +251,10 @@ class Hello(PeerMessage, frozen=True, tag="Hello"):
 
 
 class HelloAnswer(PeerMessage, frozen=True, tag="HelloAnswer"):
-    """Answers ``Hello``."""
+    """
+    The reply to the first message of a gossip exchange, or to a liveness probe.  It
+    carries the sender's vectors if the two nodes have something to exchange.
+    """
 
     header: Header
     vectors: Vectors | None

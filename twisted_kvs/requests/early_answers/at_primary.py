@@ -1,6 +1,8 @@
 """
-The replica's side of early answers: which request gets one, and which has to wait for
-the commit of those that others have got (R55).
+The replica's side of early answers (R55).
+
+It decides which requests are answered before the commit, and which must wait until the
+writes that were answered early are durable.
 """
 
 from __future__ import annotations
@@ -53,7 +55,8 @@ class EarlyAnswers:
 
     def for_write(self, site: str, *, may: bool = True) -> WireVector | None:
         """
-        Return the applied VV if a write may be answered now, and count the outcome.
+        Return the applied version vector if a write may be answered before its commit,
+        else None.  Count the decision in the metrics.
 
         :param may: False if its commands need the commit.
         """
@@ -66,14 +69,23 @@ class EarlyAnswers:
         return self._writes.promised
 
     def for_read(self, site: str) -> WireVector | None:
-        """Return the applied VV if writes are owed, and a read may show that state."""
+        """
+        Return the applied version vector if clients know of uncommitted writes, and a
+        read may show these writes; else None.
+        """
         # With a full disk no commit would come, and no own write is beyond the journal.
         if self.owed and (not self._promise(site) or self.is_stranded(site)):
             return self._replica.applied_vv
         return None
 
     def applied_for(self, options: RequestOptions) -> WireVector | None:
-        """``for_read``, if a request has steps that take an early answer from here."""
+        """
+        Return the applied version vector if a request's steps may read uncommitted
+        writes, else None.
+
+        The request must accept early answers, and this node must have the writes that
+        its clients have seen.
+        """
         if (
             options.early is None
             or not options.steps
@@ -134,7 +146,9 @@ class EarlyAnswers:
         return Rejected.of(WritesLost(LACKS_EARLY))
 
     def is_durable(self, seen: VersionVector | None) -> bool:
-        """Whether the durable state has all promises, and what clients have seen."""
+        """
+        Whether all writes that were answered early, and those of ``seen``, are durable.
+        """
         return not self.owed and (not seen or leq(seen, self._replica.durable.vv))
 
     async def commit(self, limit_s: float) -> bool:
@@ -149,7 +163,10 @@ class EarlyAnswers:
         return False
 
     async def copy(self, seen: VersionVector) -> None:
-        """Wait for a second copy of own durable writes, as their answers would (R3)."""
+        """
+        Wait until another replica has this node's own durable writes among ``seen``.
+        An answer after the commit would have waited for that copy, too (R3).
+        """
         if self.runtime.settings.write_copies > 1:
             for dot in own_writes(seen, self.runtime.me).items():
                 if self.replica_set.copies(dot) < 2:

@@ -47,7 +47,10 @@ class UnsettledWrites:
         self._at_last_beat, self._checking = self.vector, succeed(True)
 
     def option(self) -> WireVector | None:
-        """Return ``RequestOptions.early`` for a request to the primary of this site."""
+        """
+        Return the unsettled writes to name in a request to the primary of this site;
+        None if this node wants no early answers.
+        """
         return on_wire(self.vector) if self._is_wanted else None
 
     def add(self, vector: VersionVector | None) -> None:
@@ -78,8 +81,9 @@ class UnsettledWrites:
 
     async def settle(self, seen: VersionVector) -> None:
         """
-        Settle a present or earlier ``vector``.
+        Wait until the primary has committed writes that clients saw in early answers.
 
+        :param seen: the unsettled writes, as they are now or were earlier.
         :raises KVSError: ``WritesLost``, or why they cannot be committed.
         """
         if not seen:

@@ -128,7 +128,6 @@ class Watches:
         :param ends: whether the stream ends when the reader has received everything.
         :raises NotServing: if neither this node nor one that it reaches has caught up.
         :raises BadCheckpoint: if the feed cannot continue at the reader's checkpoint.
-        :raises BadRequest: as ``ask`` does.
         """
         if options.since not in {"", NOW}:
             self._tokens.read_checkpoint(options.since, prefix=options.prefix)
@@ -383,7 +382,7 @@ class Watch:
         self._is_live = self._ended = False
         self._told_at = -math.inf
         self._reports = 0
-        """``Watches.reports`` when this reader last asked a replica."""
+        """How often replicas had reported changes when this reader last asked one."""
         self._live_at = owner.runtime.now()
         self._behind_until: float | None = None
         """The deadline for finding a replica that covers the reader's checkpoint; None

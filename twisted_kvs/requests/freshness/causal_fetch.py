@@ -114,7 +114,12 @@ class CausalFetch:
         return self.replica_set.replica.durable.retired.unpack(vector)
 
     def ask(self, peer: Name, missing: VersionVector) -> Deferred[bool]:
-        """Ask a peer for the missing writes; fires as ``Pulls.pull`` does."""
+        """
+        Ask a peer for the missing writes.
+
+        :returns: fires with True if asking this peer again is useless for now, and with
+            False if it or this node was only busy.
+        """
         if has_marker(missing):
             return ensureDeferred(self._learn_markers(peer))
         return self.pulls.pull(peer, connect_s=self.runtime.settings.connect_s)

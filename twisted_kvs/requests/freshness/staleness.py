@@ -75,8 +75,8 @@ class StalenessBound:
         Pull the writes that a request must see beyond its causal payload: those of
         replicas that an earlier try went to, and those within its staleness bound.
 
-        :returns: the request, and the result of ``catch_up``; None in its place if the
-            client has set no bound.
+        :returns: the request, and the moment up to which its answer should include all
+            acknowledged writes.  The moment is None if the client has set no bound.
         """
         # Replicas tried before may have executed the request, or granted a write that
         # its condition excludes.

@@ -47,7 +47,10 @@ _LOOKUP_US = 10
 
 
 class Interrupted(Exception):
-    """Ends a long step; unlike its error, it passes the handlers of commands."""
+    """
+    Ends a long step with an error.  It wraps the error, so that the error handlers of
+    commands do not catch it.
+    """
 
     def __init__(self, error: KVSError) -> None:
         self.error = error
@@ -67,7 +70,10 @@ class _GivesWay(Exception):
 
 @dataclass(eq=False, repr=False)
 class LongSteps:
-    """The long steps of a node that write, or those that read."""
+    """
+    Runs long steps in their lanes.  A node has one instance for steps that write, and
+    one for steps that only read.
+    """
 
     runtime: Runtime
     replica: Replica
@@ -149,7 +155,10 @@ class LongStep(Slices):
         self._has_begun = self._is_logged = self._notes_reads = False
 
     async def repeat(self, attempt: Callable[[LongStep], Awaitable[_T]]) -> _T:
-        """Call ``attempt`` until it is not ``Outdated``."""
+        """
+        Return the result of ``attempt``.  Call it again, on a new snapshot, whenever it
+        raises ``Outdated``.
+        """
         running, views = self._steps.running, self._replica.antichains.views
         running.append(self)
         views.append(self.view)
@@ -214,7 +223,11 @@ class LongStep(Slices):
     async def run_commands(
         self, store_view: StoreView
     ) -> tuple[list[bytes], dict[str, Edit]]:
-        """Do what ``run_steps`` does, on the step's view and in slices."""
+        """
+        Run the commands of the request's first step on the snapshot, in slices.
+
+        :returns: a list with the step's packed outcome, and its edits by key.
+        """
         view, node = self.view, store_view.node
         store_view.long = self
         store_view.node = replace(

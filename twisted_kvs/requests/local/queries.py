@@ -208,7 +208,13 @@ class LocalQueries:
         return Replied(replies=replies, payload=seen, fresh=fresh, list_reads=made)
 
     async def query_long(self, request: KeyRequest) -> Replied | Rejected:
-        """Do what ``query`` does, for the first step only, as a long step (R52)."""
+        """
+        Run the first read-only step of a request as a long step, and return its reply
+        (R52).
+
+        A step that takes too long is rejected.  If the request was forwarded with a
+        short time limit, the result has no replies instead.
+        """
         replica, (vector, lamport) = self._replica_set.replica, request.payload
 
         async def attempt(step: LongStep) -> Replied:
@@ -258,7 +264,9 @@ class LocalQueries:
         )
 
     def keyspace(self) -> Keyspace:
-        """Open the durable state, for reads that are no use of a key."""
+        """
+        Open the durable state for internal reads, which do not count as uses of a key.
+        """
         view = self._durable_view()
         view.wall_us = self._wall_us()
         return Keyspace(view, {}, None)
@@ -277,7 +285,10 @@ class LocalQueries:
         )
 
     def _with_items(self, shown: Version, *, begins: bool = False) -> bytes | None:
-        """Return a value with its items in place of a head; None if it has none."""
+        """
+        Return a version's value.  For a paged collection, return its packed items
+        instead of the stored head, or None if it has no items.
+        """
         if not is_paged(shown.value):
             return _intact(shown)
         keyspace = Keyspace(self._durable_view(), {}, None)
@@ -285,7 +296,11 @@ class LocalQueries:
         return portion and portion.pack()
 
     def with_elements(self, read: Read) -> Read:
-        """Put the first elements or the items in place of a head (R42, R47)."""
+        """
+        Return a read's result with the content of a large collection instead of its
+        stored head: the first elements of a list or stream (R42), or the items of a
+        paged collection (R47).
+        """
         head = read.version
         if head is None or not has_rows(head.value):
             return read

@@ -48,7 +48,10 @@ class SiteRules:
         return _names_any(plan, self.majority_keys)
 
     def keys_to_confirm(self, options: RequestOptions) -> KeyPatterns | None:
-        """Return the keys that a request must leave to one for majority keys."""
+        """
+        Return the patterns of the majority keys if a request's steps must not use them,
+        because no majority will confirm the request; else None.
+        """
         return self.majority_keys if options.steps and not options.majority else None
 
     def keys_to_leave(self, options: RequestOptions) -> KeyPatterns | None:

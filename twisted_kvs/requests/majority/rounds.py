@@ -31,8 +31,8 @@ from twisted_kvs.replication.replica_set import ReplicaSet
 from .voter import LEASE_S, Voter
 
 RECENT_S = 0.1
-"""A write begins only so soon after a round.  In a new partition it would stay
-unacknowledged, and appear at the heal."""
+"""A write may begin at most this long after a successful round.  In a new partition it
+would stay unacknowledged, and appear when the partition heals."""
 LACKS_WRITES = (
     "the primary lacks writes that an earlier one may have acknowledged; start that "
     "node, or remove it if it is lost for good"
@@ -83,7 +83,8 @@ class Rounds:
         self._waiting: list[Deferred[bool]] = []
         self._runs = False
         self._term, self._began, self._ended = -1, 0.0, 0.0
-        """Of the last round that has given this node, as the primary, a majority."""
+        """The term, start and end of the last round that gave this primary a
+        majority."""
         self._lines: defaultdict[Name, DeferredLock] = defaultdict(DeferredLock)
         self._behind: set[Name] = set()
         """The replicas whose last vote was missing; no round waits for them."""
@@ -95,7 +96,10 @@ class Rounds:
 
     @property
     def would_write(self) -> bool:
-        """The same, unless this node finds out that it must step down."""
+        """
+        Whether the lease of the last successful round still holds in the present term.
+        It does not check whether this node must step down as the primary.
+        """
         is_same = self.primary_order.term == self._term
         return is_same and self.runtime.now() < self._began + LEASE_S
 
@@ -117,7 +121,10 @@ class Rounds:
         return [name for name in order if name in alive and members.reaches(name)]
 
     def is_majority(self, names: Collection[Name]) -> bool:
-        """Return whether these are most members, or half of them with the first."""
+        """
+        Return whether these are more than half of the members, or exactly half
+        including the first member of the view.
+        """
         order = self.members.view.order or (self.members.me,)
         votes = 2 * sum(name in names for name in order) + (order[0] in names)
         return votes > len(order)

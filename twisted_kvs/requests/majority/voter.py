@@ -25,7 +25,7 @@ member then votes for no other."""
 
 @dataclass(eq=False, repr=False)
 class Voter:
-    """Answers ``AskVote``, also that of this node itself."""
+    """Grants or refuses this member's vote to a primary, which may be this node."""
 
     runtime: Runtime
     members: Members

@@ -170,7 +170,10 @@ class BlockedPopServer:
             self._serves = False
 
     def _led(self) -> str | None:
-        """Return the site whose primary this node is; empty: the cluster's, or None."""
+        """
+        Return the site whose primary this node is.  Return an empty string if it is the
+        primary of the cluster, and None if it is no primary.
+        """
         sites = "", self._members.sites.own
         return next(
             (one for one in sites if self._primary_order.of(one).is_primary), None

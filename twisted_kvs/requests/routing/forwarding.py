@@ -85,7 +85,10 @@ class Forwarder:
 
     @property
     def is_ready(self) -> bool:
-        """Whether ``ready`` would return at once."""
+        """
+        Whether this node can route requests now: it is a member of the cluster, and is
+        not searching for a caught-up replica.
+        """
         members = self._members
         return not (self._standing.searches or members.removed or members.joining)
 

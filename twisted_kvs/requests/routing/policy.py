@@ -95,7 +95,7 @@ class Route:
     unanswered: int = 0
     """How many tries in the stage ``REPLICAS`` got no answer."""
     silences: int = 0
-    """The same for all stages."""
+    """How many tries got no answer, in all stages together."""
     overloaded: bool | None = None
     """Whether all replicas that the request reached were overloaded; None if it reached
     none."""

@@ -1,5 +1,7 @@
 """
-Runs the steps that a repeated request has left over, as its rests (R33).
+After a lost reply, sends the steps that the retry did not run (R33).
+
+A request with such remaining steps is called a *rest*.
 
 Invariant: after a try without an answer, each step of the request gets a final outcome
 here.  So no caller sends a step that may have run as a new one, and no client hears
@@ -31,7 +33,7 @@ _UNKNOWN = pack_reply(Unanswered(MAYBE_EXECUTED))
 
 @dataclass(eq=False, repr=False)
 class StepResender:
-    """Sends the rests of repeated requests."""
+    """Sends the remaining steps of a retried request until each has an outcome."""
 
     runtime: Runtime
     route: Callable[[KeyRequest], Awaitable[Result]]
@@ -114,7 +116,10 @@ def _denies_writes(outcome: Reply) -> bool:
 
 
 def _joined(before: WriteOutcome, last: WriteOutcome) -> WriteOutcome:
-    """Return one result for the steps of two; a refusal holds only for the last try."""
+    """
+    Combine the results of two consecutive requests into one.  A refusal holds only for
+    the last try: an earlier one may have run the step.
+    """
     replies = [
         _UNKNOWN if _denies_writes(unpack_reply(one)) else one
         for one in last.replies

@@ -198,7 +198,12 @@ class RedisSession(SessionPast):
         return self._direct_reads.primary() if self._door.is_plain(key) else None
 
     def get(self, primary: Name, key: str, done: Callable[[bytes], None]) -> None:
-        """Ask the primary for a key's value, as in ``DirectAnswer.replies`` (R54)."""
+        """
+        Ask the primary for a key's value with a direct read (R54).
+
+        :param done: gets the stored value; empty if the key has none, and ``DAMAGED``
+            if the GET must be routed.
+        """
         self._gets.append((key, done))
         if len(self._gets) == 1:
             self._send_gets(primary)

@@ -27,7 +27,8 @@ from twisted_kvs.requests.write.coalescer import LONG_WAIT_S
 from .sending import SHARED_BYTES_MAX
 
 FEW_PARTS, UNSHARED_MAX = 2, 16
-"""After a request with at most so few parts, so many parts may leave at once.  Then one
+"""A request with at most the first number of parts shows that few clients are active.
+The second number says how many parts may then be sent at once, unshared.  The next one
 waits for the end of its turn again, to find out whether more clients have come."""
 _OF_ONE_CLIENT = CapReached, ClientLeft, SentAgain, ValueDamaged
 _Route = TypeVar("_Route", bound=Hashable)
@@ -71,28 +72,37 @@ class SharedRequests(Generic[_Route, _Item]):
         is_eager: bool = False,
     ) -> None:
         """
-        :param postpone: arranges a call at the end of the turn; False if no other
-            clients are worth waiting for.
+        :param postpone: arranges a call at the end of the turn; returns False if no
+            other clients are worth waiting for.
         :param send: makes a request, and returns an outcome for each item that has run.
             They run in their order, at least the first.
-        :param is_eager: whether ``skips`` says yes while few clients are active.
+        :param is_eager: whether parts may be sent alone while few clients are active.
         """
         self._is_eager, self._unshared = is_eager, 0
         self._now, self._postpone, self._send = now, postpone, send
         self.open: dict[_Route, _Request[_Item]] = {}
 
     def skips(self, route: _Route) -> bool:
-        """Return whether to send the next part by itself, in place of ``add``."""
+        """
+        Return whether the caller should send its next part alone and at once, because
+        few clients are active.
+        """
         self._unshared -= 1
         return self._unshared >= 0 and route not in self.open
 
     def add(self, route: _Route, part: Part[_Item]) -> None:
-        """Send a part with the others of this turn; it may be done at once."""
+        """
+        Queue commands for this turn's shared request, or send them at once if the node
+        is idle.  The part's callback may run before this returns.
+        """
         if not self.share(route, part):
             self._leave(route, [part])
 
     def share(self, route: _Route, part: Part[_Item]) -> bool:
-        """``add``; False, and nothing is sent, if no others are worth waiting for."""
+        """
+        Queue commands for this turn's shared request.  Return False if the node is
+        idle; the caller then sends them alone.
+        """
         request = self.open.get(route)
         if request is not None:
             keys, size = request.keys + part.keys, request.size + part.size

@@ -70,7 +70,10 @@ class Accepted(Struct):
     """Whether its commands rule out an early answer (R55)."""
 
     def keep_reads(self, reads: RequestReads | None) -> None:
-        """Take the records of its steps for the result; undo them if it fails (R49)."""
+        """
+        Keep the records of the request's list reads for its result, and undo them if
+        the request fails (R49).
+        """
         if reads is None or not reads.made:
             return
 
@@ -102,7 +105,8 @@ class OpenBatch:
     ) -> None:
         """
         :param payload: the payload that the writes come after.
-        :param unread: see ``with_rest``.
+        :param unread: the part of the client's payload that this node cannot use; the
+            client gets it back with the answer.
         """
         self.vector, self.lamport = payload
         self.unread, self.wall_us = unread, wall_us
@@ -291,7 +295,7 @@ def with_rest(payload: Payload, unread: VersionVector) -> Payload:
 
 
 def fail_all(failure: Failure, batch: OpenBatch) -> None:
-    """Let all requests of a batch fail."""
+    """Pass a failure to every request that waits for the result of a batch."""
     for accepted in batch.accepted:
         accepted.result.errback(failure)
 

@@ -39,7 +39,8 @@ from .batch import Accepted, BatchWriter, NewValue, OpenBatch
 from .executor import WriteExecutor
 
 APPLIED_MAX = 2000
-"""More writes of a long step are staged: one turn and one commit would be too long."""
+"""A long step with more writes than this stages them: applying them in one turn and one
+commit would take too long."""
 _AT_ONCE = 50
 _PULLED_S = 0.0005
 """How long the answer may wait for a copy, for each staged version."""
@@ -67,7 +68,9 @@ class LongWrites:
     majority: MajorityKeys
 
     async def execute(self, request: KeyRequest) -> Result:
-        """Return the result of a request whose first step has raised ``RunLong``."""
+        """
+        Run a request's first step as a long step, and return the request's result.
+        """
         return await self.executor.resent.watch(request, self._execute(request))
 
     async def _execute(self, request: KeyRequest) -> Result:
@@ -90,7 +93,10 @@ class LongWrites:
             self.dispatcher.wake(None)
 
     async def _attempt(self, request: KeyRequest, step: LongStep) -> Awaitable[Result]:
-        """Run the step, and apply its writes; the answer needs no lane."""
+        """
+        Run the step, and apply its writes.  Return an awaitable for the result, so that
+        the lane is free while the answer waits.
+        """
         replica, executor = self.replica_set.replica, self.executor
         self._watch(request, step)
         batch = executor.begin(request)
@@ -137,7 +143,10 @@ class LongWrites:
         return self._copied(answer, batch) if is_staged else answer
 
     def _watch(self, request: KeyRequest, step: LongStep) -> None:
-        """Let a step end when it could no longer write."""
+        """
+        Install the check that ends or restarts a step once it may no longer write, for
+        example after a failover.
+        """
         replica, order = (
             self.replica_set.replica,
             self.primary_order.of(request.options.site),
@@ -170,7 +179,10 @@ class LongWrites:
         batch: OpenBatch,
         values: list[NewValue],
     ) -> bool:
-        """Make the versions, so that they can be applied; return whether in a stage."""
+        """
+        Create the versions of a long step's writes, ready to be applied.  Return
+        whether they were staged, because they are too many or too large for one commit.
+        """
         replica, committer = self.replica_set.replica, self.replica_set.committer
         for key, _, _ in () if step.view.had_all else values:
             await step.keep()

@@ -23,7 +23,8 @@ from twisted_kvs.requests.request import SLOW_S, KeyRequest
 NOTICE_S = 0.4
 """How long copies wait for the client's node to report that the client has left."""
 REFUSED_S = 10.0
-"""How long they are refused then: the longest backoff of a client's retry."""
+"""How long copies are refused after the client has left: the longest backoff of a
+client's retry."""
 _SENT_AGAIN = (
     "this command or pipeline has just run for a client that timed out, and is not run "
     "again; raise the client's timeout"

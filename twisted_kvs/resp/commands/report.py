@@ -18,7 +18,7 @@ from .connection import VERSION
 
 Fields = dict[str, object]
 REST = 20
-"""If INFO has to list many keys, it reuses their count this many times as long."""
+"""INFO reuses a count of many keys for this many times as long as the listing took."""
 _NOT_COMMANDS = frozenset({Kind.PEER, Kind.HEALTH, Kind.METRICS, Kind.STATUS})
 
 

@@ -41,7 +41,12 @@ async def _wait(client: RedisClient, args: Args) -> list[Reply]:
 
 
 async def wait_aof(client: RedisClient, args: Args) -> Reply:
-    """WAITAOF: as WAIT, since a replica has a write only when it is on its disk."""
+    """
+    WAITAOF: wait until the writes of this node's clients are on disk at replicas.
+
+    Reply whether the primary has them on disk, and how many other replicas do.  No
+    extra sync is needed, since a replica has a write only when it is on its disk.
+    """
     if args.integer() not in {0, 1}:
         raise RedisError("ERR value is out of range, value must between 0 and 1")
     return await _wait(client, args)
