@@ -85,7 +85,9 @@ class SlotRange(NamedTuple):
 
     def has(self, key: str) -> bool:
         """Return whether a stored key belongs to this group."""
-        return self.groups == 1 or self.owner(slot_of_key(key)) == self.number
+        # Each GET of a pipeline runs this, so it saves the calls that it can.
+        slot = slot_of(key.encode()) if key >= FIRST_PLAIN else slot_of_key(key)
+        return slot * self.groups // SLOTS == self.number
 
 
 WHOLE = SlotRange()

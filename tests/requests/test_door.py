@@ -36,6 +36,7 @@ WAYS = (
     ("local GET", REPLICA, "GET /kv-store/{}"),
     ("batched GET", PROXY, "GET /kv-store/{}"),
     ("routed", PROXY, "PUT /kv-store/{}"),
+    ("routed", REPLICA, "GET /v1/keys?key={}"),
     ("routed", REPLICA, "MGET a {}"),
     ("routed", REPLICA, "EVAL return(redis.call('GET',ARGV[1])) 0 {}"),
 )
@@ -125,6 +126,7 @@ class DoorTests(MetricsCase):
             self.calls_of(at, request)
             self.assertFalse(self.succeeds(at, request.format("x")), request)
             self.cluster.advance(2)  # A node skips a peer for a while after a refusal.
+        self.assertEqual(self.ask(b"DELETE", b"/kv-store/xy").status, 400)
 
     def test_switch(self) -> None:
         """Without shortcuts, each command is a routed request of its own."""

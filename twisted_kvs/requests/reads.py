@@ -244,8 +244,9 @@ class ReadRequests:
         bounded the staleness.
         """
         self._door.check(request)
-        if request.key:
-            self._door.check_key(request.key)
+        if not request.options.steps:  # A step asks for each key that it uses.
+            for key in (*request.keys, *request.options.selection.keys):
+                self._door.check_key(key)
         request, since = await self._staleness_bound.prepare(request)
         if request.options.early and (lost := await self._early.fetch(request)):
             return lost
