@@ -1,5 +1,5 @@
 """
-All stores give the same answers in any sequence of commits, snapshots and crashes.
+The store agrees with a model in any sequence of commits, snapshots and crashes.
 
 The commits are those of a replica that writes, is pushed to, pulls deltas in parts from
 another one that may have reaped, folds, forgets pasts or all, and crashes.  What must
@@ -33,8 +33,7 @@ from twisted_kvs.core.gc.usage import readable_bytes, usage_of
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.versions import Version, insert, maximal, visible
-from twisted_kvs.storage.api import Snapshot, Storage
-from twisted_kvs.storage.memory import MemoryStorage
+from twisted_kvs.storage.api import Snapshot
 from twisted_kvs.storage.sqlite import schema, write_buffer
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.thread import CallersThread
@@ -124,15 +123,14 @@ class _Far(_Writer):
         )
 
 
-class TwoStores:
-    """One replica on both stores at once."""
+class ModelledStore:
+    """One replica on the store and on the model at once."""
 
     def __init__(self) -> None:
         self.directory = Path(tempfile.mkdtemp())
         self.path = self.directory / "0"
         self.starts = 0
-        self.memory = MemoryStorage()
-        self.sqlite = self.make_sqlite()
+        self.store = self.make_sqlite()
         self.far = _Far()
         self.near = _Writer()
         self.commits = Commits()
@@ -154,27 +152,20 @@ class TwoStores:
         )
 
     def start(self) -> None:
-        for store in (self.sqlite, self.memory):
-            assert store.open() == self.stored
+        assert self.store.open() == self.stored
         self.starts += 1
         self.actor = make_actor(NAME, self.starts)
         self.commits.number = self.stage = 0
         self.whole: list[Version] | None = None
 
     def end(self) -> None:
-        for store in self.stores:
-            store.close()
+        self.store.close()
         shutil.rmtree(self.directory)
-
-    @property
-    def stores(self) -> tuple[Storage, Storage]:
-        return self.sqlite, self.memory
 
     def finish(self, commit: Commit) -> None:
         results: list[CommitResult] = []
-        for store in self.stores:
-            store.commit(commit).addCallback(results.append)
-        assert results == [store.result for store in self.stores], "a commit failed"
+        self.store.commit(commit).addCallback(results.append)
+        assert results == [self.store.result], "a commit failed"
         self.stored = commit.state
 
     def siblings(self, key: str) -> tuple[Version, ...]:
@@ -256,7 +247,7 @@ class TwoStores:
 
     def far_pulls(self) -> None:
         """The other replica takes all that is here."""
-        snapshot = self.sqlite.snapshot()
+        snapshot = self.store.snapshot()
         self.far.take(listed(snapshot, self.far.vv), snapshot.state.vv)
         snapshot.close()
 
@@ -324,15 +315,14 @@ class TwoStores:
 
     def fold(self, count: int) -> None:
         """A slice is folded."""
-        before = [store.result.unfolded for store in self.stores]
+        left = self.store.result.unfolded
         self.finish(self.commits.of(fold=count))
-        for store, left in zip(self.stores, before, strict=True):
-            assert store.result.unfolded < left or not left or self.fenced
-        self.fenced = self.fenced and any(s.result.unfolded for s in self.stores)
+        assert self.store.result.unfolded < left or not left or self.fenced
+        self.fenced = self.fenced and self.store.result.unfolded > 0
 
     def settle(self, count: int) -> None:
         """Versions that both have lose their pasts, when nothing waits (R11)."""
-        if self.whole is None and not any(s.result.unfolded for s in self.stores):
+        if self.whole is None and not self.store.result.unfolded:
             antichains = [self.siblings(key) for key in KEYS]
             self.visible = {x.dot: x for siblings in antichains for x in siblings}
             stable = [
@@ -358,21 +348,19 @@ class TwoStores:
     def crash(self) -> None:
         """The process is killed and started again."""
         self.compare_snapshots()
-        self.memory.close()
         killed = self.path
         self.path = self.directory / str(self.starts)
         # What is on disk while the store is open is what a kill leaves.
         shutil.copytree(killed, self.path)
-        self.sqlite.close()
-        self.sqlite = self.make_sqlite()
+        self.store.close()
+        self.store = self.make_sqlite()
         self.start()
 
     def take_snapshot(self) -> None:
         """A delta for a peer begins."""
         assert self.stored is not None
-        for store in self.stores:
-            snapshot = store.snapshot()
-            self.snapshots.append((snapshot, self.stored, dots(listed(snapshot))))
+        snapshot = self.store.snapshot()
+        self.snapshots.append((snapshot, self.stored, dots(listed(snapshot))))
 
     def compare_snapshots(self) -> None:
         """Deltas that were begun show what they showed, and end."""
@@ -393,34 +381,33 @@ class TwoStores:
         """Every key reads right, and hash and count are those of what is there."""
         assert self.stored is not None
         antichains = {key: dots(self.siblings(key)) for key in KEYS}
-        for store in self.stores:
-            assert {key: dots(store.versions(key)) for key in KEYS} == antichains
-            snapshot = store.snapshot()
-            seen = listed(snapshot)
-            assert live_dots(snapshot)[0] == [x.dot for x in seen]
-            snapshot.close()
-            assert {x.dot for x in seen} <= self.visible.keys()
-            assert all(fields(x) == fields(self.visible[x.dot]) for x in seen)
-            assert all(covers(self.stored.vv, x.dot) for x in seen), "early versions"
-            assert store.count() == len(seen) or self.fenced
-            assert store.usage == usage_of(seen) or self.fenced
-            assert store.result.live_hash == hash_of(seen) or self.fenced
-            changes, _ = store.changed({}, self.stored.vv, examined_max=10_000)
-            assert changes == sorted((x.dot, x.key) for x in seen)
-            (found,) = uncompacted(store, self.stored.vv)
-            wanted = {x.key for x in seen if x.past or x.value is None}
-            assert sorted(found) == sorted(wanted)
-            if not store.result.unfolded:
-                left = [dot for siblings in antichains.values() for dot in siblings]
-                assert dots(seen) == sorted(left), "dominated versions were left"
-                assert not store.count_fault, store.count_fault
-                size, (wall_us, _), counts = store.readable
-                shown = [visible(store.versions(key), wall_us=wall_us) for key in KEYS]
-                values = [(x.key, x.expires) for x in shown if x]
-                assert counts == recounted({}, (), values)
-                assert size == sum(
-                    readable_bytes(store.versions(key), wall_us) for key in KEYS
-                )
+        assert {key: dots(self.store.versions(key)) for key in KEYS} == antichains
+        snapshot = self.store.snapshot()
+        seen = listed(snapshot)
+        assert live_dots(snapshot)[0] == [x.dot for x in seen]
+        snapshot.close()
+        assert {x.dot for x in seen} <= self.visible.keys()
+        assert all(fields(x) == fields(self.visible[x.dot]) for x in seen)
+        assert all(covers(self.stored.vv, x.dot) for x in seen), "early versions"
+        assert self.store.count() == len(seen) or self.fenced
+        assert self.store.usage == usage_of(seen) or self.fenced
+        assert self.store.result.live_hash == hash_of(seen) or self.fenced
+        changes, _ = self.store.changed({}, self.stored.vv, examined_max=10_000)
+        assert changes == sorted((x.dot, x.key) for x in seen)
+        (found,) = uncompacted(self.store, self.stored.vv)
+        wanted = {x.key for x in seen if x.past or x.value is None}
+        assert sorted(found) == sorted(wanted)
+        if not self.store.result.unfolded:
+            left = [dot for siblings in antichains.values() for dot in siblings]
+            assert dots(seen) == sorted(left), "dominated versions were left"
+            assert not self.store.count_fault, self.store.count_fault
+            size, (wall_us, _), counts = self.store.readable
+            shown = [visible(self.store.versions(key), wall_us=wall_us) for key in KEYS]
+            values = [(x.key, x.expires) for x in shown if x]
+            assert counts == recounted({}, (), values)
+            assert size == sum(
+                readable_bytes(self.store.versions(key), wall_us) for key in KEYS
+            )
 
     def equal_knowledge_is_equal_state(self) -> None:
         """Two replicas that know the same hold the same."""
@@ -463,20 +450,20 @@ REINDEXING = st.sampled_from((schema._index_by_liveness, lambda _: None))
 
 @slow
 class AgreementTests(SynchronousTestCase):
-    """Runs both stores through drawn histories."""
+    """Runs the store through drawn histories."""
 
     @settings(max_examples=settings().max_examples // 3)
     @given(steps=drawn_steps(), reindex=REINDEXING)
-    def test_stores_agree_whatever_happens(
+    def test_store_agrees_whatever_happens(
         self, steps: list[tuple[str, str, int, bool]], reindex: object
     ) -> None:
-        """The durable store and the one in memory show the same, and the right."""
+        """The store shows what the model shows."""
         self.patch(schema, "_index_by_liveness", reindex)
         self.agree(steps)
 
     @settings(max_examples=settings().max_examples // 3)
     @given(steps=drawn_steps(SMALL_STEPS))
-    def test_stores_agree_on_small_commits(
+    def test_store_agrees_on_small_commits(
         self, steps: list[tuple[str, str, int, bool]]
     ) -> None:
         """It does not matter when rows of small commits are moved."""
@@ -486,11 +473,11 @@ class AgreementTests(SynchronousTestCase):
 
     def agree(self, steps: list[tuple[str, str, int, bool]]) -> None:
         """Run a history."""
-        stores = TwoStores()
+        store = ModelledStore()
         try:
             for what, key, number, flag in steps:
-                stores.step(what, key, number=number, flag=flag)
-                stores.check()
-            stores.compare_snapshots()
+                store.step(what, key, number=number, flag=flag)
+                store.check()
+            store.compare_snapshots()
         finally:
-            stores.end()
+            store.end()

@@ -1,4 +1,4 @@
-"""What both stores tell eviction: their size, and their versions without values."""
+"""What the store tells eviction: its size, and its versions without values."""
 
 from __future__ import annotations
 
@@ -15,8 +15,7 @@ from twisted_kvs.core.gc.usage import TOMBSTONE_BYTES, Usage
 from twisted_kvs.core.replica.crdt_editor import CrdtEditor
 from twisted_kvs.core.rows import rows_of
 from twisted_kvs.core.versions import Antichain, Version
-from twisted_kvs.storage.api import OUTLINES_MAX, START, Expiry, Storage
-from twisted_kvs.storage.memory import MemoryStorage
+from twisted_kvs.storage.api import OUTLINES_MAX, START, Expiry
 from twisted_kvs.storage.sqlite.directory import DATABASE_FILE
 from twisted_kvs.storage.sqlite.schema import read_meta
 
@@ -112,13 +111,3 @@ class SqliteScanTests(test_sqlite.SqliteCase):
             update = "UPDATE meta SET value = ? WHERE name = 'record'"
             database.execute(update, (msgspec.msgpack.encode(record),))
         self.reopen()
-
-
-class MemoryScanTests(SqliteScanTests):
-    """The store in memory answers alike."""
-
-    def make(self) -> Storage:
-        return MemoryStorage()
-
-    def forget_usage(self) -> None:
-        """Nothing to do: only a record on disk can lack the usage."""

@@ -26,7 +26,7 @@ from tests.storage.test_agreement import (
     KEYS,
     REINDEXING,
     SMALL_STEPS,
-    TwoStores,
+    ModelledStore,
     drawn_steps,
 )
 from twisted_kvs.core.errors import StoreRefused
@@ -108,35 +108,33 @@ class HalvesTests(SynchronousTestCase):
         """Each half shows its keys as before, also after folding, and no others."""
         self.patch(split_copy, "SLICE_ROWS", 3)
         self.patch(schema, "_index_by_liveness", reindex)
-        stores = TwoStores()
+        model = ModelledStore()
         try:
             for what, key, number, flag in steps:
-                stores.step(what, key, number=number, flag=flag)
-            stores.compare_snapshots()
-            self.cut(stores, [some, frozenset(KEYS) - some])
+                model.step(what, key, number=number, flag=flag)
+            model.compare_snapshots()
+            self.cut(model, [some, frozenset(KEYS) - some])
         finally:
-            stores.end()
+            model.end()
 
-    def cut(self, stores: TwoStores, halves: list[frozenset[str]]) -> None:
-        graves = [
-            (stores.near.mint(stores.actor, k, knowing=True).dot, k) for k in KEYS
-        ]
-        stores.commits.vv = {**stores.commits.vv, stores.actor: graves[-1][0][1]}
+    def cut(self, model: ModelledStore, halves: list[frozenset[str]]) -> None:
+        graves = [(model.near.mint(model.actor, k, knowing=True).dot, k) for k in KEYS]
+        model.commits.vv = {**model.commits.vv, model.actor: graves[-1][0][1]}
         burials = GraveyardChanges(emptied=False, graves=tuple(graves))
-        stores.finish(replace(stores.commits.of(), burials=burials))
-        stores.sqlite.close()
-        places = [stores.directory / name for name in ("left", "right")]
-        on_disk = narrowed(stores.path, places, halves[1])
+        model.finish(replace(model.commits.of(), burials=burials))
+        model.store.close()
+        places = [model.directory / name for name in ("left", "right")]
+        on_disk = narrowed(model.path, places, halves[1])
         for place in places:
             query = "PRAGMA user_version"
-            self.assertEqual(run_sql(place, query), run_sql(stores.path, query))
-        stores.start()
-        whole, parts = stores.sqlite, dict(zip(on_disk, halves, strict=True))
-        self.assertEqual([part.open() for part in parts], [stores.stored] * 2)
+            self.assertEqual(run_sql(place, query), run_sql(model.path, query))
+        model.start()
+        whole, parts = model.store, dict(zip(on_disk, halves, strict=True))
+        self.assertEqual([part.open() for part in parts], [model.stored] * 2)
         self.compare(whole, parts)
         for store in (whole, *parts):
             while store.result.unfolded:
-                self.successResultOf(store.commit(stores.commits.of(fold=2)))
+                self.successResultOf(store.commit(model.commits.of(fold=2)))
         self.compare(whole, parts)
         for part in parts:
             with closing(part.snapshot()) as snapshot:
