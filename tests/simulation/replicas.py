@@ -9,7 +9,6 @@ numbers in it are taken modulo what exists.  Every step ends with the invariants
 
 from __future__ import annotations
 
-import copy
 import random
 from collections import Counter
 
@@ -245,10 +244,7 @@ class ReplicaWorld:
     def do_backup(self, node: int) -> None:
         """An operator copies a disk."""
         process = self.at(node)
-        held = (process.storage._waiting, process.storage._snapshots)
-        process.storage._waiting, process.storage._snapshots = None, {}
-        self.backups[process.name] = copy.deepcopy(process.storage)
-        process.storage._waiting, process.storage._snapshots = held
+        self.backups[process.name] = process.storage.copied()
 
     def do_crash(self, node: int, how: int) -> None:
         """A process ends; its disk is kept (0), becomes a backup (1) or is lost (2)."""
@@ -257,7 +253,7 @@ class ReplicaWorld:
         self._end(process)
         storage = process.storage
         if how % 3 == 1 and process.name in self.backups:
-            storage = copy.deepcopy(self.backups[process.name])
+            storage = self.backups[process.name].copied()
         elif how % 3 == 2:
             storage = ManualStorage()
         if storage is not process.storage:

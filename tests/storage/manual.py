@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from twisted.internet.defer import Deferred
 
-from twisted_kvs.core.replica.state import Commit, CommitResult
-from twisted_kvs.storage.memory import MemoryStorage
+from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
+from twisted_kvs.storage.sqlite.memory import MemoryStorage
 
 
 class ManualStorage(MemoryStorage):
@@ -15,6 +15,11 @@ class ManualStorage(MemoryStorage):
         super().__init__()
         self._waiting: tuple[Commit, Deferred[CommitResult]] | None = None
         self._failures: list[BaseException] = []
+        self.open()
+
+    def open(self) -> ReplicaState | None:
+        super().close()
+        return super().open()
 
     @property
     def waiting(self) -> Commit | None:
@@ -36,6 +41,16 @@ class ManualStorage(MemoryStorage):
             super().commit(commit).chainDeferred(done)
         return True
 
+    def copied(self) -> ManualStorage:
+        """Return a backup of what is durable; it is not open."""
+        made = ManualStorage()
+        made.close()
+        for name, content in self._files.contents.items():
+            made._files.contents[name].resize(0)
+            if content.size:
+                made._files.contents[name].write(content.read(content.size, 0), 0)
+        return made
+
     def fail_next(self, error: BaseException) -> None:
         """Let the next commit fail with ``error``; nothing of it is stored."""
         self._failures.append(error)
@@ -49,4 +64,5 @@ class ManualStorage(MemoryStorage):
         """Lose the pending commit, whose Deferred never fires, and all snapshots."""
         self._waiting = None
         self._failures.clear()
-        super().close()
+        for snapshot in list(self._snapshots):
+            snapshot.close()

@@ -1,5 +1,5 @@
 """
-The interface of a node's local store, which SQLite and the in-memory store implement.
+The interface of a node's local store, which ``sqlite/store.py`` implements.
 
 A store holds versions and one state record with the replica's version vectors.  A large
 delta arrives in parts.  They are collected in a *stage*, which is invisible until one
@@ -10,7 +10,7 @@ In a full join, a delta that also lists all live versions of its sender, the sta
 that list as its *fence*.  The fence *dooms* the local versions that the sender has seen
 and no longer has, so the store removes them (R10).
 
-Invariants, checked by one test suite for both implementations:
+Invariants:
 
 * A commit is atomic, and commits become durable in the order in which they were given.
 * ``versions``, ``staged`` and ``snapshot`` show committed state only, never anything
@@ -244,20 +244,16 @@ class Storage(VersionReader, Protocol):
     @property
     def journal(self) -> Journal | None:
         """Takes the writes that are answered early; None if there is no disk (R55)."""
-        return None
 
     def disk_space(self) -> tuple[int, int] | None:
         """Return the free and the total bytes of the disk; None if there is none."""
-        return None
 
     @property
     def missing_bytes(self) -> int:
         """How much must be freed on a disk that has room for deletes only; else 0."""
-        return 0
 
     def check_room(self) -> None:
         """Update ``missing_bytes`` and the reserve; call it in each gossip round."""
-        return
 
     def by_counter(self, actor: Actor, above: int, upto: int) -> list[VersionSummary]:
         """
@@ -286,9 +282,8 @@ class Storage(VersionReader, Protocol):
         """
         How many stored versions have failed their checksum since the process started.
 
-        Their value reads as ``DAMAGED``.  The in-memory store has none.
+        Their value reads as ``DAMAGED``.
         """
-        return 0
 
     def uncompacted(
         self,
@@ -336,7 +331,7 @@ class Storage(VersionReader, Protocol):
         Return the versions whose TTL ends before ``before``, the latest first.
 
         :param versions_max: the most versions to return, > 0.
-        :param bytes_max: a store on disk stops once the values have this many bytes,
+        :param bytes_max: the store stops once the values have this many bytes,
             which the caller would have to read; 0: no limit.
         :returns: positions and keys; also of versions that are not visible.
         """
@@ -345,9 +340,8 @@ class Storage(VersionReader, Protocol):
         """
         Call ``told`` once if the store becomes unusable outside a commit.
 
-        The node must stop then.  A store to which this cannot happen ignores the call.
+        The node must stop then.
         """
-        return
 
     def commit(self, commit: Commit) -> Deferred[CommitResult]:
         """
@@ -372,22 +366,18 @@ class Storage(VersionReader, Protocol):
         Begin to hide the values that expired at least ``age_us`` ago from lists of
         keys, in slices between commits.  If the clock was set back, show values again.
         """
-        return
 
     async def prefetch(self, key: str) -> None:
         """Load the large values of a key on another thread, for a read that follows."""
-        return
 
     async def preload(self, value: bytes) -> None:
         """
         Write a large value in slices between commits, so that the commit of a version
         with this very object is short.  If that fails, the commit writes the value.
         """
-        return
 
     def end_preload(self, value: bytes) -> None:
         """End ``preload``: free the value's space, unless a commit has used it."""
-        return
 
     def snapshot(self) -> Snapshot:
         """

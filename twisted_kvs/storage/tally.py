@@ -1,7 +1,7 @@
 """
 The checksum of a store, its number of versions, and the progress of its stages.
 
-Both stores keep these counts in a ``Tally``.  ``api.py`` explains stages and fences.
+``api.py`` explains stages and fences.
 
 Invariant: after every commit ``live_hash`` is the XOR of ``version_hash`` over all
 visible versions (R17), and the counts match the stored versions.  A version is visible
@@ -115,16 +115,12 @@ class Tally(Struct):
             self.count_fault = f"{type(error).__name__}: {error}"
 
     @contextmanager
-    def recounting(
-        self, measure: Callable[[], tuple[int, list[Shown]]]
-    ) -> Iterator[None]:
-        """Count a change of some keys; ``measure`` returns their bytes and values."""
+    def recounting(self, measure: Callable[[], list[Shown]]) -> Iterator[None]:
+        """Update the counts of keys for a change of what ``measure`` returns."""
 
         def count(before: LiveTotals, *, adds: bool) -> LiveTotals:
-            size, shown = measure()
-            gone, come = ([], shown) if adds else (shown, [])
-            size = before.size + (size if adds else -size)
-            return LiveTotals(size, before.until, recounted(before.keys, gone, come))
+            gone, come = ([], measure()) if adds else (measure(), [])
+            return before._replace(keys=recounted(before.keys, gone, come))
 
         self.recount(count, adds=False)
         yield
@@ -143,7 +139,7 @@ class Tally(Struct):
         """
         Whether the sender of an active fence had seen this dot.
 
-        The stores assert that they insert no such version, which the fence could doom.
+        The store asserts that it inserts no such version, which the fence could doom.
         """
         return any(covers(s.fence.claim, dot) for s in self.active_fences.values())
 

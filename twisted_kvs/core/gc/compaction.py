@@ -38,7 +38,6 @@ from twisted_kvs.core.causality import (
     leq,
     meet,
 )
-from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import Antichain, Version, has_eviction, winner
 
@@ -104,20 +103,6 @@ def is_in_doubt(siblings: Antichain) -> bool:
     replica at which the eviction wins seals the key.
     """
     return has_eviction(siblings) and not all(version.past for version in siblings)
-
-
-def loses_by_range(version: Version) -> bool:
-    """
-    Return whether a version can lose its past in bulk, without its siblings being read.
-
-    It can if its value is not a CRDT, and is cheap to update: small, or so large that
-    it is stored apart.  The store still leaves out the keys that may have the tombstone
-    of an eviction (R45), or a freed value (R46).
-    """
-    value = version.value
-    if value is None or RANGE_VALUE_BYTES_MAX < len(value) <= LARGE_BYTES:
-        return False
-    return bool(version.past) and not merges(value)
 
 
 def _is_emptied(won: Version | None) -> bool:

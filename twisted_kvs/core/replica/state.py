@@ -81,7 +81,10 @@ class GraveyardChanges:
 class Pasts:
     """
     A range of one actor's versions whose pasts and seals compaction drops in bulk.
-    Only the versions for which ``loses_by_range`` holds lose their pasts (R9, R11).
+
+    A version loses its past if its value is not a CRDT, and is cheap to update: small,
+    or so large that it is stored apart (R9, R11).  The store leaves out the keys that
+    may have the tombstone of an eviction (R45), or a freed value (R46).
     """
 
     actor: Actor

@@ -1,1 +1,1 @@
-"""The durable store in SQLite; ``store.py`` puts its parts together."""
+"""The store in SQLite; ``store.py`` puts its parts together."""

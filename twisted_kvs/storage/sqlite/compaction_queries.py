@@ -31,7 +31,7 @@ _IS_SHORT = (
     f" AND substr(value, 1, 1) != x'{CRDT.hex()}')"
 )
 """The SQL condition for rows whose past can be dropped without a look at their key:
-short rows that hold no CRDT.  It mirrors ``compaction.loses_by_range``."""
+short rows that hold no CRDT; see ``Pasts``."""
 _LOSES_BY_RANGE = f"{_IS_WANTED} AND {_IS_SHORT}"
 _IN_RANGE = f"{_IS_WANTED} AND ({_IS_SHORT} OR {_IS_SEAL})"
 _MAY_NAME = f"(length(value) = 0 OR substr(value, 1, 1) = x'{FREED.hex()}')"

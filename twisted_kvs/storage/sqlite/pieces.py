@@ -277,3 +277,12 @@ class PieceWriter:
         if _has_tables(self._connection):
             self._execute("INSERT OR IGNORE INTO loose SELECT reference FROM piece")
             self._execute(_SCHEMA[-1])
+
+
+def read_beside(connect: Callable[[], apsw.Connection], key: str) -> Prefetched:
+    """Read the large values of a key on a connection of its own."""
+    try:
+        with closing(connect()) as connection:
+            return read_values_of(connection, key)
+    except apsw.Error:
+        return {}  # The ordinary read of the key reports it.

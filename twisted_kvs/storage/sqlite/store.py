@@ -19,7 +19,7 @@ import os
 import shutil
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 from functools import partial
 from itertools import accumulate, groupby, starmap
 from operator import itemgetter
@@ -55,10 +55,10 @@ from twisted_kvs.storage.tally import Tally
 from .columns import ActorNumbers, Columns
 from .compaction_queries import UncompactedRows
 from .damage import DamagedValues, reads
-from .directory import StoreDirectory
+from .directory import DATABASE_FILE, StoreDirectory
 from .file_space import WAL_BYTES_MAX, MaintenanceTask, checkpoint_beside, file_bytes
 from .hiding import has_unhidden
-from .pieces import Prefetched, read_values_of
+from .pieces import read_beside
 from .queries import (
     CHANGED,
     EXPIRING,
@@ -74,6 +74,7 @@ from .resting import RestTimer
 from .scans import BY_DOT, BY_EXPIRY, BY_KEY, scan, with_usage
 from .schema import (
     BUSY_MS,
+    CACHE_KIB,
     SNAPSHOT_CACHE_KIB,
     START_BUSY_MS,
     Record,
@@ -157,33 +158,49 @@ class SqliteStorage(Storage):
         assert self._writer is None, "open already"
         identity = self._directory.acquire()
         path = self._directory.database
-        opened: list[apsw.Connection] = []
         self._progress = Progress(self._directory.path, identity.store)
         try:
             _, record = look_over(path, identity.store)
             self._journal = self._progress.open(record.serial if record else 0)
-            opened.append(connect(path, busy_ms=START_BUSY_MS))
-            bring_up_to_date(opened[0])
-            opened.append(connect(path))
-            record = record and with_usage(opened[0], record)
-            self._writer = CommitWriter(opened[0], record)
-            self._reader = opened[1]
-            self._actors = ActorNumbers(self._reader, on_damage=self._damaged.note)
-            self._uncompacted = UncompactedRows(self._reader, self._actors)
-            self._directory.adopt(identity)
-            opened[0].set_busy_timeout(BUSY_MS)
-            self._reserve = Reserve(self._writer, path, groups=self._groups)
-            due = self._reserve.tend()
+            record, due = self._attach(record, partial(self._directory.adopt, identity))
         except BaseException as error:
-            self._writer = None
-            for connection in opened:
-                connection.close()
             self._progress.close()
             self._directory.release()
             if isinstance(error, apsw.Error):
                 unknown = StoreRefused(f"{path}: cannot be used: {error}")
                 raise explain(error, path) or unknown from error
             raise
+        return self._start(record, due)
+
+    def _connect(
+        self, cache_kib: int = CACHE_KIB, busy_ms: int = BUSY_MS
+    ) -> apsw.Connection:
+        return connect(self._directory.database, cache_kib=cache_kib, busy_ms=busy_ms)
+
+    def _attach(
+        self, record: Record | None, on_usable: Callable[[], None] = lambda: None
+    ) -> tuple[Record | None, MaintenanceTask]:
+        """Connect writer and reader; return the completed record, and what is due."""
+        with ExitStack() as opened:
+            writing = self._connect(busy_ms=START_BUSY_MS)
+            opened.enter_context(closing(writing))
+            bring_up_to_date(writing)
+            self._reader = opened.enter_context(closing(self._connect()))
+            record = record and with_usage(writing, record)
+            writer, path = CommitWriter(writing, record), self._directory.database
+            self._actors = ActorNumbers(self._reader, on_damage=self._damaged.note)
+            self._uncompacted = UncompactedRows(self._reader, self._actors)
+            on_usable()
+            writing.set_busy_timeout(BUSY_MS)
+            self._reserve = Reserve(writer, path, groups=self._groups)
+            self._writer, due = writer, self._reserve.tend()
+            opened.pop_all()
+        return record, due
+
+    def _start(
+        self, record: Record | None, due: MaintenanceTask
+    ) -> ReplicaState | None:
+        assert self._writer is not None
         self._broken = None
         self._first_stage, self._marks = self._writer.first_stage, self._writer.marks
         self._hidden_us, self._is_hiding = self._writer.front.expires, False
@@ -215,10 +232,10 @@ class SqliteStorage(Storage):
         for connection in (*self._idle, self._reader):
             connection.close()
         self._idle.clear()
-        self._journal.close()
         return ensureDeferred(self._close(writer))
 
     async def _close(self, writer: CommitWriter) -> None:
+        self._journal.close()
         try:
             await self._maintained
             await self._prefetching.run(succeed, None)
@@ -245,8 +262,7 @@ class SqliteStorage(Storage):
     @property
     def wal_bytes(self) -> int:
         """Size of the write-ahead log file, including parts that are checkpointed."""
-        database = self._directory.database
-        return file_bytes(database.with_name(database.name + "-wal"))
+        return file_bytes(self._directory.path / f"{DATABASE_FILE}-wal")
 
     @property
     def damaged(self) -> int:
@@ -262,7 +278,7 @@ class SqliteStorage(Storage):
 
     @property
     def count_fault(self) -> str:
-        return "" if self._writer is None else self._writer.count_fault
+        return "" if self._writer is None else self._writer.tally.count_fault
 
     @property
     def journal(self) -> Journal:
@@ -331,7 +347,7 @@ class SqliteStorage(Storage):
         return found
 
     async def prefetch(self, key: str) -> None:
-        read = partial(_read_beside, self._directory.database, key)
+        read = partial(read_beside, partial(self._connect, SNAPSHOT_CACHE_KIB), key)
         self._actors.offer(await self._prefetching.run(self._thread.run_beside, read))
 
     def _visible(self, key: str, rows: Iterable[FoundRow]) -> Antichain:
@@ -448,9 +464,7 @@ class SqliteStorage(Storage):
     @reads
     def snapshot(self) -> SqliteSnapshot:
         connection = (
-            self._idle.pop()
-            if self._idle
-            else connect(self._directory.database, cache_kib=SNAPSHOT_CACHE_KIB)
+            self._idle.pop() if self._idle else self._connect(SNAPSHOT_CACHE_KIB)
         )
         try:
             connection.execute("BEGIN")
@@ -518,11 +532,14 @@ class SqliteStorage(Storage):
     ) -> tuple[Record, MaintenanceTask]:
         """On the store's thread: return the commit's record, and what is due."""
         record = self._reserve.run(partial(writer.apply, commit), commit)
-        self._progress.committed(record.serial)
+        self._committed(record.serial)
+        return record, writer.due
+
+    def _committed(self, serial: int) -> None:
+        self._progress.committed(serial)
         # If a file was removed, SQLite goes on writing to it without an error, and
         # everything is lost when the process ends.
         self._directory.check_in_place()
-        return record, writer.due
 
     def _run_slice(self, work: Callable[[], T]) -> Deferred[T]:
         return self._thread.run(partial(self._reserve.run, work))
@@ -616,8 +633,7 @@ class SqliteStorage(Storage):
     async def _checkpoint(self, writer: CommitWriter) -> MaintenanceTask:
         # This takes too long to let commits wait for it.  Afterwards the checkpoint on
         # the writing thread has little left to do.
-        path = self._directory.database
-        await self._thread.run_beside(partial(checkpoint_beside, path))
+        await self._thread.run_beside(self._checkpoint_beside)
         log_bytes, due = await self._run_slice(partial(_checkpoint_slice, writer))
         for _ in range(CUT_TRIES):
             if log_bytes <= self._wal_bytes_max or not self._snapshots:
@@ -627,6 +643,9 @@ class SqliteStorage(Storage):
             await self._run_slice(writer.space.cut_log)
             log_bytes = self.wal_bytes
         return due
+
+    def _checkpoint_beside(self) -> None:
+        checkpoint_beside(self._directory.database)
 
     def _maintenance_failed(self, failure: Failure) -> None:
         failure = self._explained(failure)
@@ -711,12 +730,3 @@ def _maintain_slice(writer: CommitWriter, due: MaintenanceTask) -> MaintenanceTa
 def _checkpoint_slice(writer: CommitWriter) -> tuple[int, MaintenanceTask]:
     """Checkpoint the log; return its size, and the maintenance that is due."""
     return writer.space.checkpoint(), writer.due
-
-
-def _read_beside(path: Path, key: str) -> Prefetched:
-    """Read the large values of a key on a connection of its own."""
-    try:
-        with closing(connect(path, cache_kib=SNAPSHOT_CACHE_KIB)) as connection:
-            return read_values_of(connection, key)
-    except apsw.Error:
-        return {}  # The ordinary read of the key reports it.

@@ -99,7 +99,7 @@ def _start(name: str, work: Callable[[], None]) -> threading.Thread:
 
 
 class CallersThread:
-    """Runs every function at once on the caller's thread, for tests and simulations."""
+    """Runs every function at once on the caller's thread."""
 
     def run(self, call: Callable[[], T]) -> Deferred[T]:
         """Run ``call`` now; the Deferred has fired already."""

@@ -167,8 +167,9 @@ class CommitWriter:
         self._connection.close()
 
     @property
-    def count_fault(self) -> str:
-        return self._tally.count_fault
+    def tally(self) -> Tally:
+        """Unlike a record's, it has ``filling`` and the text of ``count_fault``."""
+        return self._tally
 
     @property
     def due(self) -> MaintenanceTask:
@@ -488,7 +489,7 @@ class CommitWriter:
                 self._drop_dominated(select, (encoded,))
             keys = set() if commit.lone else {row[3] for row in self._present(rows)}
             until = self._tally.readable.until
-            with self._tally.recounting(lambda: (0, self._readable.shown(keys, until))):
+            with self._tally.recounting(lambda: self._readable.shown(keys, until)):
                 smaller += self._uncompacted.forget(encoded)
         if smaller:
             pages = 1 + 2 * smaller * ROW_BYTES // PAGE_BYTES

@@ -1,0 +1,86 @@
+"""What differs when the files of the store are in memory."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from msgspec.structs import replace
+from twisted.internet.task import Clock
+
+from tests.storage.commits import A, listed, version
+from tests.storage.contract import StorageCase
+from twisted_kvs.core.settings import MIB
+from twisted_kvs.core.versions import Version
+from twisted_kvs.storage.api import SnapshotLost, Storage
+from twisted_kvs.storage.sqlite.memory import MemoryStorage
+
+
+class MemoryTests(StorageCase):
+    """A store without a directory, whose log may have 8 MiB."""
+
+    storage: MemoryStorage
+
+    def make(self) -> Storage:
+        self.clock = Clock()
+        return MemoryStorage(self.clock, 8 * MIB)
+
+    def write(self, counter: int) -> Version:
+        """Store a value of 2 MiB."""
+        value = f'"{os.urandom(MIB).hex()}"'.encode()
+        self.put(one := replace(version(A, counter, f"k{counter}"), value=value))
+        self.clock.advance(0)
+        return one
+
+    def held_bytes(self) -> int:
+        return sum(one.size for one in self.storage._files.contents.values())
+
+    def test_no_disk(self) -> None:
+        """It has no journal and no disk, and its size is that of keys and values."""
+        self.write(1)
+        self.assertEqual(
+            (self.storage.journal, self.storage.disk_space()), (None, None)
+        )
+        self.assertEqual(self.storage.size_bytes, 2 * MIB + 4)
+
+    def test_snapshot_beside_commits(self) -> None:
+        """A snapshot shows its commit until the log exceeds its limit."""
+        first, snapshot = self.write(1), self.storage.snapshot()
+        self.put(remove=[first.dot])
+        self.write(2)
+        self.assertEqual([one.value for one in listed(snapshot)], [first.value])
+        for counter in range(3, 9):
+            self.write(counter)
+        self.assertRaises(SnapshotLost, listed, snapshot)
+        self.assertLess(self.storage.wal_bytes, 12 * MIB)
+
+    def test_deletes_free_memory(self) -> None:
+        """An idle store returns memory, over several turns of the reactor."""
+        kept, *others = map(self.write, range(1, 6))
+        self.put(remove=[one.dot for one in others])
+        self.storage.rest()
+        self.assertGreater(self.held_bytes(), 10 * MIB)
+        self.clock.pump([5] * 4)
+        self.assertLess(self.held_bytes(), 3 * MIB)
+        self.assertEqual(self.storage.versions("k1")[0].value, kept.value)
+
+    def test_snapshots_leak_no_descriptors(self) -> None:
+        """New connections reuse the descriptors of closed ones."""
+        self.put(version(A, 1))
+        counts = []
+        for _ in range(3):
+            for snapshot in [self.storage.snapshot() for _ in range(10)]:
+                snapshot.close()
+            counts.append(len([*Path("/dev/fd").iterdir()]))
+        self.assertLessEqual(counts[-1], counts[0])
+
+    def test_without_memfd(self) -> None:
+        """It also works on a system like macOS."""
+        if hasattr(os, "memfd_create"):
+            self.addCleanup(setattr, os, "memfd_create", os.memfd_create)
+            del os.memfd_create
+        self.close()
+        self.storage = MemoryStorage()
+        self.storage.open()
+        self.put(version(A, 1))
+        self.assertEqual(self.held(), [(A, 1)])
