@@ -45,6 +45,20 @@ class ImageTests(ContainerCase):
             lambda: node.inspect("{{.State.Health.Status}}") == "healthy",
         )
 
+    def test_no_directory_on_a_read_only_root(self) -> None:
+        """Without a data directory it needs no /tmp, no /dev/shm and no volume."""
+        node = self.container(
+            "--read-only",
+            "--cap-drop=ALL",
+            "--ipc=none",
+            f"--volume={self.volume('data')}:/data:ro",
+            ip=self.ips[0],
+            KVS_DATA_DIR="",
+        )
+        node.run()
+        node.ready()
+        self.assertEqual(put(node.name, "key", "value").status, 201)
+
     def test_groups(self) -> None:
         """A hardened container splits its data, and ends in order or as a whole."""
         [ip] = self.ips[:1]

@@ -194,6 +194,20 @@ class SingleTests(ProcessCase):
         left = {path.name for path in self.directory.iterdir()}
         self.assertEqual(left, {node.log.name for node in nodes})
 
+    def test_no_directory_leaves_no_file(self) -> None:
+        """A node without a data directory leaves no file, also after kill -9."""
+        [name], temporary = free_names(1), self.directory / "tmp"
+        temporary.mkdir()
+        shared = Path("/dev/shm")
+        before = set(shared.glob("*"))
+        node = self.node(name, KVS_DATA_DIR="", TMPDIR=str(temporary))
+        start_all([node])
+        self.assertEqual(patiently(put, name, "key", "v" * 500_000).status, 201)
+        node.kill()
+        self.assertEqual(set(self.directory.rglob("*")), {temporary, node.log})
+        # Other tests keep their stores there, in directories with mkdtemp's names.
+        self.assertEqual({*shared.glob("*")} - {*shared.glob("tmp*")} - before, set())
+
     def test_stale_pid_files_do_not_matter(self) -> None:
         """A node that was killed starts again, even if its pid is another's now."""
         [name] = free_names(1)
