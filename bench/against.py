@@ -1,4 +1,4 @@
-"""A durable node of this checkout against one of another checkout, or of a release."""
+"""A node of this checkout against one of another checkout, or of a release."""
 
 from __future__ import annotations
 
@@ -79,6 +79,7 @@ def measure(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
             f"against.{what.lower().replace(' ', '_')}", f"{what}, 32 connections"
         )
     yield from _hop(sandbox, plan)
+    yield _lone_set_in_memory(sandbox, plan)
     if find_spec("bullmq") is None:
         raise NotInstalled("bullmq")
     pairs = [(_add_s(ours, plan), _add_s(theirs, plan)) for _ in range(plan.turns)]
@@ -110,6 +111,21 @@ def _hop(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
         )
     for node in *ours, *theirs:
         node.stop()
+
+
+def _lone_set_in_memory(sandbox: Sandbox, plan: Plan) -> Row:
+    ours, theirs = (
+        start_node(sandbox, {"KVS_DATA_DIR": "", "PYTHONPATH": str(checkout)})
+        for checkout in (PROJECT, plan.checkout)
+    )
+    for node in ours, theirs:
+        fill(node)
+    order = Order([ours], REDIS_SET, plan.seconds, connections=1)
+    reference = replace(order, servers=[theirs])
+    pairs = side_by_side(order, reference, plan.checkout.name, plan.turns)
+    for node in ours, theirs:
+        node.stop()
+    return pairs.cpu("against.memory_set", "a SET without a directory, one connection")
 
 
 def _add_s(node: Node, plan: Plan) -> float:
