@@ -20,6 +20,7 @@ from itertools import combinations
 from pathlib import Path
 from typing import Any
 
+from attrs import define
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.error import ProcessExitedAlready, ReactorNotRunning
@@ -110,25 +111,22 @@ class GroupChild(ProcessProtocol):
             self.transport.signalProcess(number)
 
 
+@define(eq=False, repr=False, slots=False)
 class Launcher(Service):
     """Starts, signals and stops the child processes of a machine, one per group."""
 
     _log = Logger()
 
-    def __init__(
-        self,
-        reactor: Any,
-        layouts: Sequence[GroupLayout],
-        *,
-        start_lines: Sequence[str],
-        warnings: Sequence[str],
-        queue: LogQueue,
-    ) -> None:
-        """:param start_lines: logged at the start, before the warnings."""
-        self._reactor, self._layouts = reactor, layouts
-        self._start_lines, self._warnings = start_lines, warnings
+    _reactor: Any
+    _layouts: Sequence[GroupLayout]
+    _start_lines: Sequence[str]
+    """Logged at the start, before the warnings."""
+    _warnings: Sequence[str]
+    _queue: LogQueue
+
+    def __attrs_post_init__(self) -> None:
         self._children: list[GroupChild] = []
-        self._queue, self._told = queue, 0
+        self._told = 0
         self._has_failed = False
         self._killing: IDelayedCall | None = None
 

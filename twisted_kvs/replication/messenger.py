@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
+from attrs import define
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -56,31 +57,23 @@ on, never in a newer, assumed one.  They must reach members of an older release,
 node would not learn of those (R29)."""
 
 
+@define(eq=False, repr=False, slots=False)
 class Messenger:
     """Sends requests to peers, with this node's state in each."""
 
     _log = Logger()
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        replica_set: ReplicaSet,
-        *,
-        standing: OwnStanding,
-        primary_order: PrimaryOrder,
-        protocol: CommonProtocol,
-        transport: PeerTransport,
-    ) -> None:
+    _runtime: Runtime
+    _members: Members
+    _replica_set: ReplicaSet
+    _standing: OwnStanding
+    _primary_order: PrimaryOrder
+    _protocol: CommonProtocol
+    _transport: PeerTransport
+
+    def __attrs_post_init__(self) -> None:
         self.keys_at_risk: list[str] = []
         """Sent in each header; ``PatternAdvice`` adds to it."""
-        self._runtime = runtime
-        self._members = members
-        self._replica_set = replica_set
-        self._standing = standing
-        self._primary_order = primary_order
-        self._protocol = protocol
-        self._transport = transport
         self._redis: Callable[[], RedisAddress | None] = lambda: None
 
     def announce(self, redis: Callable[[], RedisAddress | None]) -> None:

@@ -16,6 +16,7 @@ from collections import deque
 from dataclasses import dataclass, field
 from functools import partial
 
+from attrs import define
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
@@ -62,25 +63,19 @@ class _Waiter:
     fired: Deferred[bool] = field(default_factory=Deferred)
 
 
+@define(eq=False, repr=False, slots=False)
 class Pushes:
     """Pushes new writes to the other replicas, and waits for their acknowledgement."""
 
     _log = Logger()
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        replica_set: ReplicaSet,
-        *,
-        messenger: Messenger,
-        large_values: LargeValues,
-    ) -> None:
-        self._runtime = runtime
-        self._members = members
-        self._replica_set = replica_set
-        self._messenger = messenger
-        self._large_values = large_values
+    _runtime: Runtime
+    _members: Members
+    _replica_set: ReplicaSet
+    _messenger: Messenger
+    _large_values: LargeValues
+
+    def __attrs_post_init__(self) -> None:
         self._queues: dict[Name, _Queue] = {}
         self._waiters: dict[Actor, list[_Waiter]] = {}
         """The writes that wait for a replica's acknowledgement, by actor; each list is

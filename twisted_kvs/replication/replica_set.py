@@ -11,6 +11,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, field
 
+from attrs import define
 from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
@@ -149,25 +150,19 @@ class PeerState:
         self.retired, self.log = NOTHING, ""
 
 
+@define(eq=False, repr=False, slots=False)
 class ReplicaSet:
     """A set of replicas that hold the same keys, from the view of this node."""
 
     _log = Logger()
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        *,
-        replica: Replica,
-        storage: Storage,
-        committer: Committer,
-    ) -> None:
-        self.replica = replica
-        self.storage = storage
-        self.committer = committer
-        self._runtime = runtime
-        self._members = members
+    _runtime: Runtime
+    _members: Members
+    replica: Replica
+    storage: Storage
+    committer: Committer
+
+    def __attrs_post_init__(self) -> None:
         self._states: dict[Name, PeerState] = {}
         self._digest: tuple[object, bytes] | None = None
         self.clashed = False
@@ -177,7 +172,9 @@ class ReplicaSet:
         """How often the self-check found a peer with the same version vector but
         different data (R17)."""
         self.write_ages = WriteAges()
-        self.write_ages.found(replica.durable.vv, runtime.me, runtime.now())
+        self.write_ages.found(
+            self.replica.durable.vv, self._runtime.me, self._runtime.now()
+        )
 
     def of(self, peer: Name) -> PeerState:
         """Return the state of a peer; created on first use."""

@@ -12,6 +12,7 @@ from __future__ import annotations
 import math
 from typing import NamedTuple
 
+from attrs import define
 from msgspec.structs import replace
 from twisted.internet.defer import ensureDeferred, gatherResults
 from twisted.internet.task import deferLater
@@ -133,18 +134,16 @@ class _Exchanged(NamedTuple):
     digest: bytes = b""
 
 
+@define(eq=False, repr=False, slots=False)
 class IdleLinks:
     """Thins out gossip with other sites while there is nothing to exchange."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        replica_set: ReplicaSet,
-        messenger: Messenger,
-    ) -> None:
-        self._runtime, self._members = runtime, members
-        self._replica_set, self._messenger = replica_set, messenger
+    _runtime: Runtime
+    _members: Members
+    _replica_set: ReplicaSet
+    _messenger: Messenger
+
+    def __attrs_post_init__(self) -> None:
         self._state: object = None
         self._changed_at = math.inf
         self._exchanged: dict[Name, _Exchanged] = {}

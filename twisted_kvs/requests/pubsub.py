@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from itertools import count, zip_longest
 from typing import Protocol
 
+from attrs import define
 from twisted.internet.defer import Deferred, ensureDeferred, gatherResults
 from twisted.logger import Logger
 
@@ -120,22 +121,19 @@ class _Backlog:
         return batch
 
 
+@define(eq=False, repr=False, slots=False)
 class PubSub:
     """Sends this node's messages to all members, and receives those of others."""
 
     _log = Logger()
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        *,
-        messenger: Messenger,
-        steps: StepRequests,
-        unsettled: UnsettledWrites,
-    ) -> None:
-        self._steps, self._unsettled = steps, unsettled
-        self._runtime, self._members, self._messenger = runtime, members, messenger
+    _runtime: Runtime
+    _members: Members
+    _messenger: Messenger
+    _steps: StepRequests
+    _unsettled: UnsettledWrites
+
+    def __attrs_post_init__(self) -> None:
         self._local_subscribers: Subscribers | None = None
         self._queues: dict[Name, _Backlog] = {}
         self._numbers = count(1)

@@ -11,6 +11,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 import msgspec
+from attrs import define
 from twisted.internet.defer import Deferred, succeed
 
 from twisted_kvs.cluster.runtime import Runtime
@@ -62,46 +63,31 @@ RELISTS_MAX = 3
 writes are still on their way."""
 
 
+@define(eq=False, repr=False, slots=False)
 class ReadRequests:
     """Answers reads, from this node's store or through a replica."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        replica_set: ReplicaSet,
-        *,
-        door: Door,
-        standing: OwnStanding,
-        forwarder: Forwarder,
-        router: Router,
-        fetch: CausalFetch,
-        queries: LocalQueries,
-        staleness_bound: StalenessBound,
-        watches: Watches,
-        throttle: PageThrottle,
-        lost_writes: LostWrites,
-        in_flight: InFlight,
-        early: EarlyAnswers,
-    ) -> None:
-        self._early = early
-        self._door = door
-        self._runtime = runtime
-        self._replica_set = replica_set
-        self._standing = standing
-        self._forwarder = forwarder
-        self._router = router
-        self._fetch = fetch
-        self._queries = queries
-        self._staleness_bound = staleness_bound
-        self._watches = watches
-        self._throttle = throttle
-        self._lost_writes = lost_writes
-        self._in_flight = in_flight
+    _runtime: Runtime
+    _replica_set: ReplicaSet
+    _door: Door
+    _standing: OwnStanding
+    _forwarder: Forwarder
+    _router: Router
+    _fetch: CausalFetch
+    _queries: LocalQueries
+    _staleness_bound: StalenessBound
+    _watches: Watches
+    _throttle: PageThrottle
+    _lost_writes: LostWrites
+    _in_flight: InFlight
+    _early: EarlyAnswers
+
+    def __attrs_post_init__(self) -> None:
         self._shared = BatchedGets(
-            runtime,
-            replica_set.replica,
-            forwarder=forwarder,
-            in_flight=in_flight,
+            self._runtime,
+            self._replica_set.replica,
+            forwarder=self._forwarder,
+            in_flight=self._in_flight,
             alone=self._answer,
         )
 

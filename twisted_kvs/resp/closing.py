@@ -14,6 +14,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 
+from attrs import define
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from twisted_kvs.core.errors import KVSError
@@ -28,18 +29,17 @@ FINISH_S = 0.5
 _ERRORS_AT_ONCE = 500
 
 
+@define(eq=False, repr=False, slots=False)
 class Closing:
     """The last moments of one connection."""
 
-    def __init__(
-        self,
-        clock: IReactorTime,
-        outbox: Outbox,
-        end: Callable[[KVSError | None], None],
-    ) -> None:
-        """:param end: closes the connection, after an error if one is given."""
-        self._clock, self._outbox, self._end = clock, outbox, end
-        self._until = clock.seconds() + FINISH_S
+    _clock: IReactorTime
+    _outbox: Outbox
+    _end: Callable[[KVSError | None], None]
+    """Closes the connection, after an error if one is given."""
+
+    def __attrs_post_init__(self) -> None:
+        self._until = self._clock.seconds() + FINISH_S
         self._timer: IDelayedCall | None = None
         self.ignores_input = False
         self.refusal: KVSError | None = None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+from attrs import define
 from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred
 from twisted.internet.task import deferLater
@@ -20,25 +21,21 @@ from twisted_kvs.requests.feed.watching import Watch
 RETRY_S = 0.1
 
 
+@define(eq=False, repr=False, slots=False)
 class FeedReader:
     """Follows the feed while it is wanted, at a replica or a proxy."""
 
     _log = Logger()
 
-    def __init__(
-        self,
-        node: NodeApi,
-        tell: Callable[[Watched], Awaitable[None]],
-        *,
-        all_changes: bool = False,
-    ) -> None:
-        """
-        :param tell: takes each page.
-        :param all_changes: whether pages also name the changes that have no event.
-        """
-        self._node, self._tell = node, tell
+    _node: NodeApi
+    _tell: Callable[[Watched], Awaitable[None]]
+    """Takes each page."""
+    _all_changes: bool = False
+    """Whether pages also name the changes that have no event."""
+
+    def __attrs_post_init__(self) -> None:
         self._from_now = self._watch_options = WatchOptions(
-            since=NOW, values=False, all=all_changes, events=ExpiryPlace()
+            since=NOW, values=False, all=self._all_changes, events=ExpiryPlace()
         )
         self._is_wanted = False
         self._watch: Watch | None = None

@@ -26,6 +26,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import NoReturn, Protocol
 
+from attrs import define
 from twisted.application.service import IService, MultiService, Service
 from twisted.internet.defer import (
     CancelledError,
@@ -135,25 +136,17 @@ class StartCheck(Service):
             raise StartFailed(f"kvs: {one_line(error)}") from None
 
 
+@define(eq=False, repr=False, slots=False)
 class NodeService(Service):
     """Starts the node after the port is open, and logs its configuration."""
 
     _log = Logger()
 
-    def __init__(
-        self,
-        node: NodeLife,
-        *,
-        start_lines: Sequence[str],
-        warnings: Sequence[str] = (),
-    ) -> None:
-        """
-        :param start_lines: logged at the start, before the warnings.
-        :param warnings: log lines about doubtful settings.
-        """
-        self._warnings = warnings
-        self._node = node
-        self._start_lines = start_lines
+    _node: NodeLife
+    _start_lines: Sequence[str]
+    """Logged at the start, before the warnings."""
+    _warnings: Sequence[str] = ()
+    """Log lines about doubtful settings."""
 
     def startService(self) -> None:
         super().startService()
@@ -175,6 +168,7 @@ class NodeService(Service):
         return self._node.stop()
 
 
+@define(eq=False, repr=False, slots=False)
 class GossipService(Service):
     """
     Starts a gossip round every interval, with random jitter.
@@ -188,26 +182,17 @@ class GossipService(Service):
 
     _log = Logger()
 
-    def __init__(
-        self,
-        gossip_round: Callable[[], None],
-        *,
-        clock: IReactorTime,
-        rng: random.Random,
-        interval_s: float,
-        jitter: float,
-    ) -> None:
-        """
-        :param gossip_round: starts exchanges and does not wait for them.
-        :param jitter: the largest deviation from ``interval_s`` between two rounds, as
-            a fraction of it.
-        """
-        assert interval_s > 0 and 0 <= jitter < 1
-        self._gossip_round = gossip_round
-        self._clock = clock
-        self._rng = rng
-        self._interval_s = interval_s
-        self._jitter = jitter
+    _gossip_round: Callable[[], None]
+    """Starts exchanges and does not wait for them."""
+    _clock: IReactorTime
+    _rng: random.Random
+    _interval_s: float
+    _jitter: float
+    """The largest deviation from ``interval_s`` between two rounds, as a fraction of
+    it."""
+
+    def __attrs_post_init__(self) -> None:
+        assert self._interval_s > 0 and 0 <= self._jitter < 1
         self._loop: LoopingCall | None = None
         self._pending: IDelayedCall | None = None
 

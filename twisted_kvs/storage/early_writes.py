@@ -18,6 +18,7 @@ from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
 
+from attrs import define
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -47,28 +48,23 @@ class _Owed:
     versions: list[Version]
 
 
+@define(eq=False, repr=False, slots=False)
 class EarlyWrites:
     """Makes promises, and keeps them."""
 
     _log = Logger()
 
-    def __init__(
-        self,
-        replica: Replica,
-        storage: Storage,
-        *,
-        window_ms: int,
-        clock: IReactorTime,
-        commit: Callable[[], None],
-    ) -> None:
-        """
-        Apply the journal of the last process, also if the window is 0.
+    _replica: Replica
+    _storage: Storage
+    _window_ms: int
+    _clock: IReactorTime
+    _commit: Callable[[], None]
+    """Starts a commit as soon as possible."""
 
-        :param commit: starts a commit as soon as possible.
-        """
-        self._replica, self._storage, self._journal = replica, storage, storage.journal
-        self._clock, self._commit = clock, commit
-        self.window_s = window_ms / 1000
+    def __attrs_post_init__(self) -> None:
+        """Apply the journal of the last process, also if the window is 0."""
+        self._journal = self._storage.journal
+        self.window_s = self._window_ms / 1000
         self._delay_s = self.window_s / 2
         self._has_room, self._has_failed = True, False
         self.timer: IDelayedCall | None = None
@@ -77,9 +73,9 @@ class EarlyWrites:
         """Empty if all promises are durable."""
         self.promised: WireVector = {}
         """The applied VV at the last promise."""
-        self._unjournaled = replica.log_versions() if window_ms else []
+        self._unjournaled = self._replica.log_versions() if self._window_ms else []
         if self._journal is not None:
-            replica.hear_lamport(self._journal.left.lamport)
+            self._replica.hear_lamport(self._journal.left.lamport)
             self._replay(self._journal.left.versions)
         self.check_room()
 

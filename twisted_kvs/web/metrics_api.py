@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 
+from attrs import define
 from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.core import (
     CounterMetricFamily,
@@ -39,26 +40,19 @@ from .group_metrics import OfGroup
 from .port.request import HttpRequest
 
 
+@define(eq=False, repr=False, slots=False)
 class NodeCollector(Collector):
     """Collects the metrics of one node."""
 
-    def __init__(
-        self,
-        node: NodeApi,
-        *,
-        answers: Answers,
-        port: PortState,
-        traffic: tuple[Traffic, ...],
-        turns: TurnProbe,
-        counts: GroupCounts,
-        ready: Callable[[], bool],
-        dropped_lines: Callable[[], int],
-        certificates: Certificates | None = None,
-    ) -> None:
-        self._node, self._answers, self._port = node, answers, port
-        self._traffic, self._turns, self._ready = traffic, turns, ready
-        self._counts, self._certificates = counts, certificates
-        self._dropped_lines = dropped_lines
+    _node: NodeApi
+    _answers: Answers
+    _port: PortState
+    _traffic: tuple[Traffic, ...]
+    _turns: TurnProbe
+    _counts: GroupCounts
+    _ready: Callable[[], bool]
+    _dropped_lines: Callable[[], int]
+    _certificates: Certificates | None = None
 
     def describe(self) -> Iterable[Metric]:
         """Return nothing: the registry calls this before the node has started."""

@@ -17,6 +17,8 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import chain, islice
 from typing import Any
 
+from attrs import define
+
 from twisted_kvs import clock
 from twisted_kvs.core.databases import DATABASES
 from twisted_kvs.core.errors import BadRequest, KVSError
@@ -71,32 +73,29 @@ class _Interrupted(KVSError):
     """No store has failed, so nothing is tried again."""
 
 
+@define(eq=False, repr=False, slots=False)
 class Follower:
     """One copy that follows its source; ``run`` does all the work."""
 
-    def __init__(
-        self,
-        comparison: Comparison,
-        database: int | None,
-        progress: Progress,
-        *,
-        move: Move,
-        now: Callable[[], float] = clock.seconds,
-        sleep: Callable[[float], object] = time.sleep,
-    ) -> None:
-        """
-        :param database: the only one to copy; None: all.
-        :param move: names the keys that are left out.
-        """
-        self._comparison, self._database = comparison, database
-        self._databases = range(DATABASES) if database is None else [database]
-        self._source, self._target = comparison.source, comparison.target
-        self._progress, self._move, self._now, self._sleep = progress, move, now, sleep
-        self._walk = Walk(comparison, database)
+    _comparison: Comparison
+    _database: int | None
+    """The only one to copy; None: all."""
+    _progress: Progress
+    _move: Move
+    """Names the keys that are left out."""
+    _now: Callable[[], float] = clock.seconds
+    _sleep: Callable[[float], object] = time.sleep
+
+    def __attrs_post_init__(self) -> None:
+        self._databases = (
+            range(DATABASES) if self._database is None else [self._database]
+        )
+        self._source, self._target = self._comparison.source, self._comparison.target
+        self._walk = Walk(self._comparison, self._database)
         self._walked_at: float | None = None
         self._copied_at: float | None = None
         """When all keys of the walk were copied."""
-        self._audit = Audit(comparison, now, self._keep_hearing)
+        self._audit = Audit(self._comparison, self._now, self._keep_hearing)
         self._hears_target = True
         self._failed_at: float | None = None
         self._changed: dict[Key, float] = {}
@@ -107,7 +106,7 @@ class Follower:
         self._rests: dict[Key, float] = {}
         self._streams: dict[Key, int | None] = {}
         """Each with the ``groups_hash`` of the target after its last copy."""
-        self._heard_at, self._has_heard_all = now(), False
+        self._heard_at, self._has_heard_all = self._now(), False
         self._groups_due_at = 0.0
         self._is_ready = self._was_ready = self._is_ending = False
         self.written = 0

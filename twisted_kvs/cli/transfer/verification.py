@@ -13,6 +13,8 @@ import time
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from attrs import define
+
 from twisted_kvs import clock
 from twisted_kvs.core.errors import Unanswered
 
@@ -39,26 +41,23 @@ class Verified(NamedTuple):
     """False if it has ended early, because so many keys differ."""
 
 
+@define(eq=False, repr=False, slots=False)
 class Verification:
     """One comparison of all keys; it writes nothing."""
 
-    def __init__(
-        self,
-        comparison: Comparison,
-        progress: Progress,
-        *,
-        now: Callable[[], float] = clock.seconds,
-        sleep: Callable[[float], object] = time.sleep,
-    ) -> None:
-        self._comparison, self._progress = comparison, progress
-        self._now, self._sleep = now, sleep
+    _comparison: Comparison
+    _progress: Progress
+    _now: Callable[[], float] = clock.seconds
+    _sleep: Callable[[float], object] = time.sleep
+
+    def __attrs_post_init__(self) -> None:
         self._different: dict[Key, str] = {}
         self._streams: set[Key] = set()
         self._changing: set[Key] = set()
         self._hinted: set[Key] = set()
         self._states: dict[Key, Fingerprint | int] = {}
         """Of each key that differs; for a small value, the hash of its repairs."""
-        self._heard_at = now()
+        self._heard_at = self._now()
         self._patience_s = PATIENCE_S
 
     def run(self, database: int | None) -> Verified:

@@ -15,6 +15,7 @@ import math
 from typing import NamedTuple
 
 import msgspec
+from attrs import define
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
@@ -77,32 +78,26 @@ class SharedPage(NamedTuple):
     until: float
 
 
+@define(eq=False, repr=False, slots=False)
 class Watches:
     """Serves all readers at this node, from its store or through a replica."""
 
     _log = Logger()
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        replica_set: ReplicaSet,
-        *,
-        standing: OwnStanding,
-        forwarder: Forwarder,
-        fetch: CausalFetch,
-        tokens: ClientTokens,
-        queries: LocalQueries,
-        throttle: PageThrottle,
-    ) -> None:
-        self.runtime = runtime
-        self.replica_set = replica_set
-        self.waiters = FeedWaiters(runtime.clock, replica_set.replica, throttle)
-        self.events = KeyEvents(runtime, replica_set)
-        self._standing = standing
-        self._forwarder = forwarder
-        self._fetch = fetch
-        self._tokens = tokens
-        self._queries = queries
+    runtime: Runtime
+    replica_set: ReplicaSet
+    _standing: OwnStanding
+    _forwarder: Forwarder
+    _fetch: CausalFetch
+    _tokens: ClientTokens
+    _queries: LocalQueries
+    _throttle: PageThrottle
+
+    def __attrs_post_init__(self) -> None:
+        self.waiters = FeedWaiters(
+            self.runtime.clock, self.replica_set.replica, self._throttle
+        )
+        self.events = KeyEvents(self.runtime, self.replica_set)
         self._relaying = False
         self.heard: Payload = EMPTY_PAYLOAD
         """Covers the changes that replicas have reported to this relaying node.  It is

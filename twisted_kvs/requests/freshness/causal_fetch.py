@@ -18,6 +18,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from itertools import filterfalse
 
+from attrs import define
 from twisted.internet.defer import Deferred, ensureDeferred
 
 from twisted_kvs.cluster.members import Members
@@ -41,25 +42,19 @@ LOOK_S = 0.005
 push has arrived, which usually takes less time than a pull."""
 
 
+@define(eq=False, repr=False, slots=False)
 class CausalFetch:
     """
     Pulls missing writes for reads, and for PUTs, which choose between 201 and 200.
     """
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        replica_set: ReplicaSet,
-        *,
-        pulls: Pulls,
-        exchanges: Exchanges,
-    ) -> None:
-        self.runtime = runtime
-        self.members = members
-        self.replica_set = replica_set
-        self.pulls = pulls
-        self._exchanges = exchanges
+    runtime: Runtime
+    members: Members
+    replica_set: ReplicaSet
+    pulls: Pulls
+    _exchanges: Exchanges
+
+    def __attrs_post_init__(self) -> None:
         self._lost: dict[Actor, tuple[int, float]] = {}
         """A negative cache of missing writes.  For each actor: the first counter that
         no node could send, and until when to believe that."""
@@ -160,6 +155,7 @@ class CausalFetch:
             self._lost[actor] = (counter, until)
 
 
+@define(eq=False, repr=False, slots=False)
 class _Fetch:
     """
     One request's wait for the writes that its causal payload names.
@@ -170,20 +166,15 @@ class _Fetch:
     :param timeout_means_lost: whether writes that do not come in time count as lost.
     """
 
-    def __init__(
-        self,
-        owner: CausalFetch,
-        missing: Callable[[], VersionVector],
-        limit_s: float,
-        *,
-        timeout_means_lost: bool,
-    ) -> None:
-        self._owner = owner
-        self._runtime = owner.runtime
-        self._members = owner.members
-        self._replica_set = owner.replica_set
-        self._missing = missing
-        self._timeout_means_lost = timeout_means_lost
+    _owner: CausalFetch
+    _missing: Callable[[], VersionVector]
+    _limit_s: float
+    _timeout_means_lost: bool
+
+    def __attrs_post_init__(self) -> None:
+        self._runtime = self._owner.runtime
+        self._members = self._owner.members
+        self._replica_set = self._owner.replica_set
         self._done: Deferred[None] = Deferred()
         self._asked: set[Name] = set()
         self._distant: list[Name] = []
@@ -197,9 +188,10 @@ class _Fetch:
         self._asked_all = False
         """Whether all live replicas have been asked for the missing writes."""
         self._timers = [
-            self._runtime.clock.callLater(limit_s, self._time_is_up),
+            self._runtime.clock.callLater(self._limit_s, self._time_is_up),
             self._runtime.clock.callLater(
-                min(self._runtime.settings.causal_read_spread_s, limit_s), self._ask_all
+                min(self._runtime.settings.causal_read_spread_s, self._limit_s),
+                self._ask_all,
             ),
         ]
 

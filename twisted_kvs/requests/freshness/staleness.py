@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from attrs import define
 from msgspec.structs import replace
 from twisted.internet.defer import DeferredList
 from twisted.internet.task import deferLater
@@ -25,21 +26,14 @@ from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.requests.request import KeyRequest
 
 
+@define(eq=False, repr=False, slots=False)
 class StalenessBound:
     """Bounds the staleness of this node's answers."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        replica_set: ReplicaSet,
-        *,
-        pulls: Pulls,
-    ) -> None:
-        self._runtime = runtime
-        self._members = members
-        self._replica_set = replica_set
-        self._pulls = pulls
+    _runtime: Runtime
+    _members: Members
+    _replica_set: ReplicaSet
+    _pulls: Pulls
 
     async def catch_up(self, request: KeyRequest) -> Moment:
         """

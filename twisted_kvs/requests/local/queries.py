@@ -11,6 +11,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import chain
 
+from attrs import define
 from msgspec.structs import replace
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 
@@ -82,28 +83,22 @@ _KEYS_AHEAD = 10
 values may be large."""
 
 
+@define(eq=False, repr=False, slots=False)
 class LocalQueries:
     """Lists keys and versions, and runs read-only steps, on the durable state."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        replica_set: ReplicaSet,
-        parts: NodeParts,
-        *,
-        may_block: Callable[[float], bool],
-        site_rules: SiteRules,
-        long_steps: LongSteps,
-    ) -> None:
-        self._long_steps = long_steps
-        self._may_block, self._site_rules = may_block, site_rules
-        self._runtime, self._wall_us = runtime, runtime.wall_us
-        replica = replica_set.replica
-        self._parts = parts
+    _runtime: Runtime
+    _members: Members
+    _replica_set: ReplicaSet
+    _parts: NodeParts
+    _may_block: Callable[[float], bool]
+    _site_rules: SiteRules
+    _long_steps: LongSteps
+
+    def __attrs_post_init__(self) -> None:
+        self._wall_us = self._runtime.wall_us
+        replica = self._replica_set.replica
         self._durable, self._applied = durable_state(replica), applied_state(replica)
-        self._members = members
-        self._replica_set = replica_set
 
     async def wait_for_turn(self, request: KeyRequest) -> None:
         """

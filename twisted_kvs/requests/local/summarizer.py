@@ -12,6 +12,7 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 
+from attrs import define
 from twisted.internet.interfaces import IDelayedCall
 
 from twisted_kvs.cluster.members import Members
@@ -44,26 +45,23 @@ _HEAD_LEAVES = 2
 """To find and read a head counts as so many leaves."""
 
 
+@define(eq=False, repr=False, slots=False)
 class Summarizer:
     """Completes summaries from the durable state, one slice in a turn."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        replica: Replica,
-        order: PrimaryOrder,
-        backlogs: ConsumerLag,
-        *,
-        on_ready: Callable[[str], None],
-    ) -> None:
-        """:param on_ready: gets each key whose wanted summary is complete."""
-        self._on_ready = on_ready
-        self._runtime, self._members, self._order = runtime, members, order
-        self._antichains, self._backlogs = replica.antichains, backlogs
-        self._summaries = replica.antichains.summaries
+    _runtime: Runtime
+    _members: Members
+    _replica: Replica
+    _order: PrimaryOrder
+    _backlogs: ConsumerLag
+    _on_ready: Callable[[str], None]
+    """Gets each key whose wanted summary is complete."""
+
+    def __attrs_post_init__(self) -> None:
+        self._antichains = self._replica.antichains
+        self._summaries = self._replica.antichains.summaries
         self._summaries.on_wanted = self._hurry
-        self._size = runtime.settings.page_size
+        self._size = self._runtime.settings.page_size
         self._changed: dict[str, None] = {}
         self._unsearched: str | None = ROWS
         """The row at which the search for collections goes on; None: it has ended."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
+from attrs import define
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
@@ -30,29 +31,23 @@ SEND_S = 3.0
 """Time limit for the message with the outcomes of a node's blocked clients."""
 
 
+@define(eq=False, repr=False, slots=False)
 class BlockedPopServer:
     """Keeps a primary's queue of blocked commands, and sends out their outcomes."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        *,
-        primary_order: PrimaryOrder,
-        messenger: Messenger,
-        majority: MajorityKeys,
-        unsettled: UnsettledWrites,
-        serve: Callable[[str], Awaitable[object]],
-    ) -> None:
-        """
-        :param serve: makes a write request in which only blocked commands run, for the
-            primary of a site or of the cluster.
-        """
-        self._runtime, self._members, self._serve = runtime, members, serve
-        self._primary_order, self._messenger = primary_order, messenger
-        self._majority = majority
-        self.room = WaitingRoom(runtime.now)
-        self.clients = BlockedClients(runtime, unsettled)
+    _runtime: Runtime
+    _members: Members
+    _primary_order: PrimaryOrder
+    _messenger: Messenger
+    _majority: MajorityKeys
+    _unsettled: UnsettledWrites
+    _serve: Callable[[str], Awaitable[object]]
+    """Makes a write request in which only blocked commands run, for the primary of a
+    site or of the cluster."""
+
+    def __attrs_post_init__(self) -> None:
+        self.room = WaitingRoom(self._runtime.now)
+        self.clients = BlockedClients(self._runtime, self._unsettled)
         self._sending: dict[Ticket, float] = {}
         """Since when each outcome waits for the disk or is on its way."""
         self._serves = False

@@ -10,6 +10,7 @@ from contextlib import suppress
 from itertools import count, islice
 from typing import TypeAlias
 
+from attrs import define
 from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted.internet.interfaces import IDelayedCall
@@ -34,16 +35,15 @@ Settle: TypeAlias = Callable[[bool], None]
 """Ends the hold of a pop; call it once, with whether its reply was sent."""
 
 
+@define(eq=False, repr=False, slots=False)
 class Confirmations:
     """Confirms pops, and tells the primary which others it may still confirm."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        remove: Callable[[list[str], Payload], Awaitable[object]],
-    ) -> None:
-        """:param remove: deletes receipts, after the writes of a payload."""
-        self._runtime, self._remove = runtime, remove
+    _runtime: Runtime
+    _remove: Callable[[list[str], Payload], Awaitable[object]]
+    """Deletes receipts, after the writes of a payload."""
+
+    def __attrs_post_init__(self) -> None:
         self._open: dict[int, float] = {}
         """When each request began that may pop, and has not been answered."""
         self._numbers = count()

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 import msgspec
+from attrs import define
 from twisted.internet.defer import ensureDeferred
 
 from twisted_kvs.cluster.members import Members
@@ -58,27 +59,20 @@ def unanswered(request: KeyRequest) -> Unanswered:
     )
 
 
+@define(eq=False, repr=False, slots=False)
 class Forwarder:
     """Forwards clients' requests to other replicas."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        replica_set: ReplicaSet,
-        *,
-        standing: OwnStanding,
-        messenger: Messenger,
-        keepalive: KeepAlive,
-    ) -> None:
-        self._keepalive = keepalive
-        self.runtime = runtime
-        self.sites = members.sites
-        self._members = members
-        self._replica_set = replica_set
-        self._standing = standing
-        self._messenger = messenger
-        self._turn = runtime.rng.randrange(2**16)
+    runtime: Runtime
+    _members: Members
+    _replica_set: ReplicaSet
+    _standing: OwnStanding
+    _messenger: Messenger
+    _keepalive: KeepAlive
+
+    def __attrs_post_init__(self) -> None:
+        self.sites = self._members.sites
+        self._turn = self.runtime.rng.randrange(2**16)
         self._ids = 0
         """How many request ids this node has made, by which replicas recognize
         retries."""

@@ -18,6 +18,7 @@ import math
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+from attrs import define
 from twisted.internet.defer import (
     CancelledError,
     Deferred,
@@ -55,24 +56,19 @@ class _Awaited:
     that it works on it."""
 
 
+@define(eq=False, repr=False, slots=False)
 class KeepAlive:
     """
     Keeps forwarded requests waiting for as long as their replica confirms that it works
     on them.
     """
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        *,
-        messenger: Messenger,
-        probes: Probes,
-    ) -> None:
-        self._runtime = runtime
-        self._members = members
-        self._messenger = messenger
-        self._probes = probes
+    _runtime: Runtime
+    _members: Members
+    _messenger: Messenger
+    _probes: Probes
+
+    def __attrs_post_init__(self) -> None:
         self._awaited: dict[_Awaited, None] = {}
         self._asked: set[Name] = set()
         """The replicas to which a keep-alive probe is under way."""

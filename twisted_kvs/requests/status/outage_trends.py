@@ -11,6 +11,8 @@ from collections import deque
 from itertools import dropwhile
 from typing import NamedTuple
 
+from attrs import define
+
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import EMPTY, Name, leq, meet
@@ -34,32 +36,28 @@ class _Sample(NamedTuple):
     is_at_cap: bool
 
 
+@define(eq=False, repr=False, slots=False)
 class OutageTrends:
     """Follows the state of one node over time, for its status and its metrics."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        replica_set: ReplicaSet,
-        *,
-        compactor: Compactor,
-        evictor: Evictor,
-        primary_order: PrimaryOrder,
-    ) -> None:
-        self._runtime, self._members, self._replica_set = runtime, members, replica_set
-        self._compactor, self._primary_order = compactor, primary_order
-        self._evictor = evictor
-        replica, wall_us = replica_set.replica, runtime.wall_us()
+    _runtime: Runtime
+    _members: Members
+    _replica_set: ReplicaSet
+    _compactor: Compactor
+    _evictor: Evictor
+    _primary_order: PrimaryOrder
+
+    def __attrs_post_init__(self) -> None:
+        replica, wall_us = self._replica_set.replica, self._runtime.wall_us()
         self.blocked_since = {
-            name: runtime.moment(max(0, wall_us - since_us) / 1e6)
+            name: self._runtime.moment(max(0, wall_us - since_us) / 1e6)
             for name, since_us in replica.blocked_since_us.items()
         }
         """The members that block compaction, and since when; survives a restart."""
         self._blocked_at_start = set(self.blocked_since)
         self._vv_at_start = replica.durable.vv
         self._samples: deque[_Sample] = deque(maxlen=SAMPLES_MAX)
-        self._had_primary_at = runtime.now()
+        self._had_primary_at = self._runtime.now()
 
     def beat(self) -> None:
         """Take note of the node's state; call after ``Compactor.beat``."""

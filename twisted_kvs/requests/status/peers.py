@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from attrs import define
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.members import Members
@@ -24,25 +25,21 @@ LOOK_S, LOOK_MAX_S = 0.002, 0.05
 writes that ``WAIT`` waits for."""
 
 
+@define(eq=False, repr=False, slots=False)
 class Peers:
     """Answers the questions of ports about the other members of the cluster."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        replica_set: ReplicaSet,
-        *,
-        messenger: Messenger,
-        probes: Probes,
-        pushes: Pushes,
-        exchanges: Exchanges,
-    ) -> None:
-        self._runtime, self._members, self._replica_set = runtime, members, replica_set
-        self._exchanges = exchanges
-        self.announce = messenger.announce
+    _runtime: Runtime
+    _members: Members
+    _replica_set: ReplicaSet
+    _messenger: Messenger
+    _probes: Probes
+    _pushes: Pushes
+    _exchanges: Exchanges
+
+    def __attrs_post_init__(self) -> None:
+        self.announce = self._messenger.announce
         """Tell peers where this node takes Redis clients."""
-        self._probes, self._pushes = probes, pushes
 
     async def probe(self, peer: Name, limit_s: float) -> bool:
         """Return whether a peer answers a probe in time; False at once if too far."""

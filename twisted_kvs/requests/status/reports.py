@@ -9,6 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
+from attrs import define
+
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
@@ -94,40 +96,29 @@ class Figures:
     round_trips_s: dict[str, float]
 
 
+@define(eq=False, repr=False, slots=False)
 class Reports:
     """Collects the state of a node's parts for operators; it changes nothing."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        members: Members,
-        replica_set: ReplicaSet,
-        *,
-        standing: OwnStanding,
-        protocol: CommonProtocol,
-        primary_order: PrimaryOrder,
-        seed_join: SeedJoin,
-        exchanges: Exchanges,
-        receiver: DeltaReceiver,
-        pulls: Pulls,
-        compactor: Compactor,
-        evictor: Evictor,
-        lost_writes: LostWrites,
-        fetch: CausalFetch,
-        watches: Watches,
-        redelivery: Redelivery,
-        trends: OutageTrends,
-        advice: PatternAdvice,
-        majority: MajorityKeys,
-    ) -> None:
-        self._runtime, self._members, self._replica_set = runtime, members, replica_set
-        self._standing, self._protocol, self._seed_join = standing, protocol, seed_join
-        self._exchanges, self._receiver, self._pulls = exchanges, receiver, pulls
-        self._compactor, self._lost_writes = compactor, lost_writes
-        self._fetch, self._watches = fetch, watches
-        self._primary_order, self._redelivery = primary_order, redelivery
-        self._evictor, self._trends, self._advice = evictor, trends, advice
-        self._majority = majority
+    _runtime: Runtime
+    _members: Members
+    _replica_set: ReplicaSet
+    _standing: OwnStanding
+    _protocol: CommonProtocol
+    _primary_order: PrimaryOrder
+    _seed_join: SeedJoin
+    _exchanges: Exchanges
+    _receiver: DeltaReceiver
+    _pulls: Pulls
+    _compactor: Compactor
+    _evictor: Evictor
+    _lost_writes: LostWrites
+    _fetch: CausalFetch
+    _watches: Watches
+    _redelivery: Redelivery
+    _trends: OutageTrends
+    _advice: PatternAdvice
+    _majority: MajorityKeys
 
     def store(self) -> StoreFigures:
         """Return the size and health of the store."""

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from itertools import groupby, takewhile
 from typing import Any, Protocol
 
+from attrs import define
 from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, ensureDeferred, fail, maybeDeferred
@@ -172,36 +173,28 @@ class _HttpClient:
         self.settle = settle
 
 
+@define(eq=False, repr=False, slots=False)
 class StepRequests:
     """Runs steps, at this node or at another replica."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        primary_order: PrimaryOrder,
-        *,
-        door: Door,
-        sites: Sites,
-        site_rules: SiteRules,
-        advice: PatternAdvice,
-        forwarder: Forwarder,
-        reads: ReadRequests,
-        writes: WriteRequests,
-        unsettled: UnsettledWrites,
-    ) -> None:
-        self._unsettled = unsettled
-        self._runtime = runtime
-        self._door = door
-        self._forwarder = forwarder
-        self._primary_order = primary_order
-        self._sites, self.rules, self._advice = sites, site_rules, advice
-        self._reads = reads
-        self._writes = writes
+    _runtime: Runtime
+    _primary_order: PrimaryOrder
+    _door: Door
+    _sites: Sites
+    _site_rules: SiteRules
+    _advice: PatternAdvice
+    _forwarder: Forwarder
+    _reads: ReadRequests
+    _writes: WriteRequests
+    _unsettled: UnsettledWrites
+
+    def __attrs_post_init__(self) -> None:
+        self.rules = self._site_rules
         self._resender = StepResender(
-            runtime, writes.route, self.bring_to_site, unsettled
+            self._runtime, self._writes.route, self.bring_to_site, self._unsettled
         )
-        self.confirmations = Confirmations(runtime, self._confirm)
-        unsettled.on_settled.append(self.confirmations.follow)
+        self.confirmations = Confirmations(self._runtime, self._confirm)
+        self._unsettled.on_settled.append(self.confirmations.follow)
 
     def travel(self, routing: Routing) -> bool:
         """Return whether steps with this routing will probably go to another node."""

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Sequence
 from typing import Generic, TypeAlias, TypeVar
 
+from attrs import define
 from msgspec import Struct
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
@@ -60,26 +61,22 @@ class _Request(Struct, Generic[_Item]):
     size: int
 
 
+@define(eq=False, repr=False, slots=False)
 class SharedRequests(Generic[_Route, _Item]):
     """Collects the parts of one turn, in a request for each route."""
 
-    def __init__(
-        self,
-        now: Callable[[], float],
-        *,
-        postpone: Callable[[Callable[[], None]], bool],
-        send: Callable[[_Route, list[_Item], HasLeft], Deferred[list[Reply]]],
-        is_eager: bool = False,
-    ) -> None:
-        """
-        :param postpone: arranges a call at the end of the turn; returns False if no
-            other clients are worth waiting for.
-        :param send: makes a request, and returns an outcome for each item that has run.
-            They run in their order, at least the first.
-        :param is_eager: whether parts may be sent alone while few clients are active.
-        """
-        self._is_eager, self._unshared = is_eager, 0
-        self._now, self._postpone, self._send = now, postpone, send
+    _now: Callable[[], float]
+    _postpone: Callable[[Callable[[], None]], bool]
+    """Arranges a call at the end of the turn; returns False if no other clients are
+    worth waiting for."""
+    _send: Callable[[_Route, list[_Item], HasLeft], Deferred[list[Reply]]]
+    """Makes a request, and returns an outcome for each item that has run. They run in
+    their order, at least the first."""
+    _is_eager: bool = False
+    """Whether parts may be sent alone while few clients are active."""
+
+    def __attrs_post_init__(self) -> None:
+        self._unshared = 0
         self.open: dict[_Route, _Request[_Item]] = {}
 
     def skips(self, route: _Route) -> bool:

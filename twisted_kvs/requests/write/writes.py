@@ -10,6 +10,7 @@ from __future__ import annotations
 import io
 from collections.abc import AsyncIterator, Callable
 
+from attrs import define
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
@@ -53,37 +54,30 @@ LOCKED_S = 0.02
 """The pause before a write is tried again whose key a long step has locked (R52)."""
 
 
+@define(eq=False, repr=False, slots=False)
 class WriteRequests:
     """Executes write requests at this node, or routes them to another replica."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        replica_set: ReplicaSet,
-        *,
-        door: Door,
-        router: Router,
-        fetch: CausalFetch,
-        staleness_bound: StalenessBound,
-        executor: WriteExecutor,
-        long_writes: LongWrites,
-        early: EarlyAnswers,
-        large_values: LargeValues,
-        in_flight: InFlight,
-        on_executed: Callable[[], None],
-    ) -> None:
-        self._runtime = runtime
-        self._replica_set = replica_set
-        self._door = door
-        self._router = router
-        self._fetch, self._early = fetch, early
-        self._staleness_bound = staleness_bound
-        self._executor, self._long_writes = executor, long_writes
-        self._large_values = large_values
+    _runtime: Runtime
+    _replica_set: ReplicaSet
+    _door: Door
+    _router: Router
+    _fetch: CausalFetch
+    _staleness_bound: StalenessBound
+    _executor: WriteExecutor
+    _long_writes: LongWrites
+    _early: EarlyAnswers
+    _large_values: LargeValues
+    _in_flight: InFlight
+    _on_executed: Callable[[], None]
+
+    def __attrs_post_init__(self) -> None:
         self.coalescer = WriteCoalescer(
-            runtime, replica_set.committer, executor, on_executed=on_executed
+            self._runtime,
+            self._replica_set.committer,
+            self._executor,
+            on_executed=self._on_executed,
         )
-        self._in_flight = in_flight
         self._under_way: dict[str, list[Deferred[None]]] = {}
         """The unanswered write requests that have a client's idempotency key, each with
         the retries that wait for it."""

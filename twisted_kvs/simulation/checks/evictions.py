@@ -14,6 +14,8 @@ import math
 from collections.abc import Callable, Collection, Iterable
 from functools import partial
 
+from attrs import define
+
 from twisted_kvs.core.causality import VersionVector
 from twisted_kvs.core.versions import Antichain, Version, has_crdt, visible
 from twisted_kvs.simulation.excuses.events import Cause
@@ -26,21 +28,19 @@ from .crdts import KEYS, CrdtChecks
 from .facts import Facts
 
 
+@define(eq=False, repr=False, slots=False)
 class EvictionChecks:
     """Sees each eviction, whether a cap or an operation has caused it."""
 
-    def __init__(
-        self,
-        facts: Facts,
-        note: Callable[[], None],
-        *,
-        merges: CrdtChecks,
-    ) -> None:
-        """:param note: tells the oracle of the writes that nodes have made."""
-        self._cluster, self._oracle = facts.cluster, facts.oracle
-        self._timeline, self._verdicts = facts.timeline, facts.verdicts
-        self._events, self._note = facts.events, note
-        self._merges = merges
+    _facts: Facts
+    _note: Callable[[], None]
+    """Tells the oracle of the writes that nodes have made."""
+    _merges: CrdtChecks
+
+    def __attrs_post_init__(self) -> None:
+        self._cluster, self._oracle = self._facts.cluster, self._facts.oracle
+        self._timeline, self._verdicts = self._facts.timeline, self._facts.verdicts
+        self._events = self._facts.events
         self.last_at: dict[str, float] = {}
         """When each key was last evicted."""
 

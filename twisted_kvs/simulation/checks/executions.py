@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from attrs import define
+
 from twisted_kvs.commands.replies import unpack_reply
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.rows import is_internal
@@ -23,21 +25,16 @@ from .made import Made
 from .renewals import RenewalChecks
 
 
+@define(eq=False, repr=False, slots=False)
 class Executions:
     """Passes each batch of writes, with its commands, to the CRDT and TTL checkers."""
 
-    def __init__(
-        self,
-        cluster: SimulatedCluster,
-        mint: Callable[[Version], None],
-        is_strict: Callable[[], bool],
-        *,
-        merges: CrdtChecks,
-        renewals: RenewalChecks,
-    ) -> None:
-        """:param mint: records a new version in the oracle."""
-        self._cluster, self._mint, self._is_strict = cluster, mint, is_strict
-        self._merges, self._renewals = merges, renewals
+    _cluster: SimulatedCluster
+    _mint: Callable[[Version], None]
+    """Records a new version in the oracle."""
+    _is_strict: Callable[[], bool]
+    _merges: CrdtChecks
+    _renewals: RenewalChecks
 
     def minted(self, made: Made) -> None:
         process = made.process

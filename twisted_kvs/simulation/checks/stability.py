@@ -19,6 +19,8 @@ from collections.abc import Callable
 from functools import reduce
 from operator import is_
 
+from attrs import define
+
 from twisted_kvs.core.causality import Dot, Name, VersionVector, actor_name, leq, meet
 from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.messages.peer import Standing
@@ -47,21 +49,18 @@ _UNREACHED = (Cause.CUT, Cause.LOST_MESSAGE, Cause.STALL, Cause.PAUSE, Cause.SPL
 """A new replica may not reach the remaining ones."""
 
 
+@define(eq=False, repr=False, slots=False)
 class StabilityChecks:
     """Checks stable vectors, seals, and replicas that begin to serve."""
 
-    def __init__(
-        self,
-        facts: Facts,
-        exists: Callable[[Dot], bool],
-        *,
-        merges: CrdtChecks,
-    ) -> None:
-        """:param exists: whether a write is still on a disk or in a running process."""
-        self._cluster, self._oracle = facts.cluster, facts.oracle
-        self._timeline, self._verdicts = facts.timeline, facts.verdicts
-        self._exists = exists
-        self._merges = merges
+    _facts: Facts
+    _exists: Callable[[Dot], bool]
+    """Whether a write is still on a disk or in a running process."""
+    _merges: CrdtChecks
+
+    def __attrs_post_init__(self) -> None:
+        self._cluster, self._oracle = self._facts.cluster, self._facts.oracle
+        self._timeline, self._verdicts = self._facts.timeline, self._facts.verdicts
         self._backdated: set[Dot] = set()
         self._stable_at: dict[int, VersionVector] = {}
         """By boot id: what was stable at the last check."""

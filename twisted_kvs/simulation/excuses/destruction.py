@@ -13,6 +13,8 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable
 
+from attrs import define
+
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.versions import Version
 from twisted_kvs.simulation.model.oracle import joined
@@ -22,18 +24,16 @@ from twisted_kvs.simulation.world.disk import SimulatedDisk
 from .events import Cause, Timeline
 
 
+@define(eq=False, repr=False, slots=False)
 class Destruction:
     """Tells the timeline of lost only copies, and of writes at nodes with old state."""
 
-    def __init__(
-        self,
-        cluster: SimulatedCluster,
-        timeline: Timeline,
-        promised: Callable[[Name], VersionVector],
-    ) -> None:
-        """:param promised: returns what a node has with its journal (R55)."""
-        self._promised = promised
-        self._cluster, self._timeline = cluster, timeline
+    _cluster: SimulatedCluster
+    _timeline: Timeline
+    _promised: Callable[[Name], VersionVector]
+    """Returns what a node has with its journal (R55)."""
+
+    def __attrs_post_init__(self) -> None:
         self._removed_at: dict[Name, float] = {}
         self._was_alone = False
         """Whether a removed node has had an only copy until it could be given up."""

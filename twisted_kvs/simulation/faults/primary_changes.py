@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
+from attrs import define
+
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.clients import Clients
 from twisted_kvs.simulation.workloads.redis_races import RedisRaces
@@ -13,25 +15,16 @@ from .moves import Moves
 from .quiet_periods import QuietPeriods
 
 
+@define(eq=False, repr=False, slots=False)
 class PrimaryChanges:
     """The operations that change the primary while clients use it."""
 
-    def __init__(
-        self,
-        testbed: Testbed,
-        clients: Clients,
-        injector: FaultInjector,
-        *,
-        redis_races: RedisRaces,
-        moves: Moves,
-        quiet_periods: QuietPeriods,
-    ) -> None:
-        self._testbed, self._clients, self._injector = testbed, clients, injector
-        self._redis_races, self._moves, self._quiet_periods = (
-            redis_races,
-            moves,
-            quiet_periods,
-        )
+    _testbed: Testbed
+    _clients: Clients
+    _injector: FaultInjector
+    _redis_races: RedisRaces
+    _moves: Moves
+    _quiet_periods: QuietPeriods
 
     @operation
     def restart_primary(self, draw: int, drains: bool) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from itertools import count
 from random import Random
 
+from attrs import define
+
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import SETTLED_S
 from twisted_kvs.simulation.excuses.reply_limits import FAILOVER_S
@@ -17,19 +19,17 @@ from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 from .injector import FaultInjector
 
 
+@define(eq=False, repr=False, slots=False)
 class QueueFaults:
     """The operations that only histories with job queues have."""
 
-    def __init__(
-        self,
-        testbed: Testbed,
-        injector: FaultInjector,
-        clients: QueueClients,
-        streams: StreamClients,
-    ) -> None:
-        self._testbed, self._injector, self._clients = testbed, injector, clients
-        self._cluster, self._numbers = testbed.cluster, count()
-        self._streams = streams
+    _testbed: Testbed
+    _injector: FaultInjector
+    _clients: QueueClients
+    _streams: StreamClients
+
+    def __attrs_post_init__(self) -> None:
+        self._cluster, self._numbers = self._testbed.cluster, count()
 
     @operation
     def restart_at_work(self, after_primary: int, draw: int, drains: bool) -> None:

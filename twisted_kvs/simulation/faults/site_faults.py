@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from attrs import define
+
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.clients import Clients
 from twisted_kvs.simulation.workloads.redis_races import RedisRaces
@@ -10,20 +12,15 @@ from .injector import FaultInjector
 from .quiet_periods import QuietPeriods
 
 
+@define(eq=False, repr=False, slots=False)
 class SiteFaults:
     """The operations that only histories with sites have."""
 
-    def __init__(
-        self,
-        testbed: Testbed,
-        clients: Clients,
-        injector: FaultInjector,
-        *,
-        redis_races: RedisRaces,
-        quiet_periods: QuietPeriods,
-    ) -> None:
-        self._testbed, self._clients, self._injector = testbed, clients, injector
-        self._redis_races, self._quiet_periods = redis_races, quiet_periods
+    _testbed: Testbed
+    _clients: Clients
+    _injector: FaultInjector
+    _redis_races: RedisRaces
+    _quiet_periods: QuietPeriods
 
     @operation
     def cut_site(self, node: int, milliseconds: int) -> None:

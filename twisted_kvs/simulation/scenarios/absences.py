@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from random import Random
 
+from attrs import define
+
 from twisted_kvs.core.freed import FREED_BYTES_MIN
 from twisted_kvs.simulation.faults.injector import FaultInjector
 from twisted_kvs.simulation.testbed import Testbed, operation
@@ -18,19 +20,17 @@ ROUNDS = 3
 """How often the clients work during an absence."""
 
 
+@define(eq=False, repr=False, slots=False)
 class AbsenceScenarios:
     """Both sides of a long partition write; either may restart, or evict."""
 
-    def __init__(
-        self,
-        testbed: Testbed,
-        clients: Clients,
-        injector: FaultInjector,
-        *,
-        others: tuple[CrdtClients, QueueClients, EvictionScenarios],
-    ) -> None:
-        self._testbed, self._clients, self._injector = testbed, clients, injector
-        self._crdts, self._workers, self._evictions = others
+    _testbed: Testbed
+    _clients: Clients
+    _injector: FaultInjector
+    _others: tuple[CrdtClients, QueueClients, EvictionScenarios]
+
+    def __attrs_post_init__(self) -> None:
+        self._crdts, self._workers, self._evictions = self._others
 
     @operation
     def stay_away(self, node: int, draw: int, restarts: bool) -> None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
+from attrs import define
+
 from twisted_kvs.simulation.checks.crdts import COUNTER, SET
 from twisted_kvs.simulation.faults.injector import FaultInjector
 from twisted_kvs.simulation.testbed import Testbed, operation
@@ -15,18 +17,16 @@ PULLED_S = 2.0
 """The wait after a partition until the replicas have pulled a proxy's writes."""
 
 
+@define(eq=False, repr=False, slots=False)
 class CrdtScenarios:
     """Nodes change a CRDT while others compact it or forget its old writers."""
 
-    def __init__(
-        self, testbed: Testbed, injector: FaultInjector, crdt_clients: CrdtClients
-    ) -> None:
-        self._testbed, self._injector, self._crdt_clients = (
-            testbed,
-            injector,
-            crdt_clients,
-        )
-        self._advance = testbed.cluster.advance
+    _testbed: Testbed
+    _injector: FaultInjector
+    _crdt_clients: CrdtClients
+
+    def __attrs_post_init__(self) -> None:
+        self._advance = self._testbed.cluster.advance
 
     def _cut_off(self, node: int) -> None:
         self._injector.partition(1 << node % len(self._testbed.names))

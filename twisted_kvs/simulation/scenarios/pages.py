@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
+from attrs import define
+
 from twisted_kvs.simulation.faults.injector import FaultInjector
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.clients import Clients
@@ -13,19 +15,17 @@ from .evictions import EvictionScenarios
 from .replication import HEARD_S
 
 
+@define(eq=False, repr=False, slots=False)
 class PageScenarios:
     """Nodes split pages and begin trees without knowing of each other."""
 
-    def __init__(
-        self,
-        testbed: Testbed,
-        injector: FaultInjector,
-        clients: Clients,
-        *,
-        others: tuple[CrdtClients, EvictionScenarios],
-    ) -> None:
-        self._testbed, self._injector, self._clients = testbed, injector, clients
-        self._crdts, self._evictions = others
+    _testbed: Testbed
+    _injector: FaultInjector
+    _clients: Clients
+    _others: tuple[CrdtClients, EvictionScenarios]
+
+    def __attrs_post_init__(self) -> None:
+        self._crdts, self._evictions = self._others
 
     def _act(self, node: int, rng: Random) -> None:
         """Add many cells, or few; first maybe end the value in one of the ways."""

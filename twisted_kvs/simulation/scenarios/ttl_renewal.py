@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from attrs import define
+
 from twisted_kvs.simulation.faults.injector import FaultInjector
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.redis_races import RedisRaces
@@ -10,17 +12,13 @@ FORGOTTEN_S = 12.0
 """The wait for a healthy cluster to compact a tombstone."""
 
 
+@define(eq=False, repr=False, slots=False)
 class RenewalScenarios:
     """Scenarios in which Redis clients change TTLs at nodes that are cut off."""
 
-    def __init__(
-        self, testbed: Testbed, injector: FaultInjector, redis_races: RedisRaces
-    ) -> None:
-        self._testbed, self._injector, self._redis_races = (
-            testbed,
-            injector,
-            redis_races,
-        )
+    _testbed: Testbed
+    _injector: FaultInjector
+    _redis_races: RedisRaces
 
     @operation
     def renew_deleted_value(self, node: int, key: int) -> None:

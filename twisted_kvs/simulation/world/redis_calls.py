@@ -11,6 +11,8 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from random import Random
 
+from attrs import define
+
 from twisted_kvs.simulation.model.linearizability import (
     LIFE_S,
     NO_SUCH_KEY,
@@ -195,29 +197,24 @@ def is_plain(call: RaceCall) -> bool:
     return not call.is_transaction and (blind or only_reads(call))
 
 
+@define(eq=False, repr=False, slots=False)
 class RacingClient:
     """Sends one pipeline at a time, and records the times of each call."""
 
-    def __init__(
-        self,
-        pipelines: Iterable[Sequence[RaceCall]],
-        tick: Callable[[], int],
-        *,
-        readonly: bool = False,
-    ) -> None:
-        """
-        :param tick: the logical clock of all clients; returns ever greater numbers.
-        :param readonly: whether it has said READONLY, so that its reads may be stale.
-        """
-        self.pipelines = deque(pipelines)
+    _pipelines: Iterable[Sequence[RaceCall]]
+    _tick: Callable[[], int]
+    """The logical clock of all clients; returns ever greater numbers."""
+    readonly: bool = False
+    """Whether it has said READONLY, so that its reads may be stale."""
+
+    def __attrs_post_init__(self) -> None:
+        self.pipelines = deque(self._pipelines)
         self.calls = [call for pipeline in self.pipelines for call in pipeline]
         self.awaited: deque[RaceCall | None] = deque()
         """For each awaited reply, the call that it completes; None for the replies to
         MULTI and to queued commands."""
         self.sent: Sequence[RaceCall] = ()
         """The last pipeline."""
-        self.readonly = readonly
-        self._tick = tick
 
     def send(self) -> bytes:
         """Return the next pipeline, which the caller must send now."""

@@ -16,6 +16,7 @@ from typing import TypeAlias
 
 import apsw
 import msgspec
+from attrs import define
 
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
 from twisted_kvs.core.values import DAMAGED
@@ -40,6 +41,7 @@ _encode_past = msgspec.msgpack.Encoder().encode
 _decode_past = msgspec.msgpack.Decoder(list[int]).decode
 
 
+@define(eq=False, repr=False, slots=False)
 class ActorNumbers:
     """
     Maps actors to small numbers, and converts versions to rows.
@@ -51,19 +53,12 @@ class ActorNumbers:
     only ever added to that table.
     """
 
-    def __init__(
-        self,
-        connection: apsw.Connection,
-        *,
-        on_damage: Callable[[Dot], None] = lambda dot: None,
-    ) -> None:
-        """
-        Read the table of actors through ``connection``, now and when it grows.
+    _connection: apsw.Connection
+    _on_damage: Callable[[Dot], None] = lambda dot: None
+    """Called when a version is read that does not match its hash."""
 
-        :param on_damage: called when a version is read that does not match its hash.
-        """
-        self._connection = connection
-        self._on_damage = on_damage
+    def __attrs_post_init__(self) -> None:
+        """Read the table of actors through ``connection``, now and when it grows."""
         self._numbers: dict[Actor, int] = {}
         self._names: dict[int, Actor] = {}
         self._last = self._stored = self._settled = 0

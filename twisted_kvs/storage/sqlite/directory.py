@@ -28,6 +28,7 @@ from pathlib import Path
 
 import apsw
 import msgspec
+from attrs import define
 
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
@@ -68,38 +69,29 @@ class _Format(msgspec.Struct):
     format: int
 
 
+@define(eq=False, repr=False, slots=False)
 class StoreDirectory:
     """A node's data directory: locks it, creates it, and checks whose it is."""
 
-    def __init__(
-        self,
-        path: Path,
-        *,
-        name: Name,
-        fingerprints: tuple[str, ...],
-        may_be_divided: bool = False,
-        site: str = "",
-    ) -> None:
-        """
-        Remember the path; the directory is not accessed yet.
+    path: Path
+    _name: Name
+    """The name of the node that wants to use the directory."""
+    _fingerprints: tuple[str, ...]
+    """Identify the node's secrets, the signing one first."""
+    _may_be_divided: bool = False
+    """Whether a store that was split into groups is accepted."""
+    _site: str = ""
+    """The site that ``adopt`` and ``divide`` record."""
 
-        :param name: the name of the node that wants to use the directory.
-        :param fingerprints: identify the node's secrets, the signing one first.
-        :param may_be_divided: whether a store that was split into groups is accepted.
-        :param site: the site that ``adopt`` and ``divide`` record.
-        """
-        assert fingerprints
+    def __attrs_post_init__(self) -> None:
+        """Remember the path; the directory is not accessed yet."""
+        assert self._fingerprints
         # Absolute, because twistd changes its working directory later.
-        path = path.absolute()
-        self.path = path
-        self.database = path / DATABASE_FILE
+        self.path = self.path.absolute()
+        self.database = self.path / DATABASE_FILE
         self._files = os.fsencode(self.database), os.fsencode(f"{self.database}-wal")
-        self._lock_path = path / LOCK_FILE
-        self._identity_path = path / IDENTITY_FILE
-        self._name = name
-        self._fingerprints = fingerprints
-        self._may_be_divided = may_be_divided
-        self._site = site
+        self._lock_path = self.path / LOCK_FILE
+        self._identity_path = self.path / IDENTITY_FILE
         self._lock: int | None = None
         self._found: tuple[int, int] | None = None
         """Device and inode of the database; known after the first commit."""

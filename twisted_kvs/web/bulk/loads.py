@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 
 import msgspec
+from attrs import define
 from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred, gatherResults
 from twisted.internet.defer import TimeoutError as LockTimeoutError
 from twisted.internet.interfaces import IReactorTime
@@ -70,35 +71,26 @@ the batch by its idempotency key."""
 _log = Logger()
 
 
+@define(eq=False, repr=False, slots=False)
 class Load:
     """One ``POST /v1/bulk`` in progress: reads its lines and writes them in batches."""
 
-    def __init__(
-        self,
-        target: LoadTarget,
-        clock: IReactorTime,
-        body: IncomingBody,
-        *,
-        wall_us: Callable[[], int],
-        settings: Settings,
-        token: AccessToken | None,
-        only_new: bool,
-        client_left: Callable[[], bool],
-        long_line: DeferredLock,
-    ) -> None:
-        """
-        Prepare to load the lines of ``body`` into ``target``.
+    _target: LoadTarget
+    _clock: IReactorTime
+    _body: IncomingBody
+    _wall_us: Callable[[], int]
+    """Wall clock; a value that has expired counts as a deletion."""
+    _settings: Settings
+    _token: AccessToken | None
+    """Must allow all keys; None: the client needs none."""
+    _only_new: bool
+    """Whether to skip keys that have a value of another writer."""
+    _client_left: Callable[[], bool]
+    _long_line: DeferredLock
+    """Of this node; held while a load has a long line."""
 
-        :param wall_us: wall clock; a value that has expired counts as a deletion.
-        :param token: must allow all keys; None: the client needs none.
-        :param only_new: whether to skip keys that have a value of another writer.
-        :param long_line: of this node; held while a load has a long line.
-        """
-        self._target, self._clock, self._body = target, clock, body
-        self._wall_us, self._settings = wall_us, settings
-        self._token, self._only_new = token, only_new
-        self._client_left = client_left
-        self._long_line, self._has_long_line = long_line, False
+    def __attrs_post_init__(self) -> None:
+        self._has_long_line = False
         self._name = secrets.token_hex(8)
         self._batches = 0
         self._number = self._written = self._skipped = 0

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple, Protocol
 
+from attrs import define
+
 from twisted_kvs.commands.list_chunks import needs_rows
 from twisted_kvs.core.causality import actor_name
 from twisted_kvs.core.messages.requests import (
@@ -55,16 +57,15 @@ class LoadTarget(Protocol):
         """
 
 
+@define(eq=False, repr=False, slots=False)
 class NodeTarget:
     """The ``LoadTarget`` for the keys of one node."""
 
-    def __init__(
-        self,
-        node: NodeApi,
-        payload: Payload,
-        client_left: Callable[[], bool] | None = None,
-    ) -> None:
-        self._node, self._payload, self._client_left = node, payload, client_left
+    _node: NodeApi
+    _payload: Payload
+    _client_left: Callable[[], bool] | None = None
+
+    def __attrs_post_init__(self) -> None:
         self.stale = False
 
     def token(self) -> str:

@@ -10,6 +10,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from attrs import define
+
 from twisted_kvs.core.auth.access_tokens import AccessToken
 from twisted_kvs.core.errors import Forbidden, Unauthorized
 from twisted_kvs.core.messages.requests import Write
@@ -20,22 +22,15 @@ from .request import HttpRequest, Right
 _NONE, _KNOWN, _ADMIN = Right.NONE, Right.KNOWN, Right.ADMIN
 
 
+@define(eq=False, repr=False, slots=False)
 class ClientGate:
     """Authenticates and authorizes a client's HTTP request by its access token."""
 
-    def __init__(
-        self,
-        decode: Callable[[bytes], AccessToken | None],
-        *,
-        wall_us: Callable[[], int],
-    ) -> None:
-        """
-        :param decode: returns the token in a header ``Authorization``, which may have
-            expired, or raises ``Unauthorized``.  None: clients need no token.
-        :param wall_us: wall clock in microseconds since the epoch.
-        """
-        self._decode = decode
-        self._wall_us = wall_us
+    _decode: Callable[[bytes], AccessToken | None]
+    """Returns the token in a header ``Authorization``, which may have expired, or
+    raises ``Unauthorized``.  None: clients need no token."""
+    _wall_us: Callable[[], int]
+    """Wall clock in microseconds since the epoch."""
 
     def check(self, request: HttpRequest) -> None:
         """
