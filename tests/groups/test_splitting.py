@@ -96,7 +96,7 @@ class SplitTests(SplitCase):
         """The writes that a killed node has answered early are split, too (R55)."""
         early = [version(B, number, f"early {number}") for number in range(1, 9)]
         with self.machine.opened() as store:
-            store.journal.append(JournalRecord(1, early))
+            store._journal.append(JournalRecord(1, early))
         self.machine.prepare(2)
         [state] = self.machine.held(2).states
         self.assertEqual(state and state.vv.get(B), len(early))

@@ -19,7 +19,9 @@ from twisted_kvs.core.protocol import PROTOCOL_VERSION
 from twisted_kvs.core.replica.stage_changes import StagePart, ValidateStage
 from twisted_kvs.core.replica.state import Commit, Pasts, ReplicaState
 from twisted_kvs.core.versions import SEAL_TS, Version, version_hash
-from twisted_kvs.storage.api import START, Cursor, Snapshot, Storage
+from twisted_kvs.storage.api import START, Cursor
+from twisted_kvs.storage.sqlite.snapshot import SqliteSnapshot
+from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 NAME = Name("10.0.0.1:8080")
 A, B, C = (make_actor(Name(f"10.0.0.{n}:8080"), n) for n in (1, 2, 3))
@@ -117,7 +119,7 @@ def fields(of: Version) -> tuple[object, ...]:
 
 
 def listing(
-    snapshot: Snapshot,
+    snapshot: SqliteSnapshot,
     base: VersionVector | None = None,
     *,
     versions_max: int = 1000,
@@ -136,12 +138,14 @@ def listing(
     return parts
 
 
-def listed(snapshot: Snapshot, base: VersionVector | None = None) -> list[Version]:
+def listed(
+    snapshot: SqliteSnapshot, base: VersionVector | None = None
+) -> list[Version]:
     """Read what ``base`` lacks, as one list."""
     return [x for part in listing(snapshot, base) for x in part]
 
 
-def live_dots(snapshot: Snapshot, *, dots_max: int = 1000) -> list[list[Dot]]:
+def live_dots(snapshot: SqliteSnapshot, *, dots_max: int = 1000) -> list[list[Dot]]:
     """Read all parts of the list of what is live."""
     parts = []
     cursor: Cursor | None = START
@@ -154,7 +158,7 @@ def live_dots(snapshot: Snapshot, *, dots_max: int = 1000) -> list[list[Dot]]:
 
 
 def uncompacted(
-    storage: Storage,
+    storage: SqliteStorage,
     upto: VersionVector,
     *,
     versions_max: int = 1000,

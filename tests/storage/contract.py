@@ -10,7 +10,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_kvs.core.causality import DOT_COUNTER_MAX, Actor, Dot
 from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.versions import Version
-from twisted_kvs.storage.api import START, STORED_COUNTER_MAX, SnapshotLost, Storage
+from twisted_kvs.storage.api import START, STORED_COUNTER_MAX, SnapshotLost
+from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 from .commits import (
     A,
@@ -37,15 +38,15 @@ class StorageCase(SynchronousTestCase):
         self.addCleanup(self.close)
         self.commits = Commits()
 
-    def make(self) -> Storage:
+    def make(self) -> SqliteStorage:
         """Make a store that is fresh and not open."""
         raise NotImplementedError
 
-    def again(self) -> Storage:
+    def again(self) -> SqliteStorage:
         """Make another object for the store that was closed."""
         raise NotImplementedError
 
-    def crash(self) -> Storage:
+    def crash(self) -> SqliteStorage:
         """End the process as if by kill -9; return a store that is not open."""
         raise NotImplementedError
 

@@ -33,8 +33,8 @@ from twisted_kvs.core.gc.usage import readable_bytes, usage_of
 from twisted_kvs.core.names import parse_name
 from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.versions import Version, insert, maximal, visible
-from twisted_kvs.storage.api import Snapshot
 from twisted_kvs.storage.sqlite import schema, write_buffer
+from twisted_kvs.storage.sqlite.snapshot import SqliteSnapshot
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.thread import CallersThread
 
@@ -142,7 +142,7 @@ class ModelledStore:
         self.joined = 0
         """What of the other one's reaping is known here."""
         self.fenced = False
-        self.snapshots: list[tuple[Snapshot, ReplicaState, list[Dot]]] = []
+        self.snapshots: list[tuple[SqliteSnapshot, ReplicaState, list[Dot]]] = []
         self.start()
         self.finish(self.commits.of())
 

@@ -136,7 +136,7 @@ class OutdatedWrites:
         upto = bypass.writes_in(replica_set.replica.durable.vv)
         late, size = list[VersionSummary](), 0
         for _, found in outlines_between(
-            replica_set.storage, join(done, bypass.had), upto
+            replica_set.storage.by_counter, join(done, bypass.had), upto
         ):
             found = [one for one in found if one.length and one.ts <= bypass.until_us]
             late, size = late + found, size + sum([len(one.key) for one in found])

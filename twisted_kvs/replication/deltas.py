@@ -34,7 +34,8 @@ from twisted_kvs.core.messages.peer import (
 )
 from twisted_kvs.core.replica.outcomes import Frontier, Stage
 from twisted_kvs.core.versions import Version
-from twisted_kvs.storage.api import START, Cursor, Snapshot, SnapshotLost
+from twisted_kvs.storage.api import START, Cursor, SnapshotLost
+from twisted_kvs.storage.sqlite.snapshot import SqliteSnapshot
 
 from .catch_up_state import OwnStanding
 from .lost_writes import LostWrites
@@ -55,7 +56,7 @@ class _Session:
     """The sender's state of a multi-part delta that a peer is fetching."""
 
     peer: Name
-    snapshot: Snapshot
+    snapshot: SqliteSnapshot
     known: VersionVector
     """What the peer has already; the delta omits it."""
     cursor: Cursor | None
@@ -159,7 +160,7 @@ class DeltaSender:
         folded = not snapshot.result.unfolded
         return replace(delta, session=self._numbers, full=full, folded=folded)
 
-    def _are_many(self, snapshot: Snapshot, known: VersionVector) -> bool:
+    def _are_many(self, snapshot: SqliteSnapshot, known: VersionVector) -> bool:
         """
         Whether a peer lacks more versions than fit into a part, by their dots alone.
 
@@ -250,7 +251,7 @@ class DeltaSender:
         self._sessions.clear()
 
     def _list(
-        self, snapshot: Snapshot, base: VersionVector, after: Cursor, scale: int
+        self, snapshot: SqliteSnapshot, base: VersionVector, after: Cursor, scale: int
     ) -> tuple[list[Version], Cursor | None]:
         settings = self._runtime.settings
         return snapshot.missing(

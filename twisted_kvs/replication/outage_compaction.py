@@ -104,7 +104,7 @@ class AbsenceCompaction:
         # Not for a few: each dropped seal makes the members return by a full join.
         are_many = storage.usage.tombstones > min(budget, settings.tombstone_bytes_min)
         wanted = absence.stable if are_many else EMPTY
-        for upto, found in outlines_between(storage, self._walked, wanted):
+        for upto, found in outlines_between(storage.by_counter, self._walked, wanted):
             self._drop_seals(found, absence.stable)
             if self._cap:
                 self._remember(evictions := self._evictions(found, absence.stable))
@@ -115,7 +115,9 @@ class AbsenceCompaction:
         peers = map(self._replica_set.of, self._members.peers - absence.members)
         if seals and is_over:
             self._record(absence, budget)
-            for _, found in outlines_between(storage, self._forgotten, self._walked):
+            for _, found in outlines_between(
+                storage.by_counter, self._forgotten, self._walked
+            ):
                 evictions = self._evictions(found, self._walked)
                 seal(self._replica_set.replica, [one.key for one in evictions])
                 yield len(found)

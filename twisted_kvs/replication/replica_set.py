@@ -38,8 +38,8 @@ from twisted_kvs.core.messages.peer import (
 )
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import WriteAges
-from twisted_kvs.storage.api import Storage
 from twisted_kvs.storage.committer import Committer
+from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 TIER = 2**30
 """The places in the failover order come in tiers of this size: replicas with room,
@@ -159,7 +159,7 @@ class ReplicaSet:
     _runtime: Runtime
     _members: Members
     replica: Replica
-    storage: Storage
+    storage: SqliteStorage
     committer: Committer
 
     def __attrs_post_init__(self) -> None:

@@ -26,8 +26,8 @@ from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.versions import Version
 from twisted_kvs.metrics import CommitMetrics
 
-from .api import Storage
 from .early_writes import EarlyWrites
+from .sqlite.store import SqliteStorage
 
 CROWD = 4
 """A commit with at least this many writes shows that clients write concurrently, so the
@@ -62,7 +62,7 @@ class Committer:
     _log = Logger()
 
     replica: Replica
-    storage: Storage
+    storage: SqliteStorage
     _: KW_ONLY
     stored: ReplicaState
     """The replica's state record as of the last durable commit."""

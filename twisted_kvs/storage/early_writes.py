@@ -30,8 +30,8 @@ from twisted_kvs.core.versions import Version
 from twisted_kvs.core.wire import WireVector
 from twisted_kvs.metrics import Fallback
 
-from .api import Storage
 from .journal import JournalRecord
+from .sqlite.store import SqliteStorage
 
 VERSIONS_MAX = 2000
 """Limit for the promised versions of one commit; the queue of pushes holds two such."""
@@ -55,7 +55,7 @@ class EarlyWrites:
     _log = Logger()
 
     _replica: Replica
-    _storage: Storage
+    _storage: SqliteStorage
     _window_ms: int
     _clock: IReactorTime
     _commit: Callable[[], None]
@@ -180,7 +180,7 @@ class EarlyWrites:
         self._cancel()
 
 
-def commit_journal(storage: Storage, name: Name) -> None:
+def commit_journal(storage: SqliteStorage, name: Name) -> None:
     """
     Commit what the last process has left in the journal, without a node.
 

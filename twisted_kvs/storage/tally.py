@@ -68,7 +68,7 @@ class Tally(Struct):
     readable: LiveTotals = field(default_factory=LiveTotals)
     """The store keeps this up to date, by ``recount``."""
     count_fault: str = ""
-    """See ``Storage.count_fault``."""
+    """See ``SqliteStorage.count_fault``."""
     valid: dict[int, int] = field(default_factory=dict)
     """For each valid stage, the oldest first: how many versions are left to fold."""
     active_fences: dict[int, ActiveFence] = field(default_factory=dict)

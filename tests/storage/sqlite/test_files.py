@@ -63,7 +63,9 @@ class FilesCase(SqliteCase):
 
     def journal_some(self) -> None:
         for n in range(1, 11):
-            self.storage.journal.append(JournalRecord(n, [version(A, n, value=SECRET)]))
+            self.storage._journal.append(
+                JournalRecord(n, [version(A, n, value=SECRET)])
+            )
 
     def logged_at_start(self) -> str:
         with capturedLogs() as events:
@@ -128,7 +130,7 @@ class DamageTests(FilesCase):
         self.assertIn("kvs.journal is damaged", self.logged_at_start())
         [kept] = self.path.glob("*.damaged-*")
         self.assertEqual(kept.read_bytes(), damaged)
-        self.assertEqual(len(self.storage.journal.left.versions), 5)
+        self.assertEqual(len(self.storage._journal.left.versions), 5)
         self.kill()
         self.assertEqual(self.logged_at_start(), "")
 
@@ -158,7 +160,7 @@ class ErasureTests(FilesCase):
     def test_journal(self) -> None:
         """Committed records are overwritten."""
         self.journal_some()
-        self.storage.journal.clear()
+        self.storage._journal.clear()
         self.assertEqual(self.holders(), [])
 
     def test_busy_store(self) -> None:

@@ -12,8 +12,9 @@ from tests.storage.commits import A, listed, version
 from tests.storage.contract import StorageCase
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.core.versions import Version
-from twisted_kvs.storage.api import SnapshotLost, Storage
+from twisted_kvs.storage.api import SnapshotLost
 from twisted_kvs.storage.sqlite.memory import MemoryStorage
+from twisted_kvs.storage.sqlite.store import SqliteStorage
 
 
 class MemoryTests(StorageCase):
@@ -21,7 +22,7 @@ class MemoryTests(StorageCase):
 
     storage: MemoryStorage
 
-    def make(self) -> Storage:
+    def make(self) -> SqliteStorage:
         self.clock = Clock()
         return MemoryStorage(self.clock, 8 * MIB)
 

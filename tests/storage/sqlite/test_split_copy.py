@@ -32,7 +32,6 @@ from tests.storage.test_agreement import (
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.replica.state import GraveyardChanges
 from twisted_kvs.core.values import DAMAGED
-from twisted_kvs.storage.api import Storage
 from twisted_kvs.storage.sqlite import schema, split_copy
 from twisted_kvs.storage.sqlite.directory import DATABASE_FILE
 from twisted_kvs.storage.sqlite.split_copy import narrow_database
@@ -70,7 +69,7 @@ def run_sql(directory: Path, statement: str) -> list[tuple[object, ...]]:
         return list(database.execute(statement))
 
 
-def shown(store: Storage, keys: frozenset[str]) -> list[object]:
+def shown(store: SqliteStorage, keys: frozenset[str]) -> list[object]:
     """Return all that a store shows of some keys."""
     with closing(store.snapshot()) as snapshot:
         vv = snapshot.state.vv
@@ -144,7 +143,7 @@ class HalvesTests(SynchronousTestCase):
             part.close()
 
     def compare(
-        self, whole: Storage, parts: dict[SqliteStorage, frozenset[str]]
+        self, whole: SqliteStorage, parts: dict[SqliteStorage, frozenset[str]]
     ) -> None:
         for part, keys in parts.items():
             self.assertEqual(shown(part, frozenset(KEYS)), shown(whole, keys))

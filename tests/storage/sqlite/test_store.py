@@ -41,7 +41,7 @@ from twisted_kvs.core.causality import Name, make_actor
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.replica.pending import PendingSiblings
 from twisted_kvs.core.replica.state import Commit, CommitResult
-from twisted_kvs.storage.api import START, SnapshotLost, Storage
+from twisted_kvs.storage.api import START, SnapshotLost
 from twisted_kvs.storage.sqlite import schema, store
 from twisted_kvs.storage.sqlite.file_space import WAL_BYTES_MAX
 from twisted_kvs.storage.sqlite.queries import SMALL_VALUE_BYTES
@@ -63,7 +63,7 @@ class SqliteCase(contract.StorageCase):
         self.path = Path(self.mktemp())
         super().setUp()
 
-    def make(self) -> Storage:
+    def make(self) -> SqliteStorage:
         return self.in_directory(CallersThread())
 
     def in_directory(
@@ -77,10 +77,10 @@ class SqliteCase(contract.StorageCase):
             wal_bytes_max=wal_bytes_max,
         )
 
-    def again(self) -> Storage:
+    def again(self) -> SqliteStorage:
         return self.make()
 
-    def crash(self) -> Storage:
+    def crash(self) -> SqliteStorage:
         # What is on disk while the store is open is what a kill leaves.
         image = Path(self.mktemp())
         shutil.copytree(self.path, image)
@@ -297,7 +297,7 @@ class _SlowThread:
 class PublicationTests(SqliteCase):
     """Between the writer's commit and its publication on the reactor's thread."""
 
-    def make(self) -> Storage:
+    def make(self) -> SqliteStorage:
         self.thread = _SlowThread()
         return self.in_directory(self.thread)
 
@@ -593,7 +593,7 @@ class ThreadTests(SqliteCase):
         self.threads = threading.active_count()
         super().setUp()
 
-    def make(self) -> Storage:
+    def make(self) -> SqliteStorage:
         self.reactor = _CalledReactor()
         return self.in_directory(StoreThread(self.reactor))
 

@@ -32,7 +32,7 @@ from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.versions import Antichain, Version
 from twisted_kvs.slots import WHOLE, SlotRange
 from twisted_kvs.storage.early_writes import commit_journal
-from twisted_kvs.storage.journal import JOURNAL_FILE
+from twisted_kvs.storage.journal import JOURNAL_FILE, Journal
 from twisted_kvs.storage.sqlite.directory import (
     DATABASE_FILE,
     IDENTITY_FILE,
@@ -171,6 +171,10 @@ class SimulatedDisk(SqliteStorage):
         if key not in self._read:
             self._read[key] = super().versions(key)
         return self._read[key]
+
+    @property
+    def journal(self) -> Journal:
+        return self._journal
 
     def disk_space(self) -> None:
         return None

@@ -98,7 +98,7 @@ class UncompactedRows:
     def pasts(
         self, upto: VersionVector, after: Cursor, versions_max: int
     ) -> tuple[Pasts | None, Cursor] | None:
-        """Implement ``Storage.pasts``."""
+        """Implement ``SqliteStorage.pasts``."""
         for above, last in self._spans(upto, after):
             [(end,)] = self._execute(_END, (0, above, last, versions_max))
             if end is None:

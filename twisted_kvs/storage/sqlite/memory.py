@@ -87,7 +87,7 @@ class MemoryStorage(SqliteStorage):
         return self._files.contents[f"{self._path}-wal"].size
 
     @property
-    def journal(self) -> None:  # type: ignore[override]  # as ``Storage`` allows
+    def journal(self) -> None:
         return None
 
     def disk_space(self) -> None:

@@ -25,7 +25,6 @@ from twisted_kvs.storage.api import (
     START,
     STORED_COUNTER_MAX,
     Cursor,
-    Snapshot,
     SnapshotLost,
     part_bytes,
 )
@@ -64,7 +63,7 @@ class Source(DatabaseReader, Protocol):
         """Unregister a closed snapshot and take back its connection."""
 
 
-class SqliteSnapshot(Snapshot):
+class SqliteSnapshot:
     """A view of the SQLite store at one commit, held by an open read transaction."""
 
     def __init__(
@@ -94,11 +93,17 @@ class SqliteSnapshot(Snapshot):
 
     @property
     def state(self) -> ReplicaState:
+        """
+        The replica's state record at the snapshot's commit.
+
+        Its fields ``retired`` and ``membership`` may be missing.
+        """
         # The state's field "retired" is empty here: see Record.state.
         return self._record.state
 
     @property
     def result(self) -> CommitResult:
+        """The store's checksum, and how many staged versions are still to be folded."""
         return self._tally.result
 
     @reads
@@ -110,6 +115,21 @@ class SqliteSnapshot(Snapshot):
         versions_max: int,
         bytes_max: int,
     ) -> tuple[list[Version], Cursor | None]:
+        """
+        Return one part of the versions that a peer with version vector ``base`` lacks.
+
+        They are ordered by actor, then by counter.  The snapshot's version vector
+        covers all of them.  Some may be dominated, if a stage is not folded yet.
+
+        :param after: ``START``, or the cursor that the last call returned.
+        :param versions_max: the most versions in the part, > 0.
+        :param bytes_max: the most bytes in the part, counted by ``part_bytes``; a
+            larger version gets a part of its own.
+        :returns: the versions, and the cursor for the next part, which is None after
+            the last part.  A part may be empty, if a fence dooms many versions.
+        :raises SnapshotLost: if the store closed the snapshot to shrink its log.
+        :raises ValueDamaged: if a value does not match its hash.
+        """
         assert versions_max > 0
         unpack = self._storage.unpack
         found: list[Version] = []
@@ -142,6 +162,18 @@ class SqliteSnapshot(Snapshot):
     def live(
         self, after: Cursor, *, dots_max: int, listed: VersionVector = EMPTY
     ) -> tuple[LiveDots, Cursor | None]:
+        """
+        Return one part of the dots of all visible versions, for a full join (R10).
+
+        As in ``missing``, some versions may be dominated.
+
+        :param after: ``START``, or the cursor that the last call returned.
+        :param dots_max: the most dots in the part, > 0.
+        :param listed: leave out the dots that this vector covers.
+        :returns: ascending counters by actor, and the cursor for the next part, which
+            is None after the last part.
+        :raises SnapshotLost: if the store closed the snapshot to shrink its log.
+        """
         assert dots_max > 0
         found: LiveDots = {}
         last, room = after, dots_max
@@ -202,6 +234,7 @@ class SqliteSnapshot(Snapshot):
                 return
 
     def close(self) -> None:
+        """Release the snapshot; safe to call twice."""
         connection, self._connection = self._connection, None
         if connection is not None:
             self._storage.give_back(self, connection)

@@ -35,18 +35,11 @@ from twisted.python.failure import Failure
 from twisted_kvs.core.causality import Actor, Dot, Name, VersionVector
 from twisted_kvs.core.errors import DiskFull, StoreRefused
 from twisted_kvs.core.gc.usage import Usage
-from twisted_kvs.core.replica.reader import Change
+from twisted_kvs.core.replica.reader import Change, VersionReader
 from twisted_kvs.core.replica.state import Commit, CommitResult, Pasts, ReplicaState
 from twisted_kvs.core.values import EMPTIED
 from twisted_kvs.core.versions import Antichain, Version, maximal
-from twisted_kvs.storage.api import (
-    END,
-    Cursor,
-    Expiry,
-    LiveTotals,
-    Storage,
-    VersionSummary,
-)
+from twisted_kvs.storage.api import END, Cursor, Expiry, LiveTotals, VersionSummary
 from twisted_kvs.storage.faults import explain, is_damage
 from twisted_kvs.storage.journal import Journal
 from twisted_kvs.storage.progress import Progress
@@ -100,8 +93,8 @@ IDLE_SNAPSHOTS_MAX = 4
 """How many connections of closed snapshots are kept for reuse."""
 
 
-class SqliteStorage(Storage):
-    """The durable store of a node: an SQLite database in its data directory."""
+class SqliteStorage(VersionReader):
+    """A node's store of versions; use it only on the reactor's thread."""
 
     _log = Logger()
 
@@ -155,6 +148,15 @@ class SqliteStorage(Storage):
     # Opening and closing.
 
     def open(self) -> ReplicaState | None:
+        """
+        Open the store, and discard deltas that were only partly received.
+
+        :returns: the state record of the last commit; None for a new store.
+        :raises StoreRefused: if it is in use or damaged, has a newer format, or belongs
+            to another node or cluster.  The message names the file.
+        :raises DiskFull: if it is new or must be upgraded, and there is no space, or if
+            another program has locked it for a minute.
+        """
         assert self._writer is None, "open already"
         identity = self._directory.acquire()
         path = self._directory.database
@@ -223,6 +225,11 @@ class SqliteStorage(Storage):
         return complete_state(self._reader, record)
 
     def close(self) -> Deferred[None]:
+        """
+        Finish the commit in progress and close the store.
+
+        :returns: fires when another process can use the directory.
+        """
         writer, self._writer = self._writer, None
         if writer is None:
             return succeed(None)
@@ -253,10 +260,16 @@ class SqliteStorage(Storage):
 
     @property
     def result(self) -> CommitResult:
+        """
+        The store's checksum, and how many staged versions are still to be folded.
+
+        Both belong to the last commit whose Deferred has fired.
+        """
         return self._tally.result
 
     @property
     def size_bytes(self) -> int:
+        """Size of the files on disk, or of keys and values in memory."""
         return file_bytes(self._directory.database) + self.wal_bytes
 
     @property
@@ -266,25 +279,35 @@ class SqliteStorage(Storage):
 
     @property
     def damaged(self) -> int:
+        """
+        How many stored versions have failed their checksum since the process started.
+
+        Their value reads as ``DAMAGED``.
+        """
         return len(self._damaged)
 
     @property
     def usage(self) -> Usage:
+        """The size of the visible versions, as of the same commit as ``result``."""
         return self._tally.usage
 
     @property
     def readable(self) -> LiveTotals:
+        """The size and number of the keys, as of the same commit as ``result``."""
         return self._tally.readable
 
     @property
     def count_fault(self) -> str:
+        """The bug that makes ``readable`` invalid until the next start; or empty."""
         return "" if self._writer is None else self._writer.tally.count_fault
 
     @property
-    def journal(self) -> Journal:
+    def journal(self) -> Journal | None:
+        """Takes the writes that are answered early; None if there is no disk (R55)."""
         return self._journal
 
     def disk_space(self) -> tuple[int, int] | None:
+        """Return the free and the total bytes of the disk; None if there is none."""
         try:
             total, _, free = shutil.disk_usage(self._directory.database)
         except OSError:
@@ -293,9 +316,11 @@ class SqliteStorage(Storage):
 
     @property
     def missing_bytes(self) -> int:
+        """How much must be freed on a disk that has room for deletes only; else 0."""
         return self._reserve.missing_bytes
 
     def check_room(self) -> None:
+        """Update ``missing_bytes`` and the reserve; call it in each gossip round."""
         writer, reserve = self._writer, self._reserve
         if writer is None or self._is_tending or not self._groups:
             return
@@ -312,14 +337,30 @@ class SqliteStorage(Storage):
 
     @reads
     def by_counter(self, actor: Actor, above: int, upto: int) -> list[VersionSummary]:
+        """
+        Return an actor's first versions with ``above < counter <= upto``, ascending.
+
+        Invisible versions are included; ``first_outlines`` limits the list.
+        """
         spans = self._actors.spans({actor: upto}, {actor: above})
         return scan(self._reader, BY_DOT, spans[0]) if spans else []
 
     def by_key(self, first: str) -> Iterator[VersionSummary]:
+        """
+        Iterate over the values from the key ``first`` on; use it as ``listed``.
+
+        Tombstones, emptied CRDTs, hidden values and staged versions are left out, and
+        take no time.
+        """
         return starmap(VersionSummary, self._stream(BY_KEY, first))
 
     @reads
     def by_expiry(self, after: Expiry) -> list[VersionSummary]:
+        """
+        Return the first versions that expire after ``after``, in that order.
+
+        Invisible versions are included; ``first_outlines`` limits the list.
+        """
         return scan(self._reader, BY_EXPIRY, after)
 
     def count(self) -> int:
@@ -347,6 +388,7 @@ class SqliteStorage(Storage):
         return found
 
     async def prefetch(self, key: str) -> None:
+        """Load the large values of a key on another thread, for a read that follows."""
         read = partial(read_beside, partial(self._connect, SNAPSHOT_CACHE_KIB), key)
         self._actors.offer(await self._prefetching.run(self._thread.run_beside, read))
 
@@ -430,6 +472,22 @@ class SqliteStorage(Storage):
         versions_max: int,
         bytes_max: int,
     ) -> tuple[list[str], Cursor | None]:
+        """
+        Return one part of the keys that compaction still has to clean up.
+
+        These are the keys of visible versions that still have a past or are tombstones,
+        as of the last commit whose Deferred has fired.  The cost depends on the number
+        of such versions, not on the size of the store.
+
+        :param upto: only versions that this vector covers are examined.
+        :param after: ``START``, or the cursor that the last call returned; it stays
+            valid if there are commits between the calls.
+        :param versions_max: the most versions to examine, > 0.
+        :param bytes_max: the most bytes of keys and values to examine; at least one
+            version is examined.
+        :returns: the keys, each once, in the order of their versions' dots, and the
+            cursor for the next part, which is None after the last part.
+        """
         assert versions_max > 0
         tally = self._tally
         keys: dict[str, None] = {}
@@ -449,12 +507,30 @@ class SqliteStorage(Storage):
     def pasts(
         self, upto: VersionVector, after: Cursor, *, versions_max: int
     ) -> tuple[Pasts | None, Cursor] | None:
+        """
+        Return the next range of one actor's versions whose pasts or seals can go.
+
+        Compaction drops them by range, without loading the versions.  The scan examines
+        the versions that ``uncompacted`` would, but those of one actor only.  Call it
+        only while no valid stage is left to fold.
+
+        :returns: the range, or None if no examined version qualifies, and the next
+            cursor; None if there is nothing more to examine.
+        """
         return self._uncompacted.pasts(upto, after, versions_max)
 
     @reads
     def expiring(
         self, before: Expiry, *, versions_max: int, bytes_max: int = 0
     ) -> list[tuple[Expiry, str]]:
+        """
+        Return the versions whose TTL ends before ``before``, the latest first.
+
+        :param versions_max: the most versions to return, > 0.
+        :param bytes_max: the store stops once the values have this many bytes,
+            which the caller would have to read; 0: no limit.
+        :returns: positions and keys; also of versions that are not visible.
+        """
         rows = list(self._reader.execute(EXPIRING, (*before, versions_max)))
         if bytes_max:
             sizes = list(accumulate(row[3] for row in rows))
@@ -463,6 +539,12 @@ class SqliteStorage(Storage):
 
     @reads
     def snapshot(self) -> SqliteSnapshot:
+        """
+        Return a snapshot of the last durable commit; close it after use.
+
+        The Deferred of that commit may not have fired yet.  A new store has no state
+        record, so call this only after the first commit.
+        """
         connection = (
             self._idle.pop() if self._idle else self._connect(SNAPSHOT_CACHE_KIB)
         )
@@ -485,6 +567,22 @@ class SqliteStorage(Storage):
     # Writing.
 
     def commit(self, commit: Commit) -> Deferred[CommitResult]:
+        """
+        Write one commit atomically and durably.
+
+        Wait for its Deferred before the next commit.  Until it fires, the keys that the
+        commit changes may read as before or after it; all other keys read the same.
+        With ``Commit.forget_all``, all keys read as before.
+
+        Several stages may be filled at the same time, but each version is stored only
+        once.  If a part of a stage brings a version that is visible already, the store
+        skips it.  If the version is in another stage that is being filled, the store
+        moves it; that other stage can then only be dropped.
+
+        :returns: fires on the reactor's thread when the commit is durable and visible.
+            Fails with ``DiskFull`` if nothing was stored; the store remains usable.
+            After any other failure the node must stop.
+        """
         if self._broken is not None:
             return fail(self._broken)
         writer = self._writer
@@ -556,6 +654,10 @@ class SqliteStorage(Storage):
         return outcome
 
     async def preload(self, value: bytes) -> None:
+        """
+        Write a large value in slices between commits, so that the commit of a version
+        with this very object is short.  If that fails, the commit writes the value.
+        """
         if (writer := self._writer) is None or self.missing_bytes:
             return
         step, more = partial(writer.write_piece, writer.pieces.preload(value)), True
@@ -570,6 +672,7 @@ class SqliteStorage(Storage):
             self._maintenance_failed(Failure())
 
     def end_preload(self, value: bytes) -> None:
+        """End ``preload``: free the value's space, unless a commit has used it."""
         if self._writer is not None:
             self._resting.start()
             self._actors.offer({})
@@ -577,6 +680,10 @@ class SqliteStorage(Storage):
             self._thread.run(end).addErrback(self._maintenance_failed)
 
     def hide_expired(self, wall_us: int, *, age_us: int) -> None:
+        """
+        Begin to hide the values that expired at least ``age_us`` ago from lists of
+        keys, in slices between commits.  If the clock was set back, show values again.
+        """
         if self._writer is not None and not self._is_hiding:
             hiding = ensureDeferred(self._hide(self._writer, wall_us, age_us))
             hiding.addErrback(self._maintenance_failed)
@@ -681,6 +788,11 @@ class SqliteStorage(Storage):
             self._tell_broken(failure)
 
     def when_broken(self, told: Callable[[Failure], None]) -> None:
+        """
+        Call ``told`` once if the store becomes unusable outside a commit.
+
+        The node must stop then.
+        """
         self._tell_broken = told
         if self._broken is not None:
             told(self._broken)
