@@ -177,6 +177,19 @@ class HouseRuleTests(SynchronousTestCase):
         }
         self.assertEqual(too_long, {})
 
+    def test_rules_are_named(self) -> None:
+        """A module that cites a rule of the protocol gives its heading once."""
+        pages = PROJECT.glob("docs/internals/protocol/*.md")
+        text = "".join(page.read_text("utf-8") for page in pages)
+        names = dict(re.findall(r"(?m)^## ([RG]\d+) (.*)", text))
+        missing = []
+        for path in (PROJECT / "twisted_kvs").rglob("*.py"):
+            source = path.read_text("utf-8")
+            for rule in set(re.findall(r"\b[RG]\d+\b", source)):
+                if (named := f"{rule}, {names[rule]}").lower() not in source.lower():
+                    missing.append(f"{path.name}: {named}")
+        self.assertEqual(missing, [])
+
     def test_class_names_are_unique(self) -> None:
         """A class name means one thing in each package below ``twisted_kvs``."""
         package = PROJECT / "twisted_kvs"

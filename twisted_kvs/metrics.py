@@ -8,6 +8,8 @@ did, and its callers count.
 Invariants: totals only grow.  The number of counters depends on the program and the
 cluster's members, never on what clients send; ``limits/refused_commands.py`` has those
 that do.
+
+Rule: R55, early answers.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ Maps keys to groups: the hash slots of Redis Cluster, in equal ranges (G1).
 
 Invariant: a key keeps its slot for ever, and a group is only ever split into halves.
 So keys with the same slot stay together.
+
+Rules: R35, databases and other keys; G1, slots; G2, groups.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Export and bulk-load any number of keys, with the blocking ``Client``."""
+"""
+Export and bulk-load any number of keys, with the blocking ``Client``.
+
+Rule: R55, early answers.
+"""
 
 from __future__ import annotations
 

@@ -7,6 +7,8 @@ Invariant: the separate port of a group gets a request of the program, or an acc
 token, only if the client knows the machine by its name, and the port has answered a
 probe with that name and its group.  Behind a port mapping, that port may belong to
 another service.
+
+Rule: G2, groups.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@ The members of the cluster: which are believed alive, and which are replicas (R1
 
 Roles are computed from the view, K, liveness and sites, and change as soon as one of
 these does.
+
+Rules: R12, stable; R15, roles; R16, view; R23, the primary; R29, protocol version;
+R37, nodes that join by themselves; R39, sites; R58, a busy or silent primary.
 """
 
 from __future__ import annotations

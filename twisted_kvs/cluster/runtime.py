@@ -1,4 +1,8 @@
-"""The environment of a node's parts: identity, settings, clocks and randomness."""
+"""
+The environment of a node's parts: identity, settings, clocks and randomness.
+
+Rule: R1, identity.
+"""
 
 from __future__ import annotations
 

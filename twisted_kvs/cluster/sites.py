@@ -4,6 +4,8 @@ Where the other nodes are: their sites (R39), and the round trips to them (R40).
 A *site* is a set of nodes with the same ``KVS_SITE``.  The empty name stands for the
 whole cluster.  A peer is *remote* if it is at another site, and *far* if its answers
 take longer than a write waits for a second copy.
+
+Rules: R3, write; R39, sites; R40, round trips.
 """
 
 from __future__ import annotations

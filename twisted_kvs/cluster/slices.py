@@ -2,6 +2,8 @@
 Runs long work in slices, between which the reactor has its turns (R52).
 
 The work runs in a greenlet, so it is ordinary code that may pause at any depth.
+
+Rule: R52, long steps.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ One time budget for all the work of commands in a turn of the reactor (R60).
 Invariant: once the budget of a turn is spent, no piece of work begins until the reactor
 has polled its sockets.  So a busy node still answers gossip, probes and health checks,
 and its peers do not believe it dead.  Work that has to wait begins in its order.
+
+Rule: R60, the time budget of a turn.
 """
 
 from __future__ import annotations

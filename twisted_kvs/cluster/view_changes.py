@@ -3,6 +3,8 @@ Changes of a node's view: merging the views of peers, and adding, removing and
 reordering members (R16).
 
 Nothing here sends messages or waits; for ``update_view``, ``requests.view`` does.
+
+Rule: R16, view.
 """
 
 from __future__ import annotations

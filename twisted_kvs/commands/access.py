@@ -1,4 +1,9 @@
-"""Checks whether a step may run a command, and use a key, at this node."""
+"""
+Checks whether a step may run a command, and use a key, at this node.
+
+Rules: R31, renewals; R33, changes of CRDTs; R45, eviction; R48, ordered keys and ids;
+R53, majority keys.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,8 @@ Portions: some items of a hash, set or sorted set, as a value without pages (R47
 HTTP reads return a collection whole up to ``ITEMS_MAX`` items and ``BYTES_MAX`` bytes,
 and else a portion with its length.  Exports read all items by ``KVS.ELEMENTS``, and
 imports write them portion by portion.
+
+Rule: R47, pages.
 """
 
 from __future__ import annotations

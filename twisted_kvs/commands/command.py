@@ -1,4 +1,8 @@
-"""``Command`` describes a Redis command; ``RedisCall`` is one with its arguments."""
+"""
+``Command`` describes a Redis command; ``RedisCall`` is one with its arguments.
+
+Rules: R15, roles; R43, pops; R45, eviction; R49, late elements.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@ The settings that choose keys: ``KVS_ID_KEYS``, ``KVS_ORDERED_KEYS`` (R48) and
 ``KVS_MAJORITY_KEYS`` (R53).
 
 A *pattern* is a glob of Redis, for all databases; or ``DATABASE/GLOB``, for one.
+
+Rules: R48, ordered keys and ids; R53, majority keys.
 """
 
 from __future__ import annotations

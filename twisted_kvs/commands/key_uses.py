@@ -1,4 +1,8 @@
-"""Tells eviction by LRU which keys the commands use (R45)."""
+"""
+Tells eviction by LRU which keys the commands use (R45).
+
+Rule: R45, eviction.
+"""
 
 from __future__ import annotations
 

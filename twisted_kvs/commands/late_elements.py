@@ -4,6 +4,8 @@ so that commands with an index from that read do not destroy them (R49).
 
 An element is *late* for a read that has not seen it, if its writer lacked a change of
 the list which that read has seen.  So without concurrent writes there are none.
+
+Rules: R34, garbage collection in CRDTs; R49, late elements.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ Excerpts: consecutive elements of a list or stream, as a value without rows (R42
 
 HTTP reads return the first excerpt of a list.  Exports read all of them by
 ``KVS.ELEMENTS``, and imports write them one after the other.
+
+Rule: R42, sequences and rows.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ Keeps the records of reads of lists, by which a trim spares what they have not s
 The replica that runs a read keeps its record.  So does the client's node, which sends
 it along with later commands.  So a record outlasts either a change of the primary, or
 the client's change to another node.
+
+Rule: R49, late elements.
 """
 
 from __future__ import annotations

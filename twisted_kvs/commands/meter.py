@@ -7,6 +7,8 @@ every machine.
 
 A step with too much work for one turn ends unwritten, and begins again as a *long
 step*.  That pauses wherever it charges work, and has a limit for its memory.
+
+Rules: R52, long steps; R60, the time budget of a turn.
 """
 
 from __future__ import annotations

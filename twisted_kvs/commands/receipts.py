@@ -3,6 +3,8 @@ Receipts: a pop stores what it has taken, until its client has got the reply (R4
 
 The client's node confirms the receipt when it has sent the reply.  If that never
 happens, the primary puts the elements back.  So an unanswered pop loses nothing.
+
+Rules: R43, pops; R44, blocked clients.
 """
 
 from __future__ import annotations

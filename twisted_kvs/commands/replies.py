@@ -1,4 +1,8 @@
-"""The types of the replies to Redis commands; ``resp/wire.py`` encodes them."""
+"""
+The types of the replies to Redis commands; ``resp/wire.py`` encodes them.
+
+Rule: R43, pops.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""What the Lua scripts of one step share: their limits, and their pub/sub messages."""
+"""
+What the Lua scripts of one step share: their limits, and their pub/sub messages.
+
+Rule: R36, pub/sub and keyspace notifications.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,8 @@ A primary's queue of blocked Redis clients, those of all nodes (R44).
 The primary keeps each blocking command that has found nothing, and runs it again right
 after a command has written one of its keys.  The client's node sends the command again
 and again while it waits; each time is a *try*.
+
+Rule: R44, blocked clients.
 """
 
 from __future__ import annotations

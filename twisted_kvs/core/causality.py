@@ -24,6 +24,8 @@ Vectors are plain mappings because they are sent and stored as they are.
 
 Follows Parker et al., "Detection of mutual inconsistency in distributed systems" (1983)
 for vectors, and Preguica et al., "Dotted version vectors" (arXiv 1011.5808) for dots.
+
+Rules: R1, identity; R3, write; R52, long steps.
 """
 
 from __future__ import annotations

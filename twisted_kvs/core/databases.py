@@ -5,6 +5,8 @@ A name in database 0 that is a valid HTTP key is stored as it is.  Any other nam
 stored as a *marked* key: a control character for its database, and a character for each
 byte of its name.  No key of HTTP has a control character, so nothing collides, and all
 marked keys sort before the others.
+
+Rule: R35, databases and other keys.
 """
 
 from __future__ import annotations

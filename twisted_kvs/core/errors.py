@@ -4,6 +4,10 @@ Errors that are not bugs: bad requests, peers, disks and configurations.
 Each class has a stable ``code`` for logs and tests, and the HTTP ``status`` that a
 client gets.  The message says what was wrong and what is expected.  ``web/`` turns
 errors into answers in one place; the rest of the package does not deal with statuses.
+
+Rules: R16, view; R18, payload and envelope; R22, repeated requests; R23, the primary;
+R26, feed; R38, failover and handover; R52, long steps; R53, majority keys;
+R55, early answers.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ The stored form of a *freed* value: an expired plain value without its bytes (R4
 
 It is the value's *fingerprint*, followed by its expiry.  In a join the fingerprint
 stands for the bytes, as a text that is no number.
+
+Rule: R46, absent members.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Validation of key names, shared by the HTTP and the Redis port."""
+"""
+Validation of key names, shared by the HTTP and the Redis port.
+
+Rules: R28, lost writes; R35, databases and other keys.
+"""
 
 from __future__ import annotations
 

@@ -6,6 +6,8 @@ as plain text.  The order covers *all* texts, so nodes agree on it even if a pee
 sent an invalid name.
 
 IPv6 addresses are written as RFC 5952 recommends.
+
+Rule: R1, identity.
 """
 
 from __future__ import annotations

@@ -15,6 +15,8 @@ which needs no escaping in forms, headers and URLs.
 The packed payload is the Lamport counter, then for each node name, sorted: its length,
 the name, the number of its incarnations, and for each of these, sorted, 8 bytes and a
 counter.  Numbers are LEB128 varints.
+
+Rules: R18, payload and envelope; R20, retired actors; R26, feed.
 """
 
 from __future__ import annotations

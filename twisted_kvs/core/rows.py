@@ -4,6 +4,8 @@ The internal keys of the store, which clients neither see nor name.
 A *row* holds a part of a long value, whose own key is the *head* (R42).  A *receipt*
 holds popped elements until their client has got them (R43).  Both are ordinary versions
 for replication, and belong to the hash slot of their head.
+
+Rules: R42, sequences and rows; R43, pops.
 """
 
 from __future__ import annotations

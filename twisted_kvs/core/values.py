@@ -8,6 +8,8 @@ binary   NUL, a media type, NUL, and any bytes
 CRDT     the byte ``CRDT``, then what ``crdt/contents.py`` describes
 freed    the byte ``FREED``, then what ``freed.py`` describes
 ======== ==========================================================
+
+Rule: R32, join.
 """
 
 from __future__ import annotations

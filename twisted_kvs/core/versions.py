@@ -14,6 +14,10 @@ antichain is commutative, associative and idempotent: replicas that have receive
 same versions keep the same ones, in whatever order they came.  Timestamps only choose
 which sibling a read shows.  (Keeping one version of each pair, by causal order or else
 by timestamp, does not converge: hole H1.)
+
+Rules: R2, a write is one immutable version; R4, merge; R5, winner; R9, delete;
+R11, forget pasts; R17, self-check; R28, lost writes; R31, renewals; R32, join;
+R34, garbage collection in CRDTs; R45, eviction; R46, absent members.
 """
 
 from __future__ import annotations

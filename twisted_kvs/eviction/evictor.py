@@ -5,6 +5,8 @@ Keeps the data that clients can read below a node's cap: evicts, or refuses writ
 The node that executes a write evicts for it in the same turn.  It needs no other node
 for that, so a partition changes nothing.  What else exceeds the cap, such as the writes
 of the other side after a partition, is evicted in the background.
+
+Rules: R42, sequences and rows; R45, eviction; R46, absent members; R47, pages.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ Evicts the writes of a returning member that a dropped eviction may have hidden 
 Such a write is *outdated*: to keep it could bring back an older value.  The member
 evicts its outdated writes before it exchanges deltas.  The replica that has dropped the
 evictions does so with any that arrive nevertheless.
+
+Rules: R6, knowledge, applied and durable; R46, absent members.
 """
 
 from __future__ import annotations

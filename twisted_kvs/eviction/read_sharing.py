@@ -1,4 +1,8 @@
-"""Tells the other replicas which keys were read here, so that LRU spares them (R45)."""
+"""
+Tells the other replicas which keys were read here, so that LRU spares them (R45).
+
+Rule: R45, eviction.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@ The order in which a node evicts keys, for each policy (R45).
 
 No policy has an index of its own.  The store lists the versions of each actor in the
 order of their writing, all values by key, and those with a TTL by their expiry.
+
+Rule: R45, eviction.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Check, split and lock the data directory of a machine when it starts (G8)."""
+"""
+Check, split and lock the data directory of a machine when it starts (G8).
+
+Rule: G8, split.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,8 @@ Merges the change feeds of all groups of a machine into one (G6).
 Invariants: pages are interleaved whole.  A checkpoint has a part for each group, and is
 live only if all of them are.  If one group resets, all do, and the reader sees one
 reset.  A reader has at most one page of each group that it has not taken.
+
+Rule: G6, several keys.
 """
 
 from __future__ import annotations

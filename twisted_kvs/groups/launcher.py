@@ -3,6 +3,8 @@ Starts a process for each group, and passes on signals and log lines (G3).
 
 Invariant: a machine lives and dies as a whole.  If a child ends, the launcher stops the
 others and exits with status 1.  If the launcher ends, so do the children.
+
+Rule: G3, a machine lives and dies as a whole.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ The ports, directory, signing keys and first view of each group (G2).
 
 Invariant: a machine whose ports overlap or are taken is refused before its data
 directory is touched.
+
+Rule: G2, groups.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ for each two processes (G4).
 Invariants: every call gets its result or a ``KVSError``.  A call that has waited for
 ``LATE_S`` is not begun.  Calls begin in the order in which they were made.  A link is
 never made again: if one process ends, all do (G3).
+
+Rules: G3, a machine lives and dies as a whole; G4, relay.
 """
 
 from __future__ import annotations

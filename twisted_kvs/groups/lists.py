@@ -3,6 +3,8 @@ Key listings and bulk loads across all groups of a machine (G6).
 
 Invariant: a merged page leaves out no key up to its ``next``.  It shows each group at
 one moment, but not all at the same one.
+
+Rule: G6, several keys.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ The operators' routes at the public port, which combine all groups (G3, G6).
 
 Invariant: a group that does not answer makes a check or a change fail.  In a report it
 is named, and does not hide the others.
+
+Rules: G3, a machine lives and dies as a whole; G6, several keys.
 """
 
 from __future__ import annotations

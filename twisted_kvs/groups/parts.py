@@ -8,6 +8,8 @@ The whole is ``v2.`` or ``c2.``, and ``<label>.<packed>.<signature>`` for each p
 Invariants: no part is lost or goes back.  A part from before a split becomes one for
 each of the groups that were cut from it.  A part from a machine with more groups is
 never used: its dots must not enter a store that is still to be split.
+
+Rule: G5, payloads with parts.
 """
 
 from __future__ import annotations

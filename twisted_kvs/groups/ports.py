@@ -1,4 +1,8 @@
-"""Builds the two HTTP ports of a group's process: its own and the public one (G2)."""
+"""
+Builds the two HTTP ports of a group's process: its own and the public one (G2).
+
+Rule: G2, groups.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@ Relays HTTP requests to the process of the group that has their key (G4).
 
 Invariants: a request is passed on at most once.  The process that answers it checks its
 access token and its own limits again; the one that has the client counts it.
+
+Rules: R43, pops; G4, relay.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ Merges the status and activity reports of all groups of a machine; no I/O (G6).
 
 Invariant: the status of a machine has every field of that of a node, with the same
 type.  Amounts are sums, and for everything else the worst group counts.
+
+Rule: G6, several keys.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ Routes HTTP requests at a machine with several groups (G2).
 
 Both HTTP ports of a group's process answer for all keys.  The routes for operators
 cover the whole machine at the public port, and one group at that group's own port.
+
+Rule: G2, groups.
 """
 
 from __future__ import annotations

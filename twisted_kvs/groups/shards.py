@@ -3,6 +3,8 @@ Cluster topology and pub/sub across all groups, for the Redis port (G7).
 
 Invariant: a silent process of another group delays a client once, briefly, and fails no
 command.
+
+Rules: G2, groups; G7, Redis Cluster.
 """
 
 from __future__ import annotations

@@ -15,6 +15,8 @@ empty store, which is split like any other.
 Invariants: only two things are ever removed: copies that were never used, and stores
 whose split is recorded.  Other files stay, and so do their directories.  From step 2
 on, releases without groups refuse the directory.
+
+Rules: R55, early answers; G8, split.
 """
 
 from __future__ import annotations

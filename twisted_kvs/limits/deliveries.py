@@ -3,6 +3,8 @@ Confirms the pops of a connection when TCP has acknowledged their replies (R43).
 
 A pop is undone if the connection ends before that, or if the client had closed the
 connection before the reply.
+
+Rule: R43, pops.
 """
 
 from __future__ import annotations

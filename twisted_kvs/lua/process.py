@@ -5,6 +5,8 @@ Nothing can interrupt Lua inside a pattern match, its parser or a comparison of 
 strings, and a bug in Lua would crash the node.  A child process can always be killed,
 and holds no secret.  The node blocks while a short script runs; the script of a long
 step has a process of its own, with higher limits (R52).
+
+Rule: R52, long steps.
 """
 
 from __future__ import annotations

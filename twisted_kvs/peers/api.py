@@ -1,4 +1,8 @@
-"""The interface through which a node sends requests to its peers."""
+"""
+The interface through which a node sends requests to its peers.
+
+Rule: R1, identity.
+"""
 
 from __future__ import annotations
 

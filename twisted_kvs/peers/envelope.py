@@ -13,6 +13,8 @@ request or an answer, so that an answer cannot pass as a request.
 Replays are not prevented.  Requests are idempotent, except for forwarded writes and the
 list of dead members in a view change.  An attacker who has recorded those can also have
 recorded the access token of a client.
+
+Rules: R1, identity; R18, payload and envelope; R29, protocol version.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ One request to a peer: connect, send, receive and verify, all within time limits
 Invariant: a conversation ends exactly once.  Then its timer is stopped, and its
 connection is either back in the pool and usable, or closed.  A connection that is still
 being made for it goes to the pool.
+
+Rule: R29, protocol version.
 """
 
 from __future__ import annotations

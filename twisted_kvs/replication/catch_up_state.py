@@ -14,6 +14,8 @@ its side of a partition has a primary, but still marks its answers as stale.
 
 Roles change as soon as a member is believed dead or alive; data follows later, and this
 module decides when.
+
+Rules: R15, roles; R28, lost writes; R40, round trips; R55, early answers.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ Causal delivery of the writes that another site pushes (R39).
 Pushes of different nodes overtake each other.  A client that saw a write before the
 writes that it comes after would wait for another site with its next read, and so would
 all Redis clients of its node.  So the push waits, and not the clients.
+
+Rules: R21, batches; R39, sites; R52, long steps.
 """
 
 from __future__ import annotations

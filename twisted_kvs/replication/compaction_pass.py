@@ -6,6 +6,9 @@ Each slice reads some versions, changes them in one commit and pauses, so that c
 are served in between.  But a pass must be faster than the writes that come meanwhile,
 or a store of expiring values would grow without limit.  So new writes end the pause,
 and the pass continues in their reactor turn until it is ahead of them.
+
+Rules: R9, delete; R11, forget pasts; R12, stable; R27, expiry;
+R34, garbage collection in CRDTs; R46, absent members.
 """
 
 from __future__ import annotations

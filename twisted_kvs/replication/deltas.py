@@ -7,6 +7,9 @@ fits into one part is one message.  A larger one is fetched part by part from a 
 that its sender keeps open.  The receiver stages the parts: they are stored, but
 invisible until one small commit makes all of them valid.  Neither side ever holds more
 than one part in memory.
+
+Rules: R7, a pull is one atomic delta; R10, floor and full join; R13, proxy; R14, read;
+R15, roles; R28, lost writes; R41, links between sites.
 """
 
 from __future__ import annotations

@@ -5,6 +5,10 @@ other (R19).
 An exchange begins with a hash.  Only if the hashes differ, the nodes send their version
 vectors and the versions that the other one lacks.  One exchange is under way per peer.
 The caller starts exchanges and does not wait for them.
+
+Rules: R8, eager push; R12, stable; R15, roles; R16, view; R19, gossip;
+R28, lost writes; R34, garbage collection in CRDTs; R39, sites;
+R41, links between sites.
 """
 
 from __future__ import annotations

@@ -7,6 +7,8 @@ the near replicas, both in pieces.  Commit and push then only refer to it (R8).
 
 Invariant: preloading changes no state of a replica.  Where it fails, the commit, the
 push or a pull carries the whole value.
+
+Rule: R8, eager push.
 """
 
 from __future__ import annotations

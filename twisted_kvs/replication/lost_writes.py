@@ -6,6 +6,8 @@ Their node has lost its disk, or was removed while it was partitioned.  A replic
 them up, so that reads and compaction do not wait for them forever.  It records a *cut*
 for each actor: the last counter before the lost writes.  If a node returns with writes
 above a cut, it writes *copies* of them under new dots.
+
+Rule: R28, lost writes.
 """
 
 from __future__ import annotations

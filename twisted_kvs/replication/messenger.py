@@ -4,6 +4,8 @@ The only place that sends requests to peers.
 Every message between nodes carries a header with the state of its sender.  This module
 writes these headers, and passes on what it learns from those that come in: which peers
 are alive, what they have, and whether they serve.
+
+Rules: R1, identity; R20, retired actors; R23, the primary; R29, protocol version.
 """
 
 from __future__ import annotations

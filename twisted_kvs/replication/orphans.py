@@ -3,6 +3,8 @@ The sweeper's record of orphaned lanes, trees and consumer groups (``row_sweeper
 
 While a member is away, each expired or evicted collection has an entry (R46).  So the
 entries are packed: they take little memory, and no time of Python's garbage collector.
+
+Rule: R46, absent members.
 """
 
 from __future__ import annotations

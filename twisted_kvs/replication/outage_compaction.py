@@ -4,6 +4,8 @@ The compaction that goes on while members are away, without them (R46).
 An absent member may have any version, so all that a join can need stays.  Seals go, and
 the bytes of expired plain values.  The tombstones of evicted plain values stay until
 they exceed their budget; then a filter of their keys takes their place.
+
+Rules: R6, knowledge, applied and durable; R9, delete; R12, stable; R46, absent members.
 """
 
 from __future__ import annotations

@@ -9,6 +9,9 @@ the queue acts as the primary only after a takeover; see ``takeover.py``.
 After a partition, a side keeps its primary until the other side's has its writes.
 
 Each site has a queue of its own, with the same places, and so a primary (R39).
+
+Rules: R23, the primary; R30, one order for Redis clients; R39, sites;
+R53, majority keys.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ headers.
 
 Both nodes learn each other's place in the failover order of the primary (R23), and the
 sender learns whether it reaches the peer.
+
+Rule: R23, the primary.
 """
 
 from __future__ import annotations

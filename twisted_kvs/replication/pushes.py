@@ -7,6 +7,9 @@ lost, a pull repairs the gap.  Only durable writes are pushed.
 
 Pushes that no client waits for are *paced*: they leave ``push_interval_s`` apart, so
 that the writes of a single client share messages and commits, too.
+
+Rules: R8, eager push; R21, batches; R22, repeated requests; R39, sites;
+R40, round trips.
 """
 
 from __future__ import annotations

@@ -4,6 +4,10 @@ peer has.
 
 A peer's *report* is the vector of the writes that it has confirmed for compaction
 (R12).
+
+Rules: R1, identity; R12, stable; R17, self-check; R20, retired actors;
+R23, the primary; R25, staleness; R28, lost writes; R34, garbage collection in CRDTs;
+R38, failover and handover; R40, round trips; R45, eviction; R46, absent members.
 """
 
 from __future__ import annotations

@@ -10,6 +10,9 @@ elements: its list was evicted, or has expired.  A concurrent write or renewal b
 the list back, so these rows stay until no such write can be on its way.  They do not
 count for the cap.  A tree of pages and a consumer group are orphaned in the same way,
 and also by a delete.
+
+Rules: R9, delete; R28, lost writes; R42, sequences and rows; R45, eviction; R47, pages;
+R50, consumer groups.
 """
 
 from __future__ import annotations

@@ -8,6 +8,8 @@ cluster from one that has grown since, so it asks its seeds, too.
 Invariant: a joining node gives itself a view only if it is a founder, and every seed
 has answered that it has none.  Otherwise a member adds it, as for ``update_view``, and
 the view arrives with a message of that member.
+
+Rule: R37, nodes that join by themselves.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ One node of a site at a time has the *turn* to fetch large deltas from other sit
 peer at another site is *idle* while it knows this node's present state.  Idle sites
 gossip only as often as the failure detector needs, through one node each, their
 *gateways*.  Neither rule is needed for safety: if one fails, bytes cross a link twice.
+
+Rules: R12, stable; R41, links between sites.
 """
 
 from __future__ import annotations

@@ -6,6 +6,8 @@ Invariant: while all nodes reach each other, at most one is the primary, and it 
 writes of its predecessors.  A replica takes over only when no live member objects, and
 after it has fetched the writes of those members.  A member objects if it is the
 primary, or wants to be.  The same holds for the primary of each site (R39).
+
+Rules: R38, failover and handover; R39, sites; R55, early answers.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ asks the door, and holds no rule of its own.  After a no the request is routed, 
 costs only time.  A yes holds for the present turn of the reactor.
 
 A routed request that ends at this node passes the door, too: see ``check``.
+
+Rules: R3, write; R13, proxy; R14, read; R15, roles; R48, ordered keys and ids;
+R52, long steps; R54, direct reads; R55, early answers; G2, groups.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ Redis pub/sub across the cluster: sends each published message to all live membe
 
 Invariants: a node receives a message at most once, and the messages of one process in
 their order.  One batch is under way per member, and none is sent again.
+
+Rules: R36, pub/sub and keyspace notifications; R39, sites; R55, early answers.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ R24).
 
 If this node serves, it answers a client's request itself, else it forwards the request
 to a replica that serves.  Only early answers show what is not durable (R55).
+
+Rules: R14, read; R24, lists; R39, sites; R55, early answers; R57, steps.
 """
 
 from __future__ import annotations

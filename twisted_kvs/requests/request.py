@@ -1,4 +1,9 @@
-"""A client's request while a node works on it.  Times are monotonic seconds."""
+"""
+A client's request while a node works on it.  Times are monotonic seconds.
+
+Rules: R13, proxy; R42, sequences and rows; R47, pages; R58, a busy or silent primary;
+R59, shared requests.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """
 Causal payloads and feed checkpoints as clients get them: signed, and with retired
 actors abbreviated by a marker (R20).
+
+Rule: R20, retired actors.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """
 Answers requests to change the cluster's membership: those of operators
 (``update_view``), and those of nodes that ask to join.
+
+Rule: R37, nodes that join by themselves.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ Runs the blocking commands of Redis clients, such as BRPOP and XREAD BLOCK (R44)
 The command waits at a primary, which sends its outcome: a pop at that of the cluster, a
 read at that of the site.  This node repeats the command from time to time, so that it
 outlives a failover or a lost message.
+
+Rules: R43, pops; R44, blocked clients.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 The pub/sub subscriptions at one node, and the delivery of messages to them (R36).
 
 As in Redis, nothing is kept for a client that is not connected.
+
+Rule: R36, pub/sub and keyspace notifications.
 """
 
 from __future__ import annotations

@@ -8,6 +8,8 @@ Anything unusual is left to the slow path, which also produces the errors.
 Invariant: the commands keep their order.  A GET before the first SET shows the durable
 state at once.  A GET after it shows the state in memory, with uncommitted writes, at
 the moment when the SETs are executed.
+
+Rule: R35, databases and other keys.
 """
 
 from __future__ import annotations

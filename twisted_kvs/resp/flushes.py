@@ -3,6 +3,8 @@ Deletes the keys that FLUSHDB has listed, in parts (R57).
 
 A flush goes on if its client gives up, since libraries do not clear a cache again.
 That client may have written at another node since, so newer values then stay.
+
+Rule: R57, steps.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ Chooses the master that this node names to Sentinel and cluster clients (R23).
 Invariant: another node is named as master only if it has just answered, and if the
 client can be expected to reach it.  In doubt a node names itself, which costs the
 client only a hop.
+
+Rule: R23, the primary.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ Tells subscribers which keys change: Redis' keyspace notifications (R36).
 
 The node reads the change feed (R26) once for all subscribers, and only while there are
 any.  So notifications work at every node, also at a proxy.
+
+Rules: R26, feed; R36, pub/sub and keyspace notifications.
 """
 
 from __future__ import annotations

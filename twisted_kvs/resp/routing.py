@@ -3,6 +3,8 @@ Redirects Redis Cluster clients to the group that has their keys (G7).
 
 Invariant: a command or transaction runs only if all keys that it names have one slot,
 and that belongs to this process.  So no later split can separate them.
+
+Rules: R30, one order for Redis clients; G7, Redis Cluster.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Lua scripts at the client's node: the cache for EVALSHA, and their PUBLISH calls."""
+"""
+Lua scripts at the client's node: the cache for EVALSHA, and their PUBLISH calls.
+
+Rule: R36, pub/sub and keyspace notifications.
+"""
 
 from __future__ import annotations
 

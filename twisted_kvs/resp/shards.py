@@ -1,4 +1,8 @@
-"""What Redis clients ask of the whole cluster: its shards, and pub/sub (G7)."""
+"""
+What Redis clients ask of the whole cluster: its shards, and pub/sub (G7).
+
+Rule: G7, Redis Cluster.
+"""
 
 from __future__ import annotations
 

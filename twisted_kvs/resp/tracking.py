@@ -8,6 +8,8 @@ name, in all databases.
 Invariant: each change that a tracked read has not seen is in a page of the feed that
 arrives after the read was sent.  Those that arrive before its reply are checked again
 after the reply.
+
+Rules: R28, lost writes; R51, client-side caching.
 """
 
 from __future__ import annotations

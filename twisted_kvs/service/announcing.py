@@ -1,4 +1,8 @@
-"""The address that a node announces to Redis clients (R23), and those in its log."""
+"""
+The address that a node announces to Redis clients (R23), and those in its log.
+
+Rule: R23, the primary.
+"""
 
 from __future__ import annotations
 

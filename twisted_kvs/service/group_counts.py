@@ -7,6 +7,8 @@ many groups it has.
 
 Invariants: only silent members, seeds, and a node that could not be added are asked.
 The answer is not signed, so it changes only what operators are told.
+
+Rule: G8, split.
 """
 
 from __future__ import annotations

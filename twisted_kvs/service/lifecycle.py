@@ -14,6 +14,8 @@ Invariants:
 * The port opens only after the store is open.
 * If a node cannot start, its process ends with one line.
 * An exception in a gossip round does not stop gossip.
+
+Rule: R38, failover and handover.
 """
 
 from __future__ import annotations

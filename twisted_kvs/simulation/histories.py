@@ -1,4 +1,8 @@
-"""The plan of a history: a cluster and its operations; and how a plan is run."""
+"""
+The plan of a history: a cluster and its operations; and how a plan is run.
+
+Rule: R47, pages.
+"""
 
 from __future__ import annotations
 

@@ -7,6 +7,8 @@ seconds, and after that no answer may be marked as stale.
 
 What is checked is in ``checks``, what clients do in ``workloads``, faults are in
 ``faults`` and ``scenarios``.
+
+Rules: R17, self-check; R28, lost writes; R45, eviction; R47, pages.
 """
 
 from __future__ import annotations

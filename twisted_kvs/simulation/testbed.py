@@ -4,6 +4,8 @@ operations.
 
 An operation is a method with small numbers as arguments.  They are taken modulo what
 exists, so that any history can be run and shrunk.
+
+Rule: R28, lost writes.
 """
 
 from __future__ import annotations

@@ -20,6 +20,8 @@ Invariants:
   commit that makes the stage valid fires.
 * From that moment the versions that a stage's fence dooms are invisible, even if they
   are not removed yet.
+
+Rules: R7, a pull is one atomic delta; R10, floor and full join; R29, protocol version.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ Group commit: changes made while the disk is busy go into the next commit (R6).
 One commit is in progress at a time, so the size of a commit follows the load.  Callers
 wait for ``durable`` before a change leaves the node.  Commits become durable in the
 order in which the replica applied them.
+
+Rules: R6, knowledge, applied and durable; R7, a pull is one atomic delta.
 """
 
 from __future__ import annotations

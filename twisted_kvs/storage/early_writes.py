@@ -7,6 +7,8 @@ journal, and to commit it within the *window*, ``KVS_REDIS_COMMIT_MS``.
 Invariants: the promises that are not durable were all made within one window.  No
 commit succeeds without the writes that were promised before it began, also after a
 rollback or ``kill -9``; so they are in time for compaction (R12).
+
+Rules: R12, stable; R55, early answers.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ The file that lets uncommitted writes survive ``kill -9`` (R55).
 It is never synced, so a power cut may leave any of its pages.  The checksum of each
 record continues that of the one before.  So a reader finds the first records of one
 pass over the file, without a gap, and nothing of another store.
+
+Rule: R55, early answers.
 """
 
 from __future__ import annotations

@@ -7,6 +7,8 @@ Invariant: after every commit ``live_hash`` is the XOR of ``version_hash`` over 
 visible versions (R17), and the counts match the stored versions.  A version is visible
 if it is in no stage (stage 0) or in a valid one.  Versions that a fence dooms count
 until they are removed, although reads no longer show them.
+
+Rule: R17, self-check.
 """
 
 from __future__ import annotations

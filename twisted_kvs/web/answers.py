@@ -2,6 +2,8 @@
 Answers requests about keys in HTTP: JSON fields, headers, and the causal payload.
 
 Every answer about a key is made here, whichever node has found its result.
+
+Rule: G5, payloads with parts.
 """
 
 from __future__ import annotations

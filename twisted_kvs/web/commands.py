@@ -2,6 +2,8 @@
 ``POST /v1/commands``: run Redis commands on keys as one transaction (R57).
 
 As in a batch, all of them are executed or none: an error of one discards the others.
+
+Rules: R22, repeated requests; R57, steps.
 """
 
 from __future__ import annotations

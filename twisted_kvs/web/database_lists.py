@@ -1,6 +1,8 @@
 """
 Lists the keys of one Redis database, page by page.  Those of database 0 are stored in
 two key ranges, with and without a database marker, and the listing joins them (R35).
+
+Rule: R35, databases and other keys.
 """
 
 from __future__ import annotations

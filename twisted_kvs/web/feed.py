@@ -1,4 +1,8 @@
-"""Encodes the change feed of ``GET /v1/watch`` as one JSON object per line (R26)."""
+"""
+Encodes the change feed of ``GET /v1/watch`` as one JSON object per line (R26).
+
+Rule: R26, feed.
+"""
 
 from __future__ import annotations
 

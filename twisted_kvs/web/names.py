@@ -4,6 +4,8 @@ Turns a database and a name into a stored key, and back (R35).
 Invariant: clients never send or see the stored form of a marked key, which encodes a
 database and a name of any bytes.  A request without ``db`` or ``key_base64`` names only
 plain keys.
+
+Rule: R35, databases and other keys.
 """
 
 from __future__ import annotations

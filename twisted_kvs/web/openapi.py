@@ -3,6 +3,8 @@ The description of the API for programs: ``GET /v1/openapi.json``, in OpenAPI 3.
 
 It is made from the route table and the types of bodies.  Only what neither of them
 knows is written here.  ``routes`` imports this module with the first request for it.
+
+Rule: R22, repeated requests.
 """
 
 from __future__ import annotations

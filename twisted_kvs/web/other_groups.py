@@ -1,4 +1,8 @@
-"""What the HTTP endpoints need of the other groups of a machine (G4 to G6)."""
+"""
+What the HTTP endpoints need of the other groups of a machine (G4 to G6).
+
+Rules: G4, relay; G6, several keys.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@ Makes the id of a request from its ``Idempotency-Key`` and its access token (R22
 
 Invariant: a client gets a remembered result only if its token allows the same as the
 one with which the request was executed.
+
+Rule: R22, repeated requests.
 """
 
 from __future__ import annotations

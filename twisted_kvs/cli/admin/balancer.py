@@ -7,6 +7,8 @@ one machine.  A node without groups counts as a machine with one group.
 Invariants: a replica is moved only while all members are alive, and all staying
 replicas of all groups have caught up.  The views are the only state, so an interrupted
 command can be repeated.
+
+Rule: G9, placement of replicas.
 """
 
 from __future__ import annotations

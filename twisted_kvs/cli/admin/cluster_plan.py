@@ -1,4 +1,8 @@
-"""The options that ``kvs init`` remembers, and the settings that they give a node."""
+"""
+The options that ``kvs init`` remembers, and the settings that they give a node.
+
+Rule: R37, nodes that join by themselves.
+"""
 
 from __future__ import annotations
 

@@ -8,6 +8,8 @@ first member.  A move to that one only drops the old replica.
 Invariants: no I/O.  A move replaces one replica of one group by one proxy.  A plan for
 several groups depends on which machines are replicas, not on the order of the proxies,
 so a command that is repeated continues with the same moves.
+
+Rules: R39, sites; G9, placement of replicas.
 """
 
 from __future__ import annotations

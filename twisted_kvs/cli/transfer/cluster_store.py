@@ -1,4 +1,8 @@
-"""A cluster as a ``Store``: commands go over HTTP, and the change feed names keys."""
+"""
+A cluster as a ``Store``: commands go over HTTP, and the change feed names keys.
+
+Rule: R50, consumer groups.
+"""
 
 from __future__ import annotations
 

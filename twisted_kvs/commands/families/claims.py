@@ -1,4 +1,8 @@
-"""The Redis commands for pending entries: XPENDING, XCLAIM and XAUTOCLAIM (R50)."""
+"""
+The Redis commands for pending entries: XPENDING, XCLAIM and XAUTOCLAIM (R50).
+
+Rule: R50, consumer groups.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,8 @@ and XACK (R50).
 
 Whatever decides who gets an entry counts as a pop, so only the primary of the cluster
 does it (R43).  A command that finds nothing to do stays in its site.
+
+Rules: R43, pops; R50, consumer groups.
 """
 
 from __future__ import annotations

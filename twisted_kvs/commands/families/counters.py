@@ -1,4 +1,8 @@
-"""The Redis commands that increment a counter or a hash field (PN-counter CRDTs)."""
+"""
+The Redis commands that increment a counter or a hash field (PN-counter CRDTs).
+
+Rule: R48, ordered keys and ids.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The Redis commands for HyperLogLogs: strings whose concurrent changes merge (R32)."""
+"""
+The Redis commands for HyperLogLogs: strings whose concurrent changes merge (R32).
+
+Rule: R32, join.
+"""
 
 from __future__ import annotations
 

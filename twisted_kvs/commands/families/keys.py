@@ -1,4 +1,8 @@
-"""The Redis commands for keys of any type: EXISTS, TYPE, DEL, RENAME, COPY, MOVE."""
+"""
+The Redis commands for keys of any type: EXISTS, TYPE, DEL, RENAME, COPY, MOVE.
+
+Rules: R45, eviction; R51, client-side caching.
+"""
 
 from __future__ import annotations
 

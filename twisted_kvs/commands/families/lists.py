@@ -1,4 +1,8 @@
-"""The Redis commands for lists, except pops and moves, which ``pops.py`` has (R42)."""
+"""
+The Redis commands for lists, except pops and moves, which ``pops.py`` has (R42).
+
+Rules: R42, sequences and rows; R49, late elements.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@ The Redis commands that take elements for one client: pops and moves (R43, R44).
 
 A blocking form raises ``WouldBlock`` if it finds nothing, unless it runs in a
 transaction or script.
+
+Rules: R43, pops; R44, blocked clients.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The Redis commands for streams as logs; a stream is stored like a list (R42)."""
+"""
+The Redis commands for streams as logs; a stream is stored like a list (R42).
+
+Rules: R42, sequences and rows; R49, late elements.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,8 @@ EVAL: runs a Lua script atomically, with all its commands on one ``Keyspace`` (R
 The script can handle an error that Redis would raise too, and its earlier writes stay.
 It can also catch the refusal of a command that this store lacks.  Any other error, or a
 refusal that ends the script, aborts its transaction, and nothing is written.
+
+Rule: R57, steps.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ A consumer group as a command sees it: its cursor, consumers and pending entries
 The first pending entries of a stream are items of its head, so a delivery and its
 acknowledgement write one key each.  Each further one, and each consumer, is a row.  The
 store keeps rows in the order of their keys, and so pending entries by their ids.
+
+Rule: R50, consumer groups.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ Reads the consumer groups of a stream page by page, for an export (R50).
 An export reads the entries first, then where a group reads on, then its pending
 entries.  An entry only moves from undelivered to pending to acknowledged, so in this
 order the copy has it in the state that it had, or in an earlier one.
+
+Rule: R50, consumer groups.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ Reads and changes a list or a stream, whose elements are in its value and in row
 
 Invariant: the key's own value decides which elements exist.  Rows only hold their
 contents, so lengths are exact and a removal of any size is one write.
+
+Rule: R42, sequences and rows.
 """
 
 from __future__ import annotations

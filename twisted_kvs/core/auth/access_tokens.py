@@ -6,6 +6,8 @@ language can issue tokens and show what they contain.
 
 Invariants: nothing of a token is parsed before its signature was verified.  Claims and
 header parameters that are not defined here are refused: they might restrict the token.
+
+Rule: R35, databases and other keys.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ The cluster's shared secrets, and the keys derived from them (R18).
 Invariants: keys for different uses are independent, so a signature made for one use is
 never valid for another.  No key reveals its secret.  Derivation is HKDF (RFC 5869) with
 SHA-256 and one block of output.
+
+Rule: R18, payload and envelope.
 """
 
 from __future__ import annotations

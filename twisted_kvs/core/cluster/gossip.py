@@ -12,6 +12,8 @@ would never talk again (hole H13).
 
 Follows Demers et al., "Epidemic algorithms for replicated database maintenance" (1987)
 and Doerr and Kostrygin, "Randomized rumor spreading revisited" (ICALP 2017).
+
+Rules: R19, gossip; R28, lost writes.
 """
 
 from __future__ import annotations

@@ -16,6 +16,8 @@ Three rules keep a dead member from being believed alive again:
 
 Moments are monotonic seconds.  If the clock jumps by hours because the process was
 suspended, all members count as dead until new evidence comes, which takes one exchange.
+
+Rules: R15, roles; R19, gossip.
 """
 
 from __future__ import annotations

@@ -7,6 +7,8 @@ added and removed on whichever side of a partition.
 
 ``n`` is a Lamport counter over the whole view: a change that was made with knowledge of
 another one wins over it.
+
+Rules: R15, roles; R16, view; R29, protocol version; R48, ordered keys and ids.
 """
 
 from __future__ import annotations

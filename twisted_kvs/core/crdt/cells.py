@@ -6,6 +6,8 @@ As in an observed-remove set, each write to an item has a *tag*: its stamp and i
 writer.  Increments are not tagged one by one.  As in a PN-counter, each writer keeps a
 running total, its *share*.  A removal notes how much of each share it has seen, so
 concurrent and later increments still count.
+
+Rules: R31, renewals; R34, garbage collection in CRDTs.
 """
 
 from __future__ import annotations

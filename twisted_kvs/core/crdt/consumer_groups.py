@@ -4,6 +4,8 @@ What the head of a stream holds of its consumer groups, and how that merges (R50
 A group is its *cursor*: which entries it has been given.  Each writer keeps its copy of
 the cursor as an item of its own, so a merge keeps all, and readers join them.  Each
 ``XGROUP CREATE`` begins an *incarnation*, which names the rows of the group.
+
+Rule: R50, consumer groups.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ A CRDT is stored as the byte ``CRDT``, a byte for its kind, and a MessagePack ar
 its items (fields or members) and its history (the metadata for merging).  A read
 decodes only the items.  A value that a client has sent whole has no history yet.  The
 head of a value in pages has the byte of its kind in upper case.
+
+Rules: R42, sequences and rows; R47, pages.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The operations that change a CRDT value, and the limits for its size (R33)."""
+"""
+The operations that change a CRDT value, and the limits for its size (R33).
+
+Rules: R31, renewals; R33, changes of CRDTs.
+"""
 
 from __future__ import annotations
 

@@ -8,6 +8,8 @@ trees, and ``ADDED``.  Each change writes the item of its tree, and each additio
 
 The *root* is a page for all names that the head holds itself: the value that has just
 become large, or the join of the whole siblings of a head.
+
+Rule: R47, pages.
 """
 
 from __future__ import annotations

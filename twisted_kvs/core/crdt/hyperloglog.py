@@ -8,6 +8,8 @@ register.
 
 After Flajolet et al., "HyperLogLog" (2007), with the estimator of Ertl, "New
 cardinality estimation algorithms for HyperLogLog sketches" (arXiv 1702.01284).
+
+Rule: R32, join.
 """
 
 from __future__ import annotations

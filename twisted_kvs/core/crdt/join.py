@@ -5,6 +5,9 @@ The result depends only on their values and timestamps, so it is the same on all
 
 ``cells`` explains tags, stamps and shares.  A writer is *folded* when a value no longer
 lists it on its own; the value's *horizon* is the last stamp of such writers (R34).
+
+Rules: R5, winner; R31, renewals; R32, join; R34, garbage collection in CRDTs;
+R42, sequences and rows.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ A *lane* is an append-only log: the elements of similar size that one process ha
 to one end.  They have consecutive numbers, and are stored in rows.  The list's own
 value has only the ranges of the numbers that were not removed, the *runs*.  So it is an
 observed-remove set in which a million queued jobs take one range.
+
+Rules: R34, garbage collection in CRDTs; R42, sequences and rows.
 """
 
 from __future__ import annotations

@@ -7,6 +7,8 @@ interleave by time.
 
 The position of an inserted element has a *context* before its tag: which changes of
 the list its writer had seen (R49).
+
+Rules: R42, sequences and rows; R49, late elements.
 """
 
 from __future__ import annotations

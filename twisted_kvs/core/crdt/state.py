@@ -9,6 +9,9 @@ conflict-free replicated set" (arXiv 1210.3368).
 
 Cells, the metadata of items with increments or concurrent writes, stay packed until
 they are used: a command changes few, and most are the same in all siblings.
+
+Rules: R5, winner; R32, join; R33, changes of CRDTs; R34, garbage collection in CRDTs;
+R42, sequences and rows; R45, eviction; R47, pages.
 """
 
 from __future__ import annotations

@@ -21,6 +21,9 @@ any write; once it is stable, dropping it changes no outcome, whatever arrives l
 
 So a delete removes two versions from the store: the seal replaces the tombstone, then
 the seal is dropped.
+
+Rules: R9, delete; R11, forget pasts; R12, stable; R27, expiry; R28, lost writes;
+R32, join; R34, garbage collection in CRDTs; R45, eviction.
 """
 
 from __future__ import annotations

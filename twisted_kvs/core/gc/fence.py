@@ -10,6 +10,8 @@ its own versions::
     above the claim               unknown to the sender:                 stays
     below the claim, listed       live at the sender:                    stays
     below the claim, not listed   overwritten or deleted at the sender:  removed
+
+Rule: R10, floor and full join.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ The number of keys in each Redis database, which a store keeps up to date (R24).
 
 A key counts while a listing shows it.  So rows, receipts and keys whose winner is a
 tombstone or has expired do not count.
+
+Rule: R24, lists.
 """
 
 from __future__ import annotations

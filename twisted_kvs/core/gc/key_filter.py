@@ -1,4 +1,8 @@
-"""A Bloom filter of keys, as bytes; it holds the keys of dropped evictions (R45)."""
+"""
+A Bloom filter of keys, as bytes; it holds the keys of dropped evictions (R45).
+
+Rule: R45, eviction.
+"""
 
 from __future__ import annotations
 

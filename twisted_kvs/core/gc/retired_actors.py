@@ -21,6 +21,8 @@ listed in vectors again.
 Invariants: the name of a generation is computed from the hashes of all its entries, so
 it means the same on every node, for good.  A node never forgets a generation, because
 payloads of clients may name it.
+
+Rule: R20, retired actors.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The bytes that versions take in a store, and those that count for the cap (R45)."""
+"""
+The bytes that versions take in a store, and those that count for the cap (R45).
+
+Rules: R45, eviction; R46, absent members.
+"""
 
 from __future__ import annotations
 

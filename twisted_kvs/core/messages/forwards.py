@@ -1,4 +1,8 @@
-"""Messages that carry the requests of clients to another node, and back (R13)."""
+"""
+Messages that carry the requests of clients to another node, and back (R13).
+
+Rules: R13, proxy; R54, direct reads.
+"""
 
 from __future__ import annotations
 

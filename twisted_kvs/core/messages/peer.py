@@ -19,6 +19,16 @@ Requests and their answers; any request can also be answered by ``Refused``::
     Publish   -> PublishAnswer     CountSubscribers -> SubscriberCounts
     Join      -> JoinAnswer        AskEvicted -> Evicted
     AskVote   -> Vote              DirectRead -> DirectAnswer
+
+Rules: R7, a pull is one atomic delta; R8, eager push; R10, floor and full join;
+R11, forget pasts; R12, stable; R13, proxy; R14, read; R15, roles; R17, self-check;
+R18, payload and envelope; R19, gossip; R20, retired actors; R22, repeated requests;
+R23, the primary; R28, lost writes; R29, protocol version;
+R36, pub/sub and keyspace notifications; R37, nodes that join by themselves;
+R38, failover and handover; R39, sites; R40, round trips; R41, links between sites;
+R43, pops; R44, blocked clients; R45, eviction; R46, absent members;
+R48, ordered keys and ids; R52, long steps; R53, majority keys; R55, early answers;
+R58, a busy or silent primary.
 """
 
 from __future__ import annotations

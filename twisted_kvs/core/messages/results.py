@@ -4,6 +4,10 @@ The results of clients' reads and writes, in internal form.
 A result is the same whether this node has made it or another one: results travel
 between nodes as they are (R13).  The node to which the client is connected encodes them
 in the client's protocol.
+
+Rules: R13, proxy; R14, read; R15, roles; R20, retired actors; R24, lists;
+R25, staleness; R26, feed; R32, join; R36, pub/sub and keyspace notifications;
+R49, late elements; R55, early answers; R57, steps.
 """
 
 from __future__ import annotations

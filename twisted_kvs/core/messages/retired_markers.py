@@ -4,6 +4,8 @@ Shortens the version vectors in peer messages by markers, and expands them again
 A message has a marker only if its receiver is known to know the generation.  Markers
 are expanded before a received message is used.  Only a client's causal payload can keep
 one: all nodes that knew its generation may have lost their disks.
+
+Rule: R20, retired actors.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ How a collection is divided into pages (R47).
 
 A *page* is a CRDT state for the names whose hash begins with the page's *path*, a
 number in base 4.  The empty path stands for all names.
+
+Rule: R47, pages.
 """
 
 from __future__ import annotations

@@ -7,6 +7,8 @@ share one summary, which follows whoever has used it last: its *viewer*.
 
 Invariant: for that viewer, a summary is right for all names outside its ``dirty``
 paths.  For any other, it is right outside those and the ``_unstored`` ones.
+
+Rules: R7, a pull is one atomic delta; R10, floor and full join; R47, pages.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ Reads the pages of one collection (R47).
 Invariant: a name shows the join (R32) of the root and of all pages on its path, in all
 trees of the head.  Pages of different depths may overlap, so a split needs no
 agreement.  A *leaf* is a path below which there is no page.
+
+Rules: R32, join; R46, absent members; R47, pages.
 """
 
 from __future__ import annotations

@@ -12,6 +12,9 @@ round began, in the order of dots.
 Invariant: once the checkpoint's vector ``done`` covers a change, the reader has been
 told a state of its key that includes the change.  So when ``done`` covers VV, the copy
 of the reader is what the node shows.
+
+Rules: R15, roles; R26, feed; R28, lost writes; R35, databases and other keys;
+R47, pages; R50, consumer groups.
 """
 
 from __future__ import annotations

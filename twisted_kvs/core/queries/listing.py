@@ -6,6 +6,8 @@ the next one continues after the last key or folder that this one has examined.
 
 Invariant: a page that is not the last one makes progress, also if it is empty because
 all keys that it examined are deleted.
+
+Rules: R24, lists; R47, pages.
 """
 
 from __future__ import annotations

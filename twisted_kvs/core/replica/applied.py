@@ -8,6 +8,10 @@ send.
 There are two states (R6).  New writes and merges use the *applied* state; clients and
 peers see the *durable* one, which lacks the commits under way.  The vectors of a state
 (VV, clock, floor) are explained at ``Frontier``.
+
+Rules: R1, identity; R6, knowledge, applied and durable; R13, proxy; R15, roles;
+R20, retired actors; R26, feed; R45, eviction; R46, absent members; R53, majority keys;
+R55, early answers.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ Group commit: collects a replica's changes in memory into numbered commits (R6).
 Invariant: commits are numbered from 1 in the order in which changes are applied.  The
 number of the open commit is known before a change goes into it, so the result of the
 change can name the commit that makes it durable.
+
+Rule: R6, knowledge, applied and durable.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """
 Opens CRDT values for changes by this process (R33), and garbage-collects their history
 (R34).
+
+Rules: R20, retired actors; R27, expiry; R33, changes of CRDTs;
+R34, garbage collection in CRDTs; R45, eviction; R46, absent members; R52, long steps.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ write as a whole.  That of a plain value ranks just below the value, so that a w
 which the value has beaten stays hidden.  It also names the value, so that a write which
 has replaced it wins with any timestamp.  That of a CRDT is a value that has seen
 nothing, so it removes no item from a concurrent version.
+
+Rules: R3, write; R9, delete; R12, stable; R45, eviction; R46, absent members;
+R47, pages.
 """
 
 from __future__ import annotations

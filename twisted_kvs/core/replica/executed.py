@@ -7,6 +7,8 @@ a delta.  It forgets all of them when its process ends.
 A request is *indexed* by the dot of its first version, unless this node only forwarded
 it.  Invariant: this node has the versions of an indexed request, or versions that
 replaced them.  Only indexed requests are sent to peers.
+
+Rules: R6, knowledge, applied and durable; R15, roles; R22, repeated requests.
 """
 
 from __future__ import annotations

@@ -12,6 +12,8 @@ reader whose checkpoint covers the horizon misses no deletion.
 
 Invariant: graves are removed one commit after the horizon has risen above them.  The
 store may show a commit before it is published, and until then the old horizon counts.
+
+Rules: R9, delete; R20, retired actors; R26, feed.
 """
 
 from __future__ import annotations

@@ -9,6 +9,8 @@ one.
 The hidden version is still concurrent with the winner, because its past ends before the
 winner's dot: a dotted version vector (Preguica et al., arXiv 1011.5808).  No actor is
 added to the version vector.
+
+Rules: R21, batches; R28, lost writes; R31, renewals; R32, join.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ Turns the writes of a long step into one batch, over many turns (R52).
 The batch has a spare actor of the process, since other writes go on meanwhile.  A small
 one is applied at once.  A large one is stored like a peer's delta: as an invisible
 stage (R7), which one small commit then shows.
+
+Rules: R7, a pull is one atomic delta; R21, batches; R33, changes of CRDTs;
+R52, long steps.
 """
 
 from __future__ import annotations

@@ -10,6 +10,8 @@ while it has such versions, they were not lost.  It then writes them again, unde
 dots, before it adopts the cut.  A node takes versions only from nodes that know the
 same cuts: any other node may have given up versions that are here, and its later writes
 would replace them.
+
+Rule: R28, lost writes.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """
 The membership that a node stores: the view, the replication factor K and the agreed
 protocol version (R16).
+
+Rules: R16, view; R29, protocol version.
 """
 
 from __future__ import annotations

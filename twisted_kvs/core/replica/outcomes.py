@@ -2,6 +2,10 @@
 Results of the operations of a replica.
 
 A result names the commit that must be durable before the result may leave the node.
+
+Rules: R3, write; R6, knowledge, applied and durable; R7, a pull is one atomic delta;
+R8, eager push; R9, delete; R10, floor and full join; R11, forget pasts; R15, roles;
+R18, payload and envelope; R20, retired actors; R26, feed; R28, lost writes.
 """
 
 from __future__ import annotations

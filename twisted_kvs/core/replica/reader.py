@@ -3,6 +3,8 @@ How a replica reads stored versions: synchronously, in bounded time.
 
 Only reads are direct calls.  Writes are returned as a ``Commit``, for the caller to
 store.
+
+Rule: R26, feed.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ When keys were last read, for eviction of the least recently used (LRU) keys (R4
 
 The times are hints, and only in memory: a read is no write.  They are kept by a 32-bit
 hash of the key, so that long keys cost no more memory and traffic than short ones.
+
+Rule: R45, eviction.
 """
 
 from __future__ import annotations

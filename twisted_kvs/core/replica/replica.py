@@ -21,6 +21,14 @@ simulation:
 
 After Almeida, Shoker, Baquero, "Delta state replicated data types" (arXiv 1603.01529),
 with one causal context for the whole node as in DottedDB (SRDS 2017).
+
+Rules: R2, a write is one immutable version; R3, write;
+R6, knowledge, applied and durable; R7, a pull is one atomic delta; R8, eager push;
+R9, delete; R10, floor and full join; R11, forget pasts; R12, stable; R14, read;
+R18, payload and envelope; R20, retired actors; R21, batches; R22, repeated requests;
+R27, expiry; R28, lost writes; R31, renewals; R33, changes of CRDTs;
+R34, garbage collection in CRDTs; R42, sequences and rows; R43, pops;
+R46, absent members; R47, pages; R52, long steps; R55, early answers.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ Recovers writes that the cluster gave up as lost, but that a node still has (R28
 Their node was removed while it was partitioned, or its old disk was restored.  The
 version vectors of all other nodes already cover the dots of these writes, so these
 nodes would ignore them.  So their node writes *copies* of them, under new dots.
+
+Rules: R3, write; R8, eager push; R10, floor and full join; R28, lost writes;
+R45, eviction.
 """
 
 from __future__ import annotations

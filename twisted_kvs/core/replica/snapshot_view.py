@@ -8,6 +8,8 @@ write them.  Its view moves on to the present for as long as no locked key chang
 Plain HTTP writes, replication and compaction wait for no lock.  If they change a locked
 key, the view stays *behind*.  The step is then like a replica in a partition: its
 writes are concurrent with theirs.
+
+Rules: R7, a pull is one atomic delta; R52, long steps.
 """
 
 from __future__ import annotations

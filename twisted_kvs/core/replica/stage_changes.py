@@ -1,6 +1,8 @@
 """
 What a commit does with a multi-part anti-entropy delta: store one part invisibly, or
 make all parts visible.  The stored parts of one delta are a *stage* (R7).
+
+Rules: R7, a pull is one atomic delta; R10, floor and full join.
 """
 
 from __future__ import annotations

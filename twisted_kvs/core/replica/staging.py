@@ -8,6 +8,9 @@ merge its versions into the ordinary ones.
 Invariants: no stage number is used twice, not even after a restart while an old stage
 is still being folded.  Stages that take disk space and will never become valid are
 known, so that they can be dropped.
+
+Rules: R6, knowledge, applied and durable; R7, a pull is one atomic delta;
+R10, floor and full join; R52, long steps.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""The state record of a replica, and the commits that it asks its storage for."""
+"""
+The state record of a replica, and the commits that it asks its storage for.
+
+Rules: R9, delete; R10, floor and full join; R11, forget pasts; R13, proxy; R15, roles;
+R17, self-check; R20, retired actors; R24, lists; R26, feed; R28, lost writes;
+R45, eviction; R46, absent members; R53, majority keys.
+"""
 
 from __future__ import annotations
 

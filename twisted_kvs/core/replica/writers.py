@@ -6,6 +6,8 @@ that the previous one followed.  If a client's payload names writes that are mis
 here, the client's writes follow these missing ones, and get the second actor.
 Otherwise all later writes, also those of other clients, would replace the missing ones
 without a trace.
+
+Rules: R1, identity; R3, write; R21, batches; R28, lost writes; R52, long steps.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ The replica's side of early answers (R55).
 
 It decides which requests are answered before the commit, and which must wait until the
 writes that were answered early are durable.
+
+Rules: R3, write; R55, early answers.
 """
 
 from __future__ import annotations

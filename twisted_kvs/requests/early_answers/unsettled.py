@@ -5,6 +5,8 @@ The writes that an early answer shows may be lost, so they enter no causal paylo
 clients' node keeps them as *unsettled*, and names them in each request.  A replica that
 lacks them refuses it, and the node closes its Redis connections.  To *settle* them is
 to wait until they are as safe as any acknowledged write.
+
+Rule: R55, early answers.
 """
 
 from __future__ import annotations

@@ -8,6 +8,8 @@ they come from the store's index of expiry times.
 
 Invariant: the position of a reader is its checkpoint and its ``ExpiryPlace``.  Each dot
 and each time is passed once, so no event is sent twice, whichever replica is asked.
+
+Rules: R26, feed; R31, renewals; R32, join; R36, pub/sub and keyspace notifications.
 """
 
 from __future__ import annotations

@@ -7,6 +7,8 @@ readers.
 
 A stream may end at any time: its reader continues with its last checkpoint, at any
 node.
+
+Rules: R26, feed; R51, client-side caching; R55, early answers.
 """
 
 from __future__ import annotations

@@ -9,6 +9,8 @@ gossips with those peers, because pulls bring no retired actors (R20).
 
 If no node has a write, this node remembers that for ``lost_dots_s``, so that a lost
 write delays one read and not all (hole H12).
+
+Rules: R3, write; R14, read; R20, retired actors; R39, sites.
 """
 
 from __future__ import annotations

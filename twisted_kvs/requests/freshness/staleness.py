@@ -5,6 +5,8 @@ they have acknowledged (R25).
 This node knows, for every other member, a moment up to which it has everything that the
 member has acknowledged (``ReplicaSet.has_all_until``).  Gossip advances these moments;
 a pull advances one of them at once.
+
+Rules: R25, staleness; R40, round trips; R58, a busy or silent primary.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Passes each message of a peer to the part of the node that answers it."""
+"""
+Passes each message of a peer to the part of the node that answers it.
+
+Rule: R25, staleness.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Answers the requests that other nodes forward to this one, or refuses them (R13)."""
+"""
+Answers the requests that other nodes forward to this one, or refuses them (R13).
+
+Rule: R13, proxy.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,8 @@ Counts the lag and the pending entries of consumer groups, for the metrics (R50)
 Only the primary of the cluster counts, and only when it is asked.  It learns of a
 stream from a commit, or from the search of the ``Summarizer`` through all keys with
 rows.  A stream has rows if it is long or has a consumer.
+
+Rule: R50, consumer groups.
 """
 
 from __future__ import annotations

@@ -6,6 +6,8 @@ for writes, an actor.  A node has two lanes for writes, and two for reads.
 
 Invariant: of two running steps, the younger never waits for the older.  It gives way:
 it drops its locks and its lane, and begins again when the older has ended.
+
+Rules: R24, lists; R52, long steps.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """
 Reads from this node's store beyond a single GET: pages and counts of keys (R24), the
 versions of a key, and read-only Redis commands.
+
+Rules: R21, batches; R24, lists; R32, join; R42, sequences and rows; R47, pages;
+R52, long steps; R55, early answers.
 """
 
 from __future__ import annotations

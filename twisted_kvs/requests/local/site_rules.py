@@ -1,6 +1,9 @@
 """
 What steps need where several primaries run them: which keys leave their site, which
 counters return ids (R48), and the records of reads of lists (R49).
+
+Rules: R28, lost writes; R48, ordered keys and ids; R49, late elements;
+R53, majority keys.
 """
 
 from __future__ import annotations

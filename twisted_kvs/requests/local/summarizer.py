@@ -4,6 +4,8 @@ Builds the summaries of large collections in the background, in slices (R47).
 Commands wait for some of them.  The others are built ahead, and kept up to date, at the
 primary and at the replica that would take over from it.  It also shows ``ConsumerLag``
 the streams that it meets.
+
+Rules: R47, pages; R52, long steps.
 """
 
 from __future__ import annotations

@@ -1,1 +1,5 @@
-"""Keys that only the side with most members serves (R53)."""
+"""
+Keys that only the side with most members serves (R53).
+
+Rule: R53, majority keys.
+"""

@@ -3,6 +3,8 @@ The rounds in which the primary collects the votes of a majority (R53).
 
 A round first asks the replicas, which vote when they have the primary's writes.  If
 that gives no majority, the other members only record that these writes exist.
+
+Rule: R53, majority keys.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ A member's vote for the primary of majority keys (R53).
 
 Invariants: a member votes for one process at a time.  It votes for no process that may
 have decided without the writes that it has recorded for another.
+
+Rule: R53, majority keys.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 This node's clients that are blocked in ``BLPOP`` or the like (R44).
 
 A *ticket* names a blocked command in the whole cluster.
+
+Rule: R44, blocked clients.
 """
 
 from __future__ import annotations

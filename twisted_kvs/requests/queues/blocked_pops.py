@@ -1,4 +1,8 @@
-"""Carries the outcomes of blocked commands from the primary to their clients (R44)."""
+"""
+Carries the outcomes of blocked commands from the primary to their clients (R44).
+
+Rule: R44, blocked clients.
+"""
 
 from __future__ import annotations
 

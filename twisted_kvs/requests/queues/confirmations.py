@@ -1,6 +1,8 @@
 """
 The client's node confirms the pops whose replies it has sent, by removing their
 receipts.  The primary undoes the others (R43).
+
+Rules: R43, pops; R55, early answers.
 """
 
 from __future__ import annotations

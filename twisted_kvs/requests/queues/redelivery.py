@@ -1,4 +1,8 @@
-"""The primary puts back the elements of pops that no client has got (R43)."""
+"""
+The primary puts back the elements of pops that no client has got (R43).
+
+Rules: R43, pops; R52, long steps.
+"""
 
 from __future__ import annotations
 

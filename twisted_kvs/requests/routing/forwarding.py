@@ -2,6 +2,9 @@
 Sends a client's request to another replica, within the request's time budget (R13).
 
 ``policy.py`` decides which replica gets a request, and what happens if a try fails.
+
+Rules: R13, proxy; R20, retired actors; R22, repeated requests;
+R30, one order for Redis clients.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ Hedged reads: sends a read to one replica, and also to the next one if the first
 or is slow (R13).
 
 After Dean and Barroso, "The tail at scale", 2013.
+
+Rule: R13, proxy.
 """
 
 from __future__ import annotations

@@ -10,6 +10,8 @@ late, so it does not blame the replica for answers that it has not read yet.
 
 A replica cannot confirm anything during work that cannot pause.  So it first sends a
 *notice* of much such work, and its peers then wait until they would believe it dead.
+
+Rule: R58, a busy or silent primary.
 """
 
 from __future__ import annotations

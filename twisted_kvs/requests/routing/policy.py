@@ -15,6 +15,9 @@ A request goes through up to three stages, until a try succeeds:
 
 All tries of a write have the same id, so that a replica which has heard of the write
 does not execute it again (R22).  This module sends nothing; ``router.py`` does.
+
+Rules: R13, proxy; R22, repeated requests; R23, the primary;
+R30, one order for Redis clients; R33, changes of CRDTs; R53, majority keys.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ The first try of a Redis read at a healthy primary: one message, and no routing 
 
 The primary answers in the turn in which the message arrives, or declines.  After
 anything unusual the read is routed as usual, which is safe since it changes nothing.
+
+Rules: R20, retired actors; R54, direct reads.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ neither wait nor fail.
 
 A replica has the counts (R24).  If it does not tell them, as while it folds a stage,
 the keys are listed in the background, and seldom.
+
+Rule: R24, lists.
 """
 
 from __future__ import annotations

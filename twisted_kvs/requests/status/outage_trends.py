@@ -3,6 +3,8 @@ What an operator must see coming in a long outage: since when members block comp
 (R12), when the disk will be full, and since when this node has no primary.
 
 Nothing here changes how the node replicates or answers.
+
+Rule: R12, stable.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 What a node reports about itself: the fields of ``GET /kvs/status``, and its metrics.
 
 The status is not part of the API for clients: fields may be added at any time.
+
+Rules: R29, protocol version; R37, nodes that join by themselves.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ Warns of key patterns (R48) with which a cluster loses or repeats jobs: a known 
 lacks its patterns, or the patterns of two members differ.
 
 Nothing here changes how the node routes or answers.
+
+Rule: R48, ordered keys and ids.
 """
 
 from __future__ import annotations

@@ -6,6 +6,8 @@ A request with such remaining steps is called a *rest*.
 Invariant: after a try without an answer, each step of the request gets a final outcome
 here.  So no caller sends a step that may have run as a new one, and no client hears
 that nothing was written.
+
+Rules: R33, changes of CRDTs; R43, pops; R48, ordered keys and ids.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ Turns Redis commands into read or write requests, and routes them (R30).
 A *step* is one command that uses keys, or the commands of one transaction.  Its
 *outcome* is described at ``run_steps``.  The steps of all clients, Redis or HTTP, go
 through ``StepRequests.run``, so that no pop is handed out without being held (R43).
+
+Rules: R30, one order for Redis clients; R39, sites; R43, pops; R45, eviction;
+R49, late elements; R52, long steps; R53, majority keys; R55, early answers.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ that keep a pool of connections need that.
 
 A step is a command or transaction that a replica runs atomically.  The commands of one
 turn of the reactor share a request if they write, or go to another node (R59).
+
+Rules: R24, lists; R28, lost writes; R49, late elements; R54, direct reads;
+R59, shared requests.
 """
 
 from __future__ import annotations

@@ -7,6 +7,8 @@ each other, so any order is right.
 
 Invariant: the error or the departure of one client fails no command of another, unless
 a replica has left their request unanswered.  Then it may have run, as a whole.
+
+Rule: R59, shared requests.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ acknowledged to their clients (R3).
 
 Writes of one commit wait for the same disk and for the same replicas.  So they wait
 together: a batch costs a Deferred, and no timer or coroutine of its own.
+
+Rules: R3, write; R52, long steps; R55, early answers.
 """
 
 from __future__ import annotations

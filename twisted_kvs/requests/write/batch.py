@@ -6,6 +6,9 @@ Requests of different clients share a batch only if this node has all writes tha
 depend on.  So each gets the causal history that it would get alone, plus the others'
 writes of other keys.  They also share the wait for the disk, and the causal payload of
 their answers.
+
+Rules: R3, write; R20, retired actors; R21, batches; R31, renewals;
+R33, changes of CRDTs; R49, late elements; R52, long steps; R55, early answers.
 """
 
 from __future__ import annotations

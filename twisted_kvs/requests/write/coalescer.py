@@ -5,6 +5,8 @@ The queue of the write requests that this node executes; it coalesces them into 
 Requests that arrive in one turn of the reactor are executed at its end, in their order.
 A request does not wait if the node has no other writes in progress.  Requests that do
 not fit into the time budget of the turn wait for a later one.
+
+Rules: R3, write; R60, the time budget of a turn.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Executes a write request whose step is long, and stores its writes (R52)."""
+"""
+Executes a write request whose step is long, and stores its writes (R52).
+
+Rules: R43, pops; R44, blocked clients; R48, ordered keys and ids; R52, long steps.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,8 @@ Keeps a long step from running again when its client has timed out and resent it
 A Redis command has no id.  So a *copy* is a step with the same commands as a long one.
 It waits until that has ended.  It is refused if the client of the long step has left
 without the reply, and otherwise runs like any other step.
+
+Rule: R52, long steps.
 """
 
 from __future__ import annotations

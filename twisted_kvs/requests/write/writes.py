@@ -3,6 +3,9 @@ The entry of the write path: finds the node that executes a write request, and f
 fetches the writes that the request depends on.
 
 A request is a single write or delete, a batch, or Redis commands (R13, R22, R23, R57).
+
+Rules: R3, write; R13, proxy; R21, batches; R22, repeated requests; R23, the primary;
+R42, sequences and rows; R52, long steps; R57, steps.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 The commands by which clients of Redis Cluster find a master (R23, G7).
 
 Each group appears as a shard; a cluster without groups as one that has all slots.
+
+Rules: R23, the primary; G7, Redis Cluster.
 """
 
 from __future__ import annotations

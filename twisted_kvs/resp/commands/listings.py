@@ -1,4 +1,8 @@
-"""SCAN, KEYS, DBSIZE, RANDOMKEY and FLUSHDB/FLUSHALL, which read pages of keys."""
+"""
+SCAN, KEYS, DBSIZE, RANDOMKEY and FLUSHDB/FLUSHALL, which read pages of keys.
+
+Rule: R35, databases and other keys.
+"""
 
 from __future__ import annotations
 

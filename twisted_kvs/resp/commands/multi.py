@@ -1,4 +1,8 @@
-"""Redis transactions: MULTI, EXEC, DISCARD, WATCH and UNWATCH."""
+"""
+Redis transactions: MULTI, EXEC, DISCARD, WATCH and UNWATCH.
+
+Rule: R36, pub/sub and keyspace notifications.
+"""
 
 from __future__ import annotations
 

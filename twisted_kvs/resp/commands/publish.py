@@ -1,4 +1,8 @@
-"""The pub/sub commands PUBLISH, SPUBLISH and PUBSUB (R36)."""
+"""
+The pub/sub commands PUBLISH, SPUBLISH and PUBSUB (R36).
+
+Rule: R36, pub/sub and keyspace notifications.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""WAIT, KVS.SESSION, READONLY and READWRITE: a client's choices of consistency."""
+"""
+WAIT, KVS.SESSION, READONLY and READWRITE: a client's choices of consistency.
+
+Rule: R30, one order for Redis clients.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The subcommands of CLIENT for client-side caching (R51)."""
+"""
+The subcommands of CLIENT for client-side caching (R51).
+
+Rule: R51, client-side caching.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@ Checks that one primary decides all conditional writes of a key (R23).
 
 Two conditional writes of a key are never concurrent, wherever clients send them.  Only
 the faults in ``promises.TWO_WINNERS`` excuse two winners.
+
+Rules: R23, the primary; R46, absent members.
 """
 
 from __future__ import annotations

@@ -10,6 +10,9 @@ A value in pages (R47) has the same model.  Where it may differ from a whole val
 docstring of the excuse says "in pages".
 
 An *entry* is the ``ModelVersion`` of one version.
+
+Rules: R5, winner; R32, join; R34, garbage collection in CRDTs; R45, eviction;
+R47, pages.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ Checks the delivery of pub/sub messages against ``docs/reference/pubsub.md`` (R3
 
 Every message has a unique text.  No event excuses a message that comes twice, out of
 the order of its node, or although its command has failed.
+
+Rule: R36, pub/sub and keyspace notifications.
 """
 
 from __future__ import annotations

@@ -6,6 +6,8 @@ Checks that an eviction removes the value that its node showed, and nothing else
   no eviction wins against a concurrent write, or brings an older value back.
 * It removes no item from a concurrent version of a CRDT: see ``crdts.py``.
 * With any clocks, an eviction hides no write that has replaced all that it removed.
+
+Rules: R45, eviction; R46, absent members.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ Checks that groups stay separate during and after a split (G5, G8).
 * A store that was split has no version or grave of another group's key.
 * A store that is still to be split names no write that was made after a split.  The
   other groups that will be split from it would wait for that write.
+
+Rules: G5, payloads with parts; G8, split.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ Checks the hidden versions, the losing siblings, that a bulk load restores (R21)
 
 * Each is concurrent with its winner, and they rank in the order of the backup.
 * Each has a later dot of the winner's actor, so no vector covers it without the winner.
+
+Rule: R21, batches.
 """
 
 from __future__ import annotations

@@ -6,6 +6,8 @@ with them on its disk: the ids of executed requests are not stored.
 
 All values that clients send are unique, so a value that was written twice belongs to a
 repeated request.
+
+Rules: R22, repeated requests; R31, renewals.
 """
 
 from __future__ import annotations

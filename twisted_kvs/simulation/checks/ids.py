@@ -2,6 +2,8 @@
 Checks that no increment of a key in ``KVS_ID_KEYS`` returns a number twice (R48).
 
 No fault of a strict history is an excuse.
+
+Rule: R48, ordered keys and ids.
 """
 
 from __future__ import annotations

@@ -16,6 +16,9 @@ VV is the replica's version vector.  A live version is stored and not superseded
 Each is checked for the applied state, which includes commits under way, and for the
 durable state, which clients and peers see.  After a split it holds for the keys of the
 replica's group.
+
+Rules: R3, write; R6, knowledge, applied and durable; R21, batches; R28, lost writes;
+R52, long steps.
 """
 
 from __future__ import annotations

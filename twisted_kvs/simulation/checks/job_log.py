@@ -1,4 +1,8 @@
-"""What nodes have done with the jobs of queues, which the replies do not show."""
+"""
+What nodes have done with the jobs of queues, which the replies do not show.
+
+Rule: R43, pops.
+"""
 
 from __future__ import annotations
 

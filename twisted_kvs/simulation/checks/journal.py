@@ -9,6 +9,8 @@ A *promise* is a state that a primary has let Redis clients see before its commi
 * A power cut loses exactly the promises from the first damaged byte of the journal on.
 * No causal payload names a write before a disk has it.
 * Only after an unplanned failover does a node close its Redis connections.
+
+Rule: R55, early answers.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The counts of keys that a store keeps are those of a listing (R24)."""
+"""
+The counts of keys that a store keeps are those of a listing (R24).
+
+Rule: R24, lists.
+"""
 
 from __future__ import annotations
 

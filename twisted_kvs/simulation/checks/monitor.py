@@ -4,6 +4,9 @@ The monitor sees all nodes of a cluster, and runs every checker on them.
 A violation carries the name of its checker; see ``docs/internals/testing.md``.
 A checker excuses only what ``excuses/events.py`` has recorded, and
 counts its cases there.  Most checkers end when a history stops being strict.
+
+Rules: R3, write; R20, retired actors; R21, batches; R23, the primary; R28, lost writes;
+R29, protocol version; R42, sequences and rows.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ items.
 * A lookup of a name finds what a walk through all pages finds.
 * A summary has the size and the order of its pages, in the applied and durable state.
 * A healed cluster sweeps the pages that show nothing, and the heads without items.
+
+Rule: R47, pages.
 """
 
 from __future__ import annotations

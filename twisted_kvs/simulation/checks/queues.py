@@ -3,6 +3,8 @@ Checks job queues against the recorded calls of their clients (R42 to R44).
 
 Every element is unique, and a history ends by popping all that is left. A fault excuses
 only the elements whose push or pop was near it in time.
+
+Rules: R42, sequences and rows; R44, blocked clients; R55, early answers; R57, steps.
 """
 
 from __future__ import annotations

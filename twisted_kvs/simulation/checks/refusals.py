@@ -3,6 +3,8 @@ Checks that a node refuses a request only for a reason that the guarantees name.
 
 Each kind of error is excused by its own faults.  Most of these must have affected the
 node that refuses.
+
+Rules: R15, roles; R55, early answers.
 """
 
 from __future__ import annotations

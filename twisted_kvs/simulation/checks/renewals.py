@@ -7,6 +7,8 @@ then shows the new TTL.  All values and all TTLs that clients send are different
 renewal with another timestamp is noticed, too.  Only a write that cannot replace a
 version may rank just after it instead.  The only excuse is that a CRDT with its new TTL
 has already expired by the clock that dated one of its siblings.
+
+Rule: R31, renewals.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """
 Checks that a node with seeds (``KVS_JOIN``) writes only once it has joined, and founds
 no cluster beside theirs (R37).
+
+Rule: R37, nodes that join by themselves.
 """
 
 from __future__ import annotations

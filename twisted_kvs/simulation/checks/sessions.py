@@ -1,4 +1,8 @@
-"""The sessions of HTTP clients, and the checks of their reads and lists."""
+"""
+The sessions of HTTP clients, and the checks of their reads and lists.
+
+Rules: R9, delete; R20, retired actors; R25, staleness.
+"""
 
 from __future__ import annotations
 

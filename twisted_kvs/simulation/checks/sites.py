@@ -4,6 +4,8 @@ What a cluster with several sites promises (R39).
 Each site has a replica, and one order of Redis commands.  In a healthy cluster, no
 Redis command waits for another site.  The simulator goes by where it has put the
 machines, never by what the nodes believe about sites and round trips.
+
+Rule: R39, sites.
 """
 
 from __future__ import annotations

@@ -11,6 +11,8 @@ Checks that compaction and catching up are safe (R9, R12, R15).
 
 Compaction need not wait for a write that a wrong clock has dated before an earlier
 delete of its key.
+
+Rules: R9, delete; R12, stable; R15, roles.
 """
 
 from __future__ import annotations

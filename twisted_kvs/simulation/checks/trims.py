@@ -4,6 +4,8 @@ a list without concurrent writes is that of Redis (R49).
 
 Each list has one consumer.  ``docs/reference/queues.md`` names the exceptions.  They
 depend on where a read has run, and on what that replica had; no reply shows that.
+
+Rule: R49, late elements.
 """
 
 from __future__ import annotations

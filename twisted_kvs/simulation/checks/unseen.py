@@ -3,6 +3,8 @@ Checks which versions a write replaces: all that were seen, no unseen ones (R3, 
 
 * A write replaces every version of its key that the asked node had.
 * A write replaces nothing that neither its client nor a node that took part could know.
+
+Rules: R3, write; R13, proxy.
 """
 
 from __future__ import annotations

@@ -7,6 +7,8 @@ expire only between the steps.
 
 Two checks need no control, and so find faults that both clusters have: listings name
 the keys that exist, and an evicted collection is whole or gone.
+
+Rules: R9, delete; R32, join; R47, pages; R55, early answers.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""One of the two clusters of a comparison, with a Redis client at each node."""
+"""
+One of the two clusters of a comparison, with a Redis client at each node.
+
+Rules: R42, sequences and rows; R46, absent members.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Which plain values a forgotten eviction may take or bring back (R46)."""
+"""
+Which plain values a forgotten eviction may take or bring back (R46).
+
+Rule: R46, absent members.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@ The plan of a comparison, and how a seed decides it.
 
 Gossip costs more than commands do, so many keys share the faults of a comparison.  Each
 key draws a few kinds of commands, and the phases in which it gets them.
+
+Rules: R43, pops; R46, absent members.
 """
 
 from __future__ import annotations

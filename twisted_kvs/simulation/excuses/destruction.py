@@ -6,6 +6,8 @@ guarantees, and *destructive* from then on.  To judge what may follow these even
 checker would have to follow each write through compaction and catch-up.  So a
 destructive history is held only to what needs no excuse, and ``tests/protocol/``
 asserts the rest in written scenarios.
+
+Rule: R55, early answers.
 """
 
 from __future__ import annotations

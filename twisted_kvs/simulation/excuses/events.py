@@ -13,6 +13,8 @@ A checker asks it for a cause, and tells ``Verdicts`` the answer::
 
 Invariant: only an act of the simulator begins an excuse.  The state of a node may end
 one, so a faulty node cannot turn off its own check.
+
+Rule: R40, round trips.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ Which faults weaken which guarantee of ``docs/guide/guarantees.md``, and for how
 
 This is the only place that lists the excuses for two winners of a conditional write,
 non-linearizable commands, stale answers and refused requests.
+
+Rules: R43, pops; R44, blocked clients; R53, majority keys; R55, early answers.
 """
 
 from __future__ import annotations

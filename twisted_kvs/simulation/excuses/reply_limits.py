@@ -1,4 +1,8 @@
-"""How long a Redis client may wait for a reply, by ``docs/guide/guarantees.md``."""
+"""
+How long a Redis client may wait for a reply, by ``docs/guide/guarantees.md``.
+
+Rules: R40, round trips; R48, ordered keys and ids; R55, early answers.
+"""
 
 from __future__ import annotations
 

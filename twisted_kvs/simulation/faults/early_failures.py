@@ -4,6 +4,8 @@ Failures of a primary that has answered writes before their commit (R55).
 Meanwhile a *witness* at each node writes a new key, and reads those of all witnesses.
 While its connection is open, it must find each key that it has seen before any disk had
 it.  That ends when its node has settled the write, which is then like any other.
+
+Rule: R55, early answers.
 """
 
 from __future__ import annotations

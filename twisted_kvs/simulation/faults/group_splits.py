@@ -4,6 +4,8 @@ Splits as a fault: machines are restarted with more groups (G8).
 A machine that has split signs its messages with other keys, so it reaches only machines
 with as many groups. Most splits run alongside the other operations, and hit the
 machines in the middle of scenarios.
+
+Rule: G8, split.
 """
 
 from __future__ import annotations

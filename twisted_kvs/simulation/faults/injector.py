@@ -2,6 +2,8 @@
 Faults of links, messages, processes, clocks, disks and membership, as operations.
 
 ``events`` counts faults that have really had an effect.
+
+Rule: R16, view.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Operations and a scenario for nodes that join by themselves through seeds (R37)."""
+"""
+Operations and a scenario for nodes that join by themselves through seeds (R37).
+
+Rule: R37, nodes that join by themselves.
+"""
 
 from __future__ import annotations
 

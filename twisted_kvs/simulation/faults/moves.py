@@ -2,6 +2,8 @@
 Members are moved to the end of the view, so that replicas change places (R16).
 
 A move removes no member.  So it excuses nothing while another replica keeps its place.
+
+Rule: R16, view.
 """
 
 from __future__ import annotations

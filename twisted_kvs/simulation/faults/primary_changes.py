@@ -1,4 +1,8 @@
-"""Restarts, removals and moves of the primary while clients race (R38)."""
+"""
+Restarts, removals and moves of the primary while clients race (R38).
+
+Rule: R38, failover and handover.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Faults, stops and removals while the clients of job queues are at work."""
+"""
+Faults, stops and removals while the clients of job queues are at work.
+
+Rule: R39, sites.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Partitions that follow each other without a pause, so that absences overlap (R46)."""
+"""
+Partitions that follow each other without a pause, so that absences overlap (R46).
+
+Rule: R46, absent members.
+"""
 
 from __future__ import annotations
 

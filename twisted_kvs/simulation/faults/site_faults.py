@@ -1,4 +1,8 @@
-"""Faults of a whole site: it is cut off, or its nodes restart in turn (R39)."""
+"""
+Faults of a whole site: it is cut off, or its nodes restart in turn (R39).
+
+Rule: R39, sites.
+"""
 
 from __future__ import annotations
 

@@ -9,6 +9,8 @@ code is shared with ``core/crdt``.
 A *cell* is a field of a hash, a member of a set or sorted set, or a whole string. Each
 increment of a cell is another power of two, and each written number a multiple of
 ``WRITTEN``. So a number says which commands are in it.
+
+Rules: R32, join; R45, eviction; R47, pages.
 """
 
 from __future__ import annotations

@@ -7,6 +7,9 @@ which nothing is left has no say, nor has one that never got a TTL.  Nothing is 
 a string that has lost against a later one.
 
 As in ``crdt_spec.py``, no code is shared with ``core/crdt``.
+
+Rules: R31, renewals; R32, join; R33, changes of CRDTs;
+R34, garbage collection in CRDTs; R47, pages.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ A linearizability checker: could a single Redis have given these replies? (R30)
 The search is that of Wing and Gong, "Testing and verifying concurrent objects" (1993);
 it visits each state once.  The model shares no code with the commands of a node, and a
 test compares it with a real Redis.
+
+Rule: R30, one order for Redis clients.
 """
 
 from __future__ import annotations

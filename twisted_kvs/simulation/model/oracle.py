@@ -3,6 +3,9 @@ The oracle: what should happen, derived from every write that was made.
 
 It uses plain tuples and dicts, and only the formats of the core, so that a mistake in
 the core is not repeated here.  The tests compare it with an even simpler definition.
+
+Rules: R1, identity; R3, write; R9, delete; R21, batches; R28, lost writes;
+R31, renewals; R45, eviction; R46, absent members.
 """
 
 from __future__ import annotations

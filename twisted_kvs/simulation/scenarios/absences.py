@@ -1,4 +1,8 @@
-"""Members that stay away under load, until compaction goes on without them (R46)."""
+"""
+Members that stay away under load, until compaction goes on without them (R46).
+
+Rule: R46, absent members.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Scenarios in which CRDTs are changed while compaction drops their history (R34)."""
+"""
+Scenarios in which CRDTs are changed while compaction drops their history (R34).
+
+Rule: R34, garbage collection in CRDTs.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""A cache that fills the cap of its nodes, and evictions at chosen moments (R45)."""
+"""
+A cache that fills the cap of its nodes, and evictions at chosen moments (R45).
+
+Rule: R45, eviction.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@ Redis clients that act on replies which several primaries give: they take ids fr
 counter (R48), or read a list and later trim or edit it (R49).
 
 They pause between their commands, so later operations and faults fall in between.
+
+Rules: R48, ordered keys and ids; R49, late elements.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The scenario of a script that computes for seconds while its key is deleted (R52)."""
+"""
+The scenario of a script that computes for seconds while its key is deleted (R52).
+
+Rule: R52, long steps.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Scenarios in which values outgrow their keys and pages on several sides (R47)."""
+"""
+Scenarios in which values outgrow their keys and pages on several sides (R47).
+
+Rule: R47, pages.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Scenarios of upgrades from the last release, and of rollbacks to it (R29)."""
+"""
+Scenarios of upgrades from the last release, and of rollbacks to it (R29).
+
+Rule: R29, protocol version.
+"""
 
 from __future__ import annotations
 

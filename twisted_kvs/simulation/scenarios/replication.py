@@ -5,6 +5,10 @@ Most holes in the rules open only if several things happen in a certain order, w
 random draws seldom hit.  Each scenario is one operation, drawn like any other, with
 everything else going on around it.  If the order depends on something that nodes do by
 themselves, the scenario waits for it.
+
+Rules: R7, a pull is one atomic delta; R9, delete; R10, floor and full join;
+R12, stable; R13, proxy; R15, roles; R16, view; R25, staleness; R26, feed;
+R28, lost writes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The scenario of a write that is given up as lost, and then returns (R28)."""
+"""
+The scenario of a write that is given up as lost, and then returns (R28).
+
+Rule: R28, lost writes.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Scenarios in which a node that lacks writes is asked to change a key's TTL (R31)."""
+"""
+Scenarios in which a node that lacks writes is asked to change a key's TTL (R31).
+
+Rule: R31, renewals.
+"""
 
 from __future__ import annotations
 

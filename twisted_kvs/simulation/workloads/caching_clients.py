@@ -4,6 +4,8 @@ Redis clients that cache keys until their node invalidates them (R51).
 They stay while the next operations of a history write and inject faults.  A cached
 value is *outdated* if the copy that serves the feed shows another one.  For a proxy
 that may be any copy, so all of them must.
+
+Rules: R25, staleness; R51, client-side caching.
 """
 
 from __future__ import annotations

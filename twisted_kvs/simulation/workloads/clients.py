@@ -2,6 +2,8 @@
 HTTP clients: they change nodes, keep their payload, and retry.
 
 The ``Monitor`` checks every answer.
+
+Rules: R3, write; R21, batches; R22, repeated requests.
 """
 
 from __future__ import annotations

@@ -15,6 +15,8 @@ What is checked:
 * No key returns to an earlier state, except after a reset.
 * A reader must begin anew only if its node lacks a write that it may have received, or
   a deletion that left no grave.
+
+Rule: R26, feed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Clients that keep a stream of the change feed open, also at a proxy (R26)."""
+"""
+Clients that keep a stream of the change feed open, also at a proxy (R26).
+
+Rule: R26, feed.
+"""
 
 from __future__ import annotations
 

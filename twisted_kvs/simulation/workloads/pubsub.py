@@ -2,6 +2,8 @@
 Redis clients that publish and subscribe at all nodes (R36).
 
 Subscribers stay for the rest of a history, so they also get what comes late.
+
+Rule: R36, pub/sub and keyspace notifications.
 """
 
 from __future__ import annotations

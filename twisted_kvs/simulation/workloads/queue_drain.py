@@ -1,4 +1,8 @@
-"""Ends the job queues of a healed cluster: pops what is left, and has it judged."""
+"""
+Ends the job queues of a healed cluster: pops what is left, and has it judged.
+
+Rules: R42, sequences and rows; R44, blocked clients; R50, consumer groups.
+"""
 
 from __future__ import annotations
 

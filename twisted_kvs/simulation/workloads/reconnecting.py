@@ -3,6 +3,8 @@ Redis clients that write at one node, reconnect to another, and must read their 
 
 A Redis reply does not say that it may be stale.  So what it shows is only checked while
 nothing is wrong with the cluster.
+
+Rule: R15, roles.
 """
 
 from __future__ import annotations

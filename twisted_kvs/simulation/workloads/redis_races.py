@@ -7,6 +7,9 @@ command is still answered in time, and plain ones without an error.
 
 With sites, a race has an order at one site; or at all of them, if its keys are
 *ordered*: in ``KVS_ORDERED_KEYS`` (R48).
+
+Rules: R15, roles; R30, one order for Redis clients; R31, renewals;
+R48, ordered keys and ids.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ Producers and consumers of streams with a consumer group (R50).
 
 They pause between their commands, so later operations and faults fall in between.
 ``checks/consumer_groups.py`` judges the record of their calls.
+
+Rule: R50, consumer groups.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Inspects nodes, and describes their answers."""
+"""
+Inspects nodes, and describes their answers.
+
+Rule: R45, eviction.
+"""
 
 from __future__ import annotations
 

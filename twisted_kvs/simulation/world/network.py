@@ -4,6 +4,8 @@ A simulated network: virtual time, messages as bytes, faults as settings.
 All random decisions are drawn from one generator in the order of events, so a seed
 replays a history. A cut link drops messages silently, as a disconnected network does; a
 name without a running process refuses connections.
+
+Rule: R29, protocol version.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The sites of a cluster, and the distance between them (R39)."""
+"""
+The sites of a cluster, and the distance between them (R39).
+
+Rule: R39, sites.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
 """
 SQL for compaction: find tombstones and rows with a past, and drop pasts (R9, R11).
+
+Rules: R9, delete; R11, forget pasts; R45, eviction; R46, absent members.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ The list is kept until all versions that the fence dooms are removed.
 
 Invariant: while a valid stage has a fence, its list is stored completely, so that a
 restarted process rebuilds the same fence.
+
+Rule: R10, floor and full join.
 """
 
 from __future__ import annotations

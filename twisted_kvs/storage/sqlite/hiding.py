@@ -8,6 +8,8 @@ unchanged: reads by key, dot or expiry find it, and peers get it.
 Invariant: no row after the *front*, a position in the TTL index, is hidden.  The front
 is stored in the transaction that changes the rows.  Rows and receipts (R42) are never
 hidden, and neither is anything in a store of an older format.
+
+Rules: R24, lists; R32, join; R42, sequences and rows; R46, absent members.
 """
 
 from __future__ import annotations

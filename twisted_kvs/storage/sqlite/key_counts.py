@@ -4,6 +4,8 @@ Counts the keys that clients can read in an SQLite store (R24), and their bytes 
 Invariant: ``LiveTotals.size`` is the sum of ``counted_bytes`` over all keys, and
 ``LiveTotals.keys`` counts what ``shown_after`` returns for them.  Only rows in no stage
 count, and no value that has expired by ``LiveTotals.until``.
+
+Rules: R24, lists; R45, eviction.
 """
 
 from __future__ import annotations

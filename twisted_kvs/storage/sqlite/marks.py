@@ -7,6 +7,8 @@ searches only for the *marked* keys: a fixed table in memory, by the hash of the
 
 Invariant: each key with both a live and a dead row is marked, before a commit stores
 the second of them.  A wrong mark costs only the search.
+
+Rule: R24, lists.
 """
 
 from __future__ import annotations

@@ -16,6 +16,8 @@ Invariants:
   The deletes of peers and compaction leave only what the write-ahead log needs.
 * The ballast keeps what the next checkpoint adds to the database.  A log that could not
   be checkpointed would end all commits.
+
+Rule: R6, knowledge, applied and durable.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""SQL that surveys a store: its outlines (R45), its size and its stages."""
+"""
+SQL that surveys a store: its outlines (R45), its size and its stages.
+
+Rule: R45, eviction.
+"""
 
 from __future__ import annotations
 

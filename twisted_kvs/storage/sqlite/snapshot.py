@@ -3,6 +3,8 @@ Read-only snapshots of the SQLite store, from which peers get missing writes.
 
 A delta that is sent in parts is read from one snapshot, so that all parts show the same
 commit (R7).
+
+Rules: R7, a pull is one atomic delta; R10, floor and full join.
 """
 
 from __future__ import annotations

@@ -9,6 +9,8 @@ overwritten.
 Invariants: checksum and counts of the copy match its rows (R17).  Damage is never
 hidden: a row keeps its hash, and a database whose keys or checksum are wrong is not
 copied.  The copy of a database has the format of the original (R29).
+
+Rules: R17, self-check; R29, protocol version.
 """
 
 from __future__ import annotations

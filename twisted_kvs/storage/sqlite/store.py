@@ -11,6 +11,8 @@ its limit.
 Invariant: ``_tally`` says which stages are visible.  It changes on the reactor's
 thread, when a commit is published (its Deferred fires).  So a stage with any number of
 versions becomes visible at once, without changes to their rows.
+
+Rule: R55, early answers.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@ A parsed request, and the route that answers it.
 
 ``readers`` creates an ``HttpRequest`` at the end of its headers.  ``Connection`` admits
 it, adds the body and answers it.
+
+Rules: R43, pops; R56, frames.
 """
 
 from __future__ import annotations
