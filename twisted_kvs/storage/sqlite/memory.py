@@ -90,7 +90,7 @@ class MemoryStorage(SqliteStorage):
     def journal(self) -> None:
         return None
 
-    def disk_space(self) -> None:
+    def disk_space(self) -> tuple[int, int] | None:
         return None
 
     def _committed(self, serial: int) -> None:
@@ -102,4 +102,4 @@ class MemoryStorage(SqliteStorage):
     def _run_slice(self, work: Callable[[], T]) -> Deferred[T]:
         done, clock = super()._run_slice(work), self._clock
         # The next slice gets a new turn of the reactor, so clients are served between.
-        return done if clock is None else deferLater(clock, 0, lambda: done)
+        return deferLater(clock, 0).addCallback(lambda _: done) if clock else done

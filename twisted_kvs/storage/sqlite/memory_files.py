@@ -107,7 +107,7 @@ class MemoryFiles(apsw.VFS):
     def _open_anchor(self) -> _File:
         # SQLite takes no descriptor, and does not follow the links in /dev/fd.
         flags = [apsw.SQLITE_OPEN_MAIN_DB | apsw.SQLITE_OPEN_READWRITE, 0]
-        usual, ours = self.xGetSystemCall("open"), ctypes.cast(_open, ctypes.c_void_p)
+        usual, ours = self.xGetSystemCall("open"), ctypes.cast(_OPEN, ctypes.c_void_p)
         assert usual and ours.value
         self.xSetSystemCall("open", ours.value)
         try:
@@ -132,7 +132,6 @@ def _make_anchor() -> int:
         return os.dup(file.fileno())
 
 
-@ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_char_p, ctypes.c_int, ctypes.c_int)
 def _open(path: bytes, flags: int, mode: int) -> int:
     """Open an anchor by its descriptor, and the files of other threads as usual."""
     number = path.removeprefix(_ANCHOR.encode())
@@ -140,3 +139,7 @@ def _open(path: bytes, flags: int, mode: int) -> int:
         return os.open(path, flags, mode) if number == path else os.dup(int(number))
     except OSError:
         return -1
+
+
+_Open = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_char_p, ctypes.c_int, ctypes.c_int)
+_OPEN = _Open(_open)
