@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 
 from msgspec.structs import replace
+from twisted.internet.defer import ensureDeferred
 from twisted.internet.task import Clock
 
 from tests.storage.commits import A, listed, version
@@ -64,6 +65,15 @@ class MemoryTests(StorageCase):
         self.clock.pump([5] * 4)
         self.assertLess(self.held_bytes(), 3 * MIB)
         self.assertEqual(self.storage.versions("k1")[0].value, kept.value)
+
+    def test_preload_in_turns(self) -> None:
+        """A large value does not hold the reactor, and its log is checkpointed."""
+        self.write(1)
+        loading = ensureDeferred(self.storage.preload(bytes(16 * MIB)))
+        self.assertNoResult(loading)
+        self.clock.advance(0)
+        self.successResultOf(loading)
+        self.assertLess(self.storage.wal_bytes, 12 * MIB)
 
     def test_snapshots_leak_no_descriptors(self) -> None:
         """New connections reuse the descriptors of closed ones."""

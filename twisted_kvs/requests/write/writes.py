@@ -140,6 +140,11 @@ class WriteRequests:
             return executing.addErrback(self._reroute, request, now)
         return self.route(request)
 
+    @property
+    def is_behind(self) -> bool:
+        """Whether writes wait for a later turn, because this one has no time left."""
+        return self.coalescer.is_behind
+
     def route(self, request: KeyRequest) -> Deferred[Result]:
         """Let the routing policy find the node that executes a write request."""
         return self._in_flight.run(self._answer_once(request))

@@ -8,13 +8,10 @@ No call waits for a disk, so all of them run on the reactor's thread.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
 from contextlib import closing
 from functools import cached_property
-from typing import TypeVar
 
 import apsw
-from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
@@ -26,8 +23,6 @@ from .schema import BUSY_MS, connect, create_tables, decode_record, read_meta
 from .store import SqliteStorage
 from .thread import CallersThread
 from .writing import CommitWriter
-
-T = TypeVar("T")
 
 CACHE_KIB = 2048
 """Small, because a cached page is in memory twice."""
@@ -99,7 +94,6 @@ class MemoryStorage(SqliteStorage):
     def _checkpoint_beside(self) -> None:
         """Do nothing: there is no other thread."""
 
-    def _run_slice(self, work: Callable[[], T]) -> Deferred[T]:
-        done, clock = super()._run_slice(work), self._clock
-        # The next slice gets a new turn of the reactor, so clients are served between.
-        return deferLater(clock, 0).addCallback(lambda _: done) if clock else done
+    async def _pause(self) -> None:
+        if self._clock is not None:
+            await deferLater(self._clock, 0)

@@ -53,6 +53,7 @@ from .damage import DamagedValues, reads
 from .directory import DATABASE_FILE, StoreDirectory
 from .file_space import WAL_BYTES_MAX, MaintenanceTask, checkpoint_beside, file_bytes
 from .hiding import has_unhidden
+from .maintenance import checkpoint_slice, maintain_slice
 from .pieces import read_beside
 from .queries import (
     CHANGED,
@@ -644,6 +645,9 @@ class SqliteStorage(VersionReader):
     def _run_slice(self, work: Callable[[], T]) -> Deferred[T]:
         return self._thread.run(partial(self._reserve.run, work))
 
+    async def _pause(self) -> None:
+        """Let clients in between two slices; needless if the store has a thread."""
+
     @reads
     def _hold_reads(self) -> None:
         """Let reads show the present state; a replica cannot keep that of all keys."""
@@ -668,6 +672,7 @@ class SqliteStorage(VersionReader):
                 writer.pieces.release()
                 more, due = await self._thread.run(step)
                 self._maintain(due)
+                await self._pause()
         except DiskFull:
             pass  # The commit writes the value itself, or reports the error.
         except apsw.Error:
@@ -701,6 +706,7 @@ class SqliteStorage(VersionReader):
         try:
             while writer.front != goal and self._writer is writer and not self._broken:
                 self._maintain(await self._run_slice(partial(writer.move_front, goal)))
+                await self._pause()
         except DiskFull:
             pass  # Listings are only slower, and the next call tries again.
         finally:
@@ -733,7 +739,9 @@ class SqliteStorage(VersionReader):
                         due = await self._checkpoint(writer)
                         self._log_share = 0
                 else:
-                    due = await self._run_slice(partial(_maintain_slice, writer, due))
+                    due = await self._run_slice(partial(maintain_slice, writer, due))
+                if due:
+                    await self._pause()
             if self._writer is not None and self._writer.space.held_since:
                 self._resting.start()
         finally:
@@ -743,7 +751,7 @@ class SqliteStorage(VersionReader):
         # This takes too long to let commits wait for it.  Afterwards the checkpoint on
         # the writing thread has little left to do.
         await self._thread.run_beside(self._checkpoint_beside)
-        log_bytes, due = await self._run_slice(partial(_checkpoint_slice, writer))
+        log_bytes, due = await self._run_slice(partial(checkpoint_slice, writer))
         for _ in range(CUT_TRIES):
             if log_bytes <= self._wal_bytes_max or not self._snapshots:
                 break
@@ -830,17 +838,3 @@ class SqliteStorage(VersionReader):
         )
         for snapshot in list(self._snapshots):
             snapshot.close()
-
-
-# These functions block, and run outside the reactor's thread.
-
-
-def _maintain_slice(writer: CommitWriter, due: MaintenanceTask) -> MaintenanceTask:
-    """Do one step of database maintenance, and return the kind that is due next."""
-    writer.maintain(due)
-    return writer.due
-
-
-def _checkpoint_slice(writer: CommitWriter) -> tuple[int, MaintenanceTask]:
-    """Checkpoint the log; return its size, and the maintenance that is due."""
-    return writer.space.checkpoint(), writer.due
