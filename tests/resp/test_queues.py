@@ -18,8 +18,8 @@ from tests.resp.test_sites import LOCAL_S, SitesCase
 from tests.selection import slow
 from twisted_kvs.commands import steps
 from twisted_kvs.commands.sequences import sequence
-from twisted_kvs.requests import steps as requests
 from twisted_kvs.requests.queues import blocked, confirmations
+from twisted_kvs.requests.steps import sending
 from twisted_kvs.requests.steps.sending import Routing
 from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
@@ -275,7 +275,7 @@ class ReceiptTests(QueueCase):
         self.lines[self.first].ask("RPUSH", "q", "a")
         self.assertEqual(self.lines[self.other].ask("LPOP", "q"), b"a")
         # As when the primary is too slow to take the confirmation.
-        local = self.patch(requests, "Routing", lambda needs, _: Routing(needs, False))
+        local = self.patch(sending, "Routing", lambda needs, _: Routing(needs, False))
         self.cluster.advance(0.5)
         local.restore()
         self.cluster.advance(5)
