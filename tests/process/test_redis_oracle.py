@@ -29,6 +29,8 @@ _PER_SECOND = {b"TTL": 1, b"PTTL": 1000, b"EXPIRETIME": 1, b"PEXPIRETIME": 1000}
 _NOT_IN_MULTI = b"WAIT", b"SUBSCRIBE", b"PSUBSCRIBE"
 _REWRITE = b"SADD", b"ZADD", b"ZINCRBY", b"SMOVE", b"SPOP", b"APPEND"
 """If they change nothing, WATCH notices them at only one of the two servers."""
+_OF_GROUPS = b"XGROUP", b"XREADGROUP", b"XACK", b"XCLAIM", b"XAUTOCLAIM"
+"""Only here does WATCH notice them; see ``docs/reference/streams.md``."""
 _LAST = (
     "GET {}",
     "HGETALL {}",
@@ -202,7 +204,8 @@ def history(rng: Random) -> Iterator[tuple[int, list[Words]]]:
             yield client, [commands.fill(f"{kind}UNSUBSCRIBE")]
         else:
             yield client, [commands.fill("WATCH key key*")] * rng.randrange(2)
-            yield 1 - client, [one for one in draw(3) if one[0].upper() not in _REWRITE]
+            differ = _REWRITE + _OF_GROUPS
+            yield 1 - client, [one for one in draw(3) if one[0].upper() not in differ]
             queued = draw(8) + [[b"WATCH", b"a"]] * (rng.random() < 0.1)
             end = b"EXEC" if rng.random() < 0.9 else b"DISCARD"
             whole = [[b"MULTI"], *queued, [end]]
