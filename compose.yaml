@@ -41,8 +41,8 @@ x-node: &node
       fi
       exec twistd --nodaemon --pidfile= kvs
   restart: unless-stopped
-  # They end within 5 s.
-  stop_grace_period: 10s
+  # A stop takes a few seconds, unless much data must be handed over.
+  stop_grace_period: 5m
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]

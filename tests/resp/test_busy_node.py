@@ -98,7 +98,7 @@ class ScriptTests(BusyCase):
         """The scripts that still wait for their turn run at its successor."""
         lines = self.crowd(self.lines(20))
         self.cluster.advance(3 * SCRIPT_S)
-        self.node(0).takeover.leave()
+        self.node(0).leave()
         stepped_down = self.cluster.clock.seconds()
         self.assertEqual(sorted(self.replies(lines)), [[n] for n in range(1, 21)])
         # Only the first primary is slow.

@@ -3,8 +3,10 @@
 from typing import Any, cast
 
 from msgspec.structs import replace
+from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.resp.test_long_steps import outcome, send_together
 from tests.resp.test_sites import SitesCase
 from tests.selection import slow
 from twisted_kvs.commands.list_reads import ListReads, RequestReads, carried, carrying
@@ -338,6 +340,31 @@ class LaggingTests(SitesCase):
         line.ask("RPUSH", "jobs", "x", "y")
         line.ask("LTRIM", "jobs", 1, -1)
         self.assertEqual(line.ask("LRANGE", "jobs", 0, -1), [b"y"])
+
+
+class RepeatTests(SitesCase):
+    """The answer to a transaction that reads and writes is lost with its primary."""
+
+    def test_next_primary_repeats_the_read(self) -> None:
+        """Its record comes with the reply."""
+        self.spread("aaaa", 0, named=False, k=4)
+        consumer, injector = self.lines[2], self.simulation.injector
+        consumer.ask("RPUSH", "log", "a")
+        self.cluster.advance(1)
+        injector.partition(0b1000)
+        self.cluster.advance(5)
+        self.lines[3].ask("RPUSH", "log", "unread")
+        consumer.ask("RPUSH", "log", "b")
+        self.patch(self.node(0).pushes, "acknowledged", lambda _: Deferred())
+        send_together(consumer, "LRANGE log 0 9", "SET flushing 1")
+        self.cluster.advance(0.1)
+        injector.kill(0)
+        self.cluster.advance(5)
+        self.assertEqual(outcome(consumer), [[b"a", b"b"], "OK"])
+        injector.heal()
+        self.cluster.advance(5)
+        consumer.ask("LTRIM", "log", 2, -1)
+        self.assertEqual(consumer.ask("LRANGE", "log", 0, -1), [b"unread", b"b"])
 
 
 class OneWriterTests(SitesCase):

@@ -239,13 +239,13 @@ class ClosingTests(OneNodeCase):
 
 @slow
 class CutOffTests(LongStepCase):
-    """A node stops while a command waits at the primary."""
+    """A node is told to stop at once while a command waits at the primary."""
 
     def test_unknown(self) -> None:
         """The client gets an error, since it would repeat the command after a close."""
         send_together(self.long, *SLOW)
         self.long.write(INCR)
-        self.port_of(3).close(grace_s=1)
+        self.port_of(3).close(grace_s=1).addTimeout(1, self.cluster.clock)
         self.cluster.advance(1.1)
         self.assertEqual(codes(self.long.received()[-2:]), ["UNKNOWN", "TRYAGAIN"])
         self.assertTrue(self.long.closed)
@@ -254,7 +254,7 @@ class CutOffTests(LongStepCase):
         """The node reads all of it meanwhile."""
         send_together(self.long, *SLOW)
         self.long.write(INCR * 5000)
-        self.port_of(3).close(grace_s=1)
+        self.port_of(3).close(grace_s=1).addTimeout(1, self.cluster.clock)
         self.cluster.advance(0.5)
         self.assertEqual(self.long.transport.producerState, "producing")
         self.long.write(INCR * 5000)

@@ -9,7 +9,13 @@ from twisted.application.service import Service
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.error import CannotListenError
 from twisted.internet.task import Clock
-from twisted.logger import ILogObserver, LogEvent, globalLogPublisher
+from twisted.logger import (
+    ILogObserver,
+    LogEvent,
+    capturedLogs,
+    formatEvent,
+    globalLogPublisher,
+)
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface import implementer
@@ -21,7 +27,6 @@ from twisted_kvs.core.release import RELEASE
 from twisted_kvs.core.replica.membership import fresh_state
 from twisted_kvs.core.replica.state import ReplicaState
 from twisted_kvs.service.lifecycle import (
-    STOP_CONNECTIONS_S,
     STOP_S,
     GossipService,
     KVSService,
@@ -94,7 +99,8 @@ class FakeNode:
     def __init__(self, events: list[str]) -> None:
         self._events = events
         self.stops: Deferred[None] = succeed(None)
-        self.stores: Deferred[None] = succeed(None)
+        self.hands_over: Deferred[None] = succeed(None)
+        self.confirms: Deferred[None] = succeed(None)
 
     def start(self) -> None:
         self._events.append("node starts")
@@ -105,12 +111,12 @@ class FakeNode:
     def leave(self) -> None:
         self._events.append("primary steps down")
 
-    def step_down(self) -> Deferred[None]:
-        return self.stores
+    def confirm_pops(self) -> Deferred[None]:
+        return self.confirms
 
     def hand_over(self) -> Deferred[None]:
         self._events.append("handover")
-        return succeed(None)
+        return self.hands_over
 
     def stop(self) -> Deferred[None]:
         self._events.append("node stops")
@@ -311,10 +317,8 @@ class Stop(SynchronousTestCase):
         self.assertEqual(parts.events[-1], "store closes")
 
     def test_what_hangs_is_given_up(self) -> None:
-        """Whatever hangs, all parts are stopped and the process may end in 5 s."""
+        """With nothing owed to clients, the process may end in 5 s, whatever hangs."""
         parts = self.started(drain_s=DRAIN_DEFAULT_S)
-        parts.node.stores = Deferred()
-        parts.connections.closes = Deferred()
         parts.node.stops = Deferred()
         parts.transport.closes = Deferred()
         parts.storage.closes = Deferred()
@@ -327,26 +331,47 @@ class Stop(SynchronousTestCase):
         self.assertLess(DRAIN_DEFAULT_S + STOP_S, 4.5)
         self.assertEqual(parts.events[-1], "store closes")
 
-    def test_a_slow_disk_keeps_the_port_open(self) -> None:
-        """The later parts still get their time when the last writes are stored."""
+    def test_what_clients_need_has_no_limit(self) -> None:
+        """The log says what the node waits for; later parts still get their time."""
         parts = self.started()
-        parts.node.stores, parts.connections.closes = Deferred(), Deferred()
-        stopped = parts.service.stopService()
-        parts.clock.advance(1.5)
-        self.assertNotIn("port closes", parts.events)
-        parts.node.stores.callback(None)
-        parts.clock.advance(STOP_CONNECTIONS_S - 0.1)
-        self.assertNoResult(stopped)
-        parts.clock.advance(0.2)
+        node = parts.node
+        waits = [Deferred[None]() for _ in range(4)]
+        node.hands_over, parts.connections.closes, node.confirms, node.stops = waits
+        with capturedLogs() as logs:
+            stopped = parts.service.stopService()
+            for wait in waits:
+                parts.clock.advance(0.9 if wait is node.stops else 500)
+                self.assertFalse(wait.called)
+                wait.callback(None)
         self.successResultOf(stopped)
+        self.assertEqual(
+            ["stays until" in formatEvent(one) for one in logs], [True] * 3
+        )
+
+    def test_the_operator_has_no_more_time(self) -> None:
+        """After a second signal the node ends, and calls that a node failure."""
+        parts = self.started()
+        parts.node.hands_over, parts.connections.closes = Deferred(), Deferred()
+        stopped = parts.service.stopService()
+        parts.clock.advance(30)
+        with capturedLogs() as logs:
+            parts.service.hurry()
+            parts.clock.pump([0.1] * round(10 * STOP_S))
+        self.successResultOf(stopped)
+        self.assertIn(
+            "this stop is a node failure: the node ends before the next primary has "
+            "its writes",
+            list(map(formatEvent, logs)),
+        )
 
     def test_what_is_given_up_is_told(self) -> None:
-        """After the grace period, a pending request can be dropped."""
+        """After a second signal, a pending request can be dropped."""
         parts = self.started()
         told: list[str] = []
         parts.connections.closes = Deferred(lambda _: told.append("given up"))
         stopped = parts.service.stopService()
-        parts.clock.advance(STOP_CONNECTIONS_S)
+        parts.service.hurry()
+        parts.clock.advance(STOP_S)
         self.successResultOf(stopped)
         self.assertEqual(told, ["given up"])
 

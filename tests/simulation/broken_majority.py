@@ -64,6 +64,24 @@ MAJORITY = (
         "if False:",
         "CommandTests.test_all_ways",
     ),
+    _broken(
+        "a vote names the writes of other keys",
+        "return writes.visible(stored)",
+        "return stored.vv",
+        "OtherKeysTests.test_they_are_not_needed",
+    ),
+    _broken(
+        "a vote omits the majority keys of a stage",
+        "chain(changes.inserted, staged)",
+        "changes.inserted",
+        "OtherKeysTests.test_with_a_majority_key",
+    ),
+    _broken(
+        "a client that waits for a majority key is passed over",
+        "if room.park(key):",
+        "if False:",
+        "CommandTests.test_waiters_keep_their_place",
+    ),
     Mutation(
         "R38",
         "a side yields before the other has its writes",

@@ -97,8 +97,8 @@ QUEUES = (
         "a node stops without confirming its last pops",
         (
             (
-                "await self.steps.confirmations.finish()",
-                "self.steps.confirmations.stop()",
+                "while self._answered and self._runtime.now() < until:",
+                "while False:",
             ),
         ),
         test="tests.resp.test_queues.ReceiptTests"

@@ -15,6 +15,55 @@ def _undone(rule: str, says: str, old: str, new: str, *, test: str) -> Mutation:
 
 REPAIRS = (
     _undone(
+        "R38",
+        "a primary resigns while its successor is far behind",
+        "await self._close_gap([one for one in orders if one.is_primary])",
+        "pass",
+        test="resp.test_handover.HandoverTests.test_next_large_transaction",
+    ),
+    _undone(
+        "R38",
+        "a handover takes a large transfer for a stall",
+        "self.parts_stored += 1",
+        "pass",
+        test="resp.test_handover.HandoverTests.test_large_transaction",
+    ),
+    _undone(
+        "R38",
+        "a node that stops cuts off a running command",
+        "if (works := self._is_working()) or has_worked:",
+        "if works := False:",
+        test="resp.test_handover.HandoverTests.test_long_command_of_own_client",
+    ),
+    _undone(
+        "R55",
+        "the confirmation of a pop is lost with an early answer",
+        "self._orphans.put(key, True)",
+        "pass",
+        test="resp.test_early_pops.ConfirmationTests.test_primary_is_killed",
+    ),
+    _undone(
+        "R55",
+        "a confirmation waits for the commit of its pop",
+        "is_same = not seen or order.first == order.of(self._sites.own).first",
+        "is_same = not seen",
+        test="resp.test_early_pops.ConfirmationTests.test_hurried_stop",
+    ),
+    _undone(
+        "R55",
+        "a read beside a late commit misses an early write",
+        "if key in changed or antichains.is_changing_all:",
+        "if False:",
+        test="resp.test_early_pops.SlowDiskTests",
+    ),
+    _undone(
+        "R49",
+        "a repeated answer lacks the records of its reads",
+        "found.list_reads if found else list_reads",
+        "list_reads",
+        test="resp.test_late_elements.RepeatTests",
+    ),
+    _undone(
         "R47",
         "a blocked pop is not served when its summary is complete",
         "self._on_ready(key)",
@@ -92,8 +141,8 @@ REPAIRS = (
     _undone(
         "R43",
         "a pop is undone while its confirmation is on the way",
-        "known.add(key)",
-        "pass",
+        "any(one.is_seal for one in replica.antichains.durable(key))",
+        "False",
         test="resp.test_queues.ReceiptTests.test_a_confirmation_behind_a_backlog",
     ),
     _undone(

@@ -200,9 +200,8 @@ STEPS = (
         "a node with a full disk stops before the members know it",
         (
             (
-                "\n        written = replica_set.replica.durable.vv\n",
-                "\n        written = replica_set.replica.durable.vv\n"
-                "        if replica_set.committer.full:\n            return\n",
+                "while order.has_unconfirmed() or (",
+                "while not self.replica_set.committer.full and (",
             ),
         ),
         test="tests.protocol.test_primary.StopTests.test_stop_with_a_full_disk",
@@ -210,7 +209,7 @@ STEPS = (
     Mutation(
         "R38",
         "a primary closes its port before its last decision is on its disk",
-        (("await self.replica_set.committer.durable(last)", "pass"),),
+        (("is_stored = replica.durable_commit >= commit", "is_stored = True"),),
         test="tests.requests.routing.test_policy.RaceTests"
         ".test_a_stop_waits_for_a_slow_disk",
     ),

@@ -62,14 +62,19 @@ class Waiter:
 class WaitingRoom:
     """The blocked commands of each key, the longest waiting first; in memory only."""
 
-    def __init__(self, now: Callable[[], float]) -> None:
-        self._now = now
+    def __init__(
+        self, now: Callable[[], float], ask_majority: Callable[[], bool]
+    ) -> None:
+        """:param ask_majority: causes a request with votes; False if it would fail."""
+        self._now, self._ask_majority = now, ask_majority
         self._waiters: dict[Ticket, Waiter] = {}
         self._queues: dict[str, list[Waiter]] = {}
         self._outcomes: dict[Ticket, tuple[float, bytes]] = {}
         """For each served command: until when a try is answered, and with what."""
         self.ready: dict[str, None] = {}
         """The keys that were written since their blocked commands have last run."""
+        self.parked: dict[str, None] = {}
+        """The ready keys whose next command names a majority key, so needs votes."""
         self.served: list[tuple[Ticket, bytes]] = []
         """The outcomes to send to clients when the current request is durable."""
         self._serving = ""
@@ -130,6 +135,15 @@ class WaitingRoom:
             return False
         self.ready[key] = None
         return True
+
+    def park(self, key: str) -> bool:
+        """Keep a key for the next request with votes; False if there is no majority."""
+        if has_majority := self._ask_majority():
+            self.parked[key] = None
+        return has_majority
+
+    def unpark(self) -> None:
+        self.ready, self.parked = self.parked | self.ready, {}
 
     def take_ready(self) -> str:
         """Return the key that was written first; its blocked commands run next."""

@@ -21,12 +21,15 @@ from threading import Thread
 from typing import IO, Any, NamedTuple
 
 from twisted.application.service import IService, Service
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.defer import Deferred, ensureDeferred, maybeDeferred
 from twisted.internet.error import ReactorNotRunning
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.protocol import Factory
+from twisted.internet.task import LoopingCall, deferLater
 from twisted.logger import globalLogBeginner
 
 from twisted_kvs.core.errors import KVSError
+from twisted_kvs.limits.admission import PortState
 from twisted_kvs.service.lifecycle import ANSWER_S, Close, KVSService, one_line
 from twisted_kvs.service.log_queue import LogQueue
 from twisted_kvs.service.options import Configuration
@@ -44,7 +47,11 @@ BLOCKED = signal.SIGINT, signal.SIGUSR1, signal.SIGHUP
 """A child starts with these signals blocked.  The first two stay so: they are for the
 launcher, though a terminal sends Ctrl-C to all processes."""
 
-_CLOSED: Procedure[None, None] = Procedure("closed", None, None, limit_s=ANSWER_S + 0.1)
+BEAT_S = 0.5
+"""A stopping child sends the launcher an empty line this often: it does not hang."""
+
+_STAYS: Procedure[None, bool] = Procedure("stays", None, bool, limit_s=ANSWER_S + 0.1)
+"""Asks whether a process has connections to close.  It waits a moment for their end."""
 
 
 class GroupProcess(NamedTuple):
@@ -95,35 +102,34 @@ def _connect_links(reactor: Any, links: Links) -> None:
             reactor.adoptStreamConnection(end.fileno(), end.family, _LinkFactory(link))
 
 
-def close_together(links: Links, close: Close) -> Close:
+def close_together(
+    links: Links, close: Close, state: PortState, clock: IReactorTime
+) -> Close:
     """
     Return a function that closes this process's client connections, and waits until the
     processes of the other groups have closed theirs.
 
     Until then their last requests may need the node of this group.
     """
-    waiting: list[Deferred[None]] | None = []
+    is_closed = False
 
-    def when_closed(_: None) -> Deferred[None] | None:
-        if waiting is None:
-            return None
-        waiting.append(Deferred())
-        return waiting[-1]
+    async def stays() -> bool:
+        until = clock.seconds() + ANSWER_S / 2
+        while not is_closed and clock.seconds() < until:
+            await deferLater(clock, 0.01)
+        return state.draining and not is_closed
 
-    def closed(_: None) -> None:
-        nonlocal waiting
-        told, waiting = waiting or [], None
-        for one in told:
-            one.callback(None)
-
-    def close_all() -> Deferred[None]:
-        own = close().addCallback(closed)
+    async def close_all() -> None:
+        nonlocal is_closed
+        await close()
+        is_closed = True
         # A process that has ended or hangs has no requests.
-        others = links.call_all(_CLOSED, None).addErrback(lambda _: None)
-        return own.addCallback(lambda _: others).addCallback(lambda _: None)
+        with suppress(KVSError):
+            while True in await links.call_all(_STAYS, None):
+                pass
 
-    links.serve(_CLOSED, when_closed)
-    return close_all
+    links.serve(_STAYS, lambda _: ensureDeferred(stays()))
+    return lambda: ensureDeferred(close_all())
 
 
 def run_child(
@@ -179,9 +185,10 @@ def _take_signals(service: KVSService, reactor: Any) -> None:
     def stop() -> None:
         with suppress(ReactorNotRunning):
             reactor.stop()
+            LoopingCall(os.write, sys.stderr.fileno(), b"\n").start(BEAT_S)
 
     def hurry() -> None:
-        service.end_drain()
+        service.end_waits()
         stop()
 
     calls = {signal.SIGTERM: stop, HURRY: hurry, signal.SIGHUP: service.read_again}

@@ -10,6 +10,7 @@ Rule: G3, a machine lives and dies as a whole.
 from __future__ import annotations
 
 import atexit
+import math
 import os
 import pickle
 import resource
@@ -32,6 +33,7 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from twisted_kvs.clock import seconds
 from twisted_kvs.core.errors import BadConfiguration
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.service.lifecycle import HURRIED, STOP_S, log_start
@@ -43,7 +45,8 @@ from .child import BLOCKED, HURRY, LINK_FD
 from .layout import GroupLayout
 
 KILL_S = STOP_S + 0.3
-"""A child that still runs this long after its drain is taken to hang, and killed."""
+"""After its drain, a child that is silent for so long is taken to hang, and killed.
+So is one that still runs so long after it was told to hurry."""
 LINE_BYTES_MAX = MIB
 """A longer line of a child is logged in pieces."""
 TELL_S = 1.0
@@ -83,6 +86,7 @@ class GroupChild(ProcessProtocol):
         """:param on_end: takes the group, and the exit status or the negated signal."""
         self._layout, self._on_end = layout, on_end
         self._begun: dict[int, bytes] = {}
+        self.heard_at = -math.inf
         self.group = layout.slot_range.number
         self.ended: Deferred[None] = Deferred()
 
@@ -91,6 +95,7 @@ class GroupChild(ProcessProtocol):
         self.transport.write(pickle.dumps(self._layout))
 
     def childDataReceived(self, childFD: int, data: bytes) -> None:
+        self.heard_at = seconds()
         *lines, rest = (self._begun.pop(childFD, b"") + data).split(b"\n")
         if len(rest) > LINE_BYTES_MAX:
             lines.append(rest)
@@ -129,7 +134,7 @@ class Launcher(Service):
     def __attrs_post_init__(self) -> None:
         self._children: list[GroupChild] = []
         self._told = 0
-        self._has_failed = False
+        self._has_failed = self._is_hurried = False
         self._killing: IDelayedCall | None = None
 
     def startService(self) -> None:
@@ -180,14 +185,14 @@ class Launcher(Service):
         # These signals end a child that is still starting.
         elif status not in (0, -signal.SIGTERM, -HURRY):
             self._log.warn("{line}", line=cause)
-            self._end_drain()
+            self._end_waits()
 
     def _fail(self, cause: str) -> None:
         try:
             self._reactor.stop()
         except ReactorNotRunning:
             return
-        self._has_failed = True
+        self._has_failed = self._is_hurried = True
         self._log.critical("{cause}, so this node ends; start it again", cause=cause)
         # twistd has no way to end with a status.  By then it has removed its pid file.
         atexit.register(os._exit, 1)
@@ -201,15 +206,15 @@ class Launcher(Service):
         self._signal(signal.SIGHUP)
 
     def hurry(self) -> None:
-        """End the drain of all groups now; does nothing if they are not draining."""
-        if self._end_drain():
+        """End the waits of all groups now; does nothing if they are not stopping."""
+        if self._end_waits():
             self._log.info(HURRIED)
 
-    def _end_drain(self) -> bool:
-        killing = self._killing
-        if killing is None or killing.getTime() <= self._reactor.seconds() + KILL_S:
+    def _end_waits(self) -> bool:
+        if self._killing is None or self._is_hurried:
             return False
-        killing.reset(KILL_S)
+        self._is_hurried = True
+        self._killing.reset(KILL_S)
         self._signal(HURRY)
         return True
 
@@ -224,9 +229,10 @@ class Launcher(Service):
         return ended.addCallback(self._stopped)
 
     def _kill(self) -> None:
-        self._killing = None
+        self._killing = self._reactor.callLater(KILL_S, self._kill)
         for child in self._children:
-            if not child.ended.called:
+            hangs = self._is_hurried or seconds() - child.heard_at >= KILL_S
+            if hangs and not child.ended.called:
                 self._log.warn(
                     "the process of group {group} did not stop in time, killing it",
                     group=child.group,

@@ -16,6 +16,8 @@ from .connection_limit import CountedConnection
 
 SWEEP_S = 1.0
 """How often connections are checked against their time limits."""
+LAST_WORDS_S = 0.05
+"""The time for connections that were cut off to send their last errors."""
 SUSPENDED_S = SWEEP_S + 3.0
 """If the periodic check of connections has not run for this long, the process or its
 machine was suspended."""
@@ -62,7 +64,8 @@ class Port:
             self._sweep_call = None
         closed, self._closed = self._closed, []
         for deferred in closed:
-            deferred.callback(None)
+            if not deferred.called:
+                deferred.callback(None)
 
     def notice_pause(self) -> None:
         """
@@ -111,23 +114,38 @@ class Port:
 
         The caller has closed the listening port.
 
-        :param grace_s: after this time the remaining connections are aborted.
-        :returns: fires when all connections are closed.
+        :param grace_s: the remaining connections are aborted when the node has worked
+            on none of their requests for so long.
+        :returns: fires when all connections are closed; to cancel it aborts them.
         """
         self.closing = True
         for connection in list(self._open):
             connection.close()
         if not self._open:
             return succeed(None)
-        closed: Deferred[None] = Deferred()
+        closed: Deferred[None] = Deferred(lambda _: self._cut_off())
         self._closed.append(closed)
-        cut_off = self.reactor.callLater(grace_s, self._cut_off)
 
-        def stop_waiting(_: None) -> None:
-            if cut_off.active():
-                cut_off.cancel()
+        timer: IDelayedCall
 
-        return closed.addCallback(stop_waiting)
+        def look(has_worked: bool) -> None:
+            nonlocal timer
+            if (works := self._is_working()) or has_worked:
+                timer = self.reactor.callLater(grace_s, look, works)
+            else:
+                timer = self.reactor.callLater(LAST_WORDS_S, closed.cancel)
+                self._cut_off()
+
+        def stop_waiting(_: object) -> None:
+            if timer.active():
+                timer.cancel()
+
+        timer = self.reactor.callLater(grace_s, look, False)
+        return closed.addBoth(stop_waiting)
+
+    def _is_working(self) -> bool:
+        """Whether a client has sent a whole request, and waits for its answer."""
+        return False
 
     def _cut_off(self) -> None:
         for connection in list(self._open):

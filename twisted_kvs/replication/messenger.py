@@ -186,6 +186,7 @@ class Messenger:
             patterns_mark=self._runtime.settings.patterns_mark,
             held_back=tuple(sorted(self._primary_order.held_back)),
             keys_at_risk=tuple(self.keys_at_risk),
+            parts_stored=replica.staging.parts_stored,
         )
 
     def vectors(self, peer: Name) -> Vectors:
@@ -231,6 +232,7 @@ class Messenger:
         state.auth, state.cap, state.bypass = header.auth, header.cap, header.bypass
         state.lag_s, state.patterns_mark = header.lag_ms / 1000, header.patterns_mark
         state.keys_at_risk = header.keys_at_risk
+        state.parts_stored = header.parts_stored
         state.clock_ahead_s = (header.wall_us - self._runtime.wall_us()) / 1e6
         state.clock_ahead_s += self._members.sites.delay_s(peer) / 2
         self._members.liveness.heard_of(header.ages_ms, self._runtime.now())

@@ -55,6 +55,8 @@ class PrimaryOrder:
         primary.  It objects to a new primary until that commit is durable."""
         self.has_unconfirmed: Callable[[], bool] = lambda: False
         """Whether it also objects because a majority has yet to confirm some (R53)."""
+        self.is_handing_over = False
+        """Whether this node will resign as soon as its successor has caught up."""
         self.held_back: set[Name] = set()
         """The replicas that may have been the primary of another side."""
         self._catching_up: dict[Name, tuple[int, VersionVector]] = {}
@@ -216,6 +218,7 @@ class PrimaryOrder:
         :param may_return: whether the node drains, and so still answers for a while.
         """
         self._resigned, self._may_return = True, may_return
+        self.is_handing_over = False
         self._step_down_everywhere()
 
     def go_last(self) -> None:
@@ -231,9 +234,10 @@ class PrimaryOrder:
         if self._may_return and not self.queue():
             self._resigned = self._may_return = False
 
-    def last_decision_anywhere(self) -> int:
-        """Return the latest ``last_decision`` of the cluster and of all sites."""
-        return max(order.last_decision for order in (self, *self._of_sites.values()))
+    def with_sites(self) -> list[PrimaryOrder]:
+        """List this order, and those of the sites in which this node may take part."""
+        self.of(self._members.sites.own)
+        return [self, *self._of_sites.values()]
 
     def _step_down_everywhere(self) -> None:
         for order in (self, *self._of_sites.values()):

@@ -107,6 +107,7 @@ class PeerState:
     """The peer's cap on its data; None if it has none (R45)."""
     keys_at_risk: tuple[str, ...] = ()
     patterns_mark: int = 0
+    parts_stored: int = 0
     bypass: DroppedEvictions | None = None
     """The members for which the peer's evictions have not waited (R46)."""
     purged: DroppedEvictions | None = None

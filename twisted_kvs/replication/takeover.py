@@ -1,6 +1,5 @@
 """
-Failover of the primary: the takeover by the next replica, and the handover by a primary
-that stops (R38).
+Failover of the primary: the takeover by the next replica (R38).
 
 Invariant: while all nodes reach each other, at most one is the primary, and it has all
 writes of its predecessors.  A replica takes over only when no live member objects, and
@@ -12,7 +11,6 @@ Rules: R38, failover and handover; R39, sites; R55, early answers.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, replace
 
@@ -21,7 +19,6 @@ from twisted.internet.defer import (
     Deferred,
     ensureDeferred,
     gatherResults,
-    succeed,
 )
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
@@ -29,12 +26,10 @@ from twisted.logger import Logger
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import ANSWER_TRIPS
-from twisted_kvs.core.causality import Name, VersionVector, leq
-from twisted_kvs.core.errors import DiskFull
+from twisted_kvs.core.causality import Name, VersionVector, leq, own_writes
 from twisted_kvs.core.messages.peer import Hello
 
 from .deltas import Pulls
-from .exchange import Exchanges
 from .messenger import Messenger
 from .primary import PrimaryOrder
 from .probes import Probes
@@ -43,7 +38,7 @@ from .replica_set import TIER, ReplicaSet
 
 @dataclass(eq=False, repr=False)
 class Takeover:
-    """Makes this node the primary when it is first, and hands over when it stops."""
+    """Makes this node the primary when it is first."""
 
     _log = Logger()
 
@@ -55,7 +50,6 @@ class Takeover:
     messenger: Messenger
     probes: Probes
     pulls: Pulls
-    exchanges: Exchanges
 
     def __post_init__(self) -> None:
         self._asking: dict[Name, Deferred[bool]] | None = None
@@ -110,7 +104,7 @@ class Takeover:
             self._vacant_since = self.runtime.now()
         if self._asking is not None:
             for name, asking in list(self._asking.items()):
-                if not self._must_ask(name):
+                if not self.must_ask(name):
                     asking.cancel()
         elif is_first and self.runtime.now() >= self._next_at:
             ensureDeferred(self._take_over()).addErrback(
@@ -120,7 +114,7 @@ class Takeover:
                 )
             )
 
-    def _must_ask(self, name: Name) -> bool:
+    def must_ask(self, name: Name) -> bool:
         """
         Whether a node must be asked before a failover: it may be the primary, or may
         have the primary's last writes.
@@ -155,15 +149,13 @@ class Takeover:
 
     async def _take_over(self) -> None:
         term, settings = self.primary_order.term, self.runtime.settings
-        # A member that answers but never sends its writes must not block all decisions.
-        until = self.runtime.now() + 2 * settings.dead_after_s
-        names = sorted(filter(self._must_ask, self.members.view.entries))
+        names = sorted(filter(self.must_ask, self.members.view.entries))
         if self._is_within_site():
             names = list(filter(self.members.sites.is_local, names))
         self._asking = asking = {}
         try:
             for name in names:
-                asking[name] = ensureDeferred(self._consents(name, until))
+                asking[name] = ensureDeferred(self._consents(name))
             consents = await gatherResults(list(asking.values()), consumeErrors=True)
         finally:
             self._asking = None
@@ -174,19 +166,37 @@ class Takeover:
             self.primary_order.take_over(term)
         if self.primary_order.is_primary:
             self._vacant_since = None
+            self._warn_of_missing()
         if self.primary_order.is_primary and names:
             site = self.primary_order.site
             where = f" of site {site}" if site else ""
             self._log.info("{me} is now the primary{of}", me=self.members.me, of=where)
 
-    async def _consents(self, peer: Name, until: float) -> bool:
+    def _warn_of_missing(self) -> None:
+        """Say what a node that was killed during its handover could not log itself."""
+        of, vv = self.replica_set.of, self.replica_set.replica.applied_vv
+        for name in sorted(self.members.peers):
+            if not (self.must_ask(name) or leq(own_writes(of(name).vv, name), vv)):
+                self._log.warn(
+                    "node failure: {peer} is gone before it has passed on its last "
+                    "writes; clients miss them until it returns",
+                    peer=name,
+                )
+
+    async def _consents(self, peer: Name) -> bool:
         """
         Ask a member whether this node may become the primary, and fetch its writes;
         return False if it objects.
         """
         runtime, settings = self.runtime, self.runtime.settings
+        staging, stored, until = self.replica_set.replica.staging, -1, 0.0
         with suppress(CancelledError):
-            while self._must_ask(peer) and runtime.now() < until:
+            while self.must_ask(peer):
+                if stored != (stored := staging.parts_stored):
+                    until = runtime.now() + 2 * settings.dead_after_s
+                # A member that never sends its writes must not block all decisions.
+                if runtime.now() >= until:
+                    break
                 site = self.primary_order.site
                 hello = Hello(self.messenger.header(), takes_over=True, site=site)
                 answer = await self.probes.ask(peer, hello)
@@ -196,7 +206,7 @@ class Takeover:
                     # No vectors: both nodes have the same writes.
                     if not answer.vectors or await self._fetch(peer, answer.vectors.vv):
                         break
-                elif not self._must_ask(peer):
+                elif not self.must_ask(peer):
                     break
                 await deferLater(runtime.clock, settings.busy_wait_s)
         return True
@@ -214,7 +224,7 @@ class Takeover:
         before = self._before(asker)
         if before is not None and before != self.members.me:
             # The asker has lost contact with that replica.  This node may have, too.
-            await self.probes.answers(before, self._probe_s())
+            await self.probes.answers(before, self.probe_s())
             before = self._before(asker)
         if primary_order.is_first() or before is not None:
             return True
@@ -231,7 +241,7 @@ class Takeover:
             primary_order.last_decision, replica.last_commit
         )
 
-    def _probe_s(self) -> float:
+    def probe_s(self) -> float:
         """Return the time in which every live member can answer a message."""
         delay_s = self.members.longest_delay_s()
         return self.runtime.settings.probe_s + ANSWER_TRIPS * delay_s
@@ -243,77 +253,3 @@ class Takeover:
         """
         queue = self.primary_order.queue()
         return queue[0] if asker in queue[1:] else None
-
-    def leave(self) -> None:
-        """
-        Begin to hand over the role of primary before a shutdown, unless no other
-        replica of this site could take over.
-        """
-        others = set(self.primary_order.queue()) - {self.members.me}
-        if not all(map(self.members.sites.is_remote, others)):
-            self.primary_order.resign(may_return=True)
-            self._within(self.runtime.settings.dead_after_s, self._hand_over)
-
-    async def step_down(self) -> None:
-        """
-        Leave the failover order before this node stops, and wait until its last writes
-        as a primary are on its disk.  Until then it must stay reachable, to object to a
-        successor that would decide without them.
-        """
-        if self.members.alone:
-            return
-        self.primary_order.resign()
-        last = self.primary_order.last_decision_anywhere()
-        if last > self.replica_set.replica.durable_commit:
-            for name in sorted(filter(self._must_ask, self.members.peers)):
-                self.probes.start(name)
-            with suppress(DiskFull):
-                await self.replica_set.committer.durable(last)
-
-    def hand_over(self) -> Deferred[None]:
-        """
-        Leave the failover order before this node stops; fires when the next primary has
-        all writes of this node, or after ``probe_s``.
-        """
-        if self.members.alone:
-            return succeed(None)
-        self.primary_order.resign()
-        return self._within(self._probe_s(), self._hand_over)
-
-    def _within(
-        self, limit_s: float, work: Callable[[float], Awaitable[None]]
-    ) -> Deferred[None]:
-        async def quietly() -> None:
-            with suppress(CancelledError):
-                await work(self.runtime.now() + limit_s)
-
-        return ensureDeferred(quietly()).addTimeout(limit_s, self.runtime.clock)
-
-    async def _hand_over(self, until: float) -> None:
-        members, replica_set = self.members, self.replica_set
-        hello = Hello(self.messenger.header())
-        told = [
-            ensureDeferred(self.probes.ask(name, hello))
-            for name in sorted(filter(self._must_ask, members.peers))
-        ]
-        with suppress(DiskFull):  # The earlier writes must still be passed on.
-            await replica_set.committer.durable(replica_set.replica.last_commit)
-        written = replica_set.replica.durable.vv
-        for site in dict.fromkeys([members.sites.own, "", *self._of_sites]):
-            await self._pass_writes(self.primary_order.of(site), written, until)
-        # A member that missed the resignation would send requests to a closed port.
-        for answered in told:
-            await answered
-
-    async def _pass_writes(
-        self, order: PrimaryOrder, written: VersionVector, until: float
-    ) -> None:
-        """Gossip with the next primary until it has ``written``, or time is up."""
-        members, replica_set, runtime = self.members, self.replica_set, self.runtime
-        while runtime.now() < until:
-            successor = next(iter(order.queue()), members.me)
-            if successor == members.me or leq(written, replica_set.of(successor).vv):
-                break
-            await self.exchanges.start(successor)
-            if not leq(written, replica_set.of(successor).vv):
-                await deferLater(runtime.clock, runtime.settings.busy_wait_s)

@@ -267,16 +267,18 @@ class ReadRequests:
         return await self._query_early(request) or await self._read_committed(request)
 
     async def _query_early(self, request: KeyRequest) -> Result | None:
-        """Run steps on the applied state; None if they need the durable one (R55)."""
-        if request.options.early is None:
+        """Run steps without waiting for a commit; None if they need it (R55)."""
+        if request.options.early is None and not request.options.steps:
             return None
         await self._queries.wait_for_turn(request)
         self._door.check(request)
         if not self._early.has(request.options.early, request.options.site):
             raise Postponed(LACKS_EARLY)
-        if early := self._early.applied_for(request.options):
+        early = self._early.applied_for(request.options)
+        if early or (self._early.owed and request.options.steps):
             with suppress(RunLater, RunLong):
-                return self._door.flagged(self._queries.query(request, early))
+                replied = self._queries.query(request, early, beside_commit=not early)
+                return self._door.flagged(replied)
         return None
 
     async def _read_committed(self, request: KeyRequest) -> Result:

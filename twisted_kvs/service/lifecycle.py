@@ -5,9 +5,9 @@ The start order is store, port, node, gossip.
 
 A stop begins with a drain: the node reports that it is not ready, but still answers, so
 that load balancers can send clients elsewhere.  A primary hands over meanwhile (R38).
-Then these parts stop within ``STOP_S``, so that no part outlives one that it uses: the
-handover, port, connections (each after its next answer), gossip, node, connections to
-peers, store.
+Then the parts stop in such an order that none outlives one that it uses.  That takes
+``STOP_S`` at most, beside three waits that last as long as they must: for the handover,
+the last replies, and the confirmation of pops.  A second signal ends these waits.
 
 Invariants:
 
@@ -33,6 +33,7 @@ from twisted.application.service import IService, MultiService, Service
 from twisted.internet.defer import (
     CancelledError,
     Deferred,
+    DeferredList,
     ensureDeferred,
     maybeDeferred,
     succeed,
@@ -54,24 +55,13 @@ from .variables import DRAIN_DEFAULT_S
 STOP_S = 3.4
 """Time limit for a node's shutdown after the drain; the interpreter needs the rest of 5
 s to exit."""
-STOP_DISK_S = 2.0
-"""How long a stopping primary waits for a slow disk to store its last writes: two
-commits of a second.  The later steps of the shutdown begin that much later."""
-STOP_HANDOVER_S = 0.5
-STOP_PORT_S = 0.7
-STOP_CONNECTIONS_S = 1.8
-STOP_NODE_S = 2.9
-STOP_TRANSPORT_S = 3.1
+TELL_AFTER_S = 2.0
+"""A stopping node logs what it waits for after this time."""
 ANSWER_S = 1.0
 """The time within which a request in progress is answered; a shutdown keeps the
 connections open for at least this long."""
-# The limits from STOP_HANDOVER_S on count from the start of the handover, and none ends
-# after STOP_S.  When one is over the next part is stopped, even if this one has not
-# finished.
-assert STOP_PORT_S + ANSWER_S < STOP_CONNECTIONS_S
-assert STOP_CONNECTIONS_S < STOP_NODE_S < STOP_TRANSPORT_S < STOP_S
 assert DRAIN_DEFAULT_S + STOP_S < 4.5, "by default a node ends within 5 s"
-HURRIED = "second signal to stop: the drain ends early"
+HURRIED = "second signal to stop: the node waits no longer"
 
 
 class NodeLife(Protocol):
@@ -86,8 +76,8 @@ class NodeLife(Protocol):
     def leave(self) -> None:
         """Begin to hand the role of primary to another replica, and return at once."""
 
-    def step_down(self) -> Deferred[None]:
-        """Stop being the primary; fires when the writes made as one are on disk."""
+    def confirm_pops(self) -> Deferred[None]:
+        """Wait, before a shutdown, until the pops that clients got are confirmed."""
 
     def hand_over(self) -> Deferred[None]:
         """Wait, before a shutdown, until the next primary has this node's writes."""
@@ -107,8 +97,8 @@ class StorageLife(Protocol):
 
 
 Close = Callable[[], "Deferred[None]"]
-"""A function that closes connections at shutdown.  Cancelling its Deferred only ends
-the wait for it."""
+"""A function that closes connections at shutdown.  If its Deferred is cancelled, it
+waits for no more answers."""
 
 
 class StartFailed(SystemExit, Exception):
@@ -158,8 +148,8 @@ class NodeService(Service):
     def leave(self) -> None:
         self._node.leave()
 
-    def step_down(self) -> Deferred[None]:
-        return self._node.step_down()
+    def confirm_pops(self) -> Deferred[None]:
+        return self._node.confirm_pops()
 
     def hand_over(self) -> Deferred[None]:
         return self._node.hand_over()
@@ -294,7 +284,9 @@ class KVSService(MultiService):
         self._clock = clock
         self._is_open = False
         self._parts: Parts | None = None
-        self._draining: Deferred[None] | None = None
+        self._waiting: Deferred[None] = succeed(None)
+        """The drain or another wait of the stop."""
+        self._is_hurried = False
 
     def privilegedStartService(self) -> None:
         """
@@ -354,20 +346,19 @@ class KVSService(MultiService):
         raise StartFailed(f"kvs: {reason}") from None
 
     def hurry(self) -> None:
-        """
-        Cut the shutdown's drain period short, on a second signal; else do nothing.
-        """
-        if self._draining is not None:
+        """End the waits of a stop, on a second signal; else do nothing."""
+        if not (self.running or self._is_hurried):
             self._log.info(HURRIED)
-            self.end_drain()
+            self.end_waits()
+
+    def end_waits(self) -> None:
+        """End the drain and the other waits of a stop, or skip those to come."""
+        self._drain_s, self._is_hurried = 0.0, True
+        self._waiting.cancel()
 
     def end_drain(self) -> None:
-        """
-        End the drain period before a shutdown now, or skip it if it has not begun.
-        """
+        """Skip only the drain, as ``KVS_DRAIN_S=0`` does; call it before the stop."""
         self._drain_s = 0.0
-        if self._draining is not None:
-            self._draining.cancel()
 
     def read_again(self) -> None:
         """Reload the auth file and the TLS certificates, as on SIGHUP."""
@@ -375,11 +366,10 @@ class KVSService(MultiService):
         for read in self._read_again:
             read()
 
-    async def _drained(self) -> None:
-        self._draining = deferLater(self._clock, self._drain_s)
+    async def _wait(self, waiting: Deferred[None]) -> None:
+        self._waiting = waiting
         with suppress(CancelledError):
-            await self._draining
-        self._draining = None
+            await waiting
 
     async def _stop(self) -> None:
         parts = self._parts
@@ -393,38 +383,60 @@ class KVSService(MultiService):
                 "cannot report that the node is not ready, stopping anyway"
             )
         if self._drain_s > 0:
-            await self._drained()
-        ends_at = self._clock.seconds() + STOP_S
-        await self._stop_part("primary", parts.node.step_down, STOP_DISK_S)
-        began = self._clock.seconds()
-        stops: tuple[tuple[str, Callable[[], object], float], ...] = (
-            ("handover", parts.node.hand_over, STOP_HANDOVER_S),
-            ("port", parts.port.stopService, STOP_PORT_S),
-            ("turns", parts.turns.stopService, STOP_PORT_S),
-            ("connections", parts.close_connections, STOP_CONNECTIONS_S),
-            ("gossip", parts.gossip.stopService, STOP_CONNECTIONS_S),
-            ("node", parts.node.stopService, STOP_NODE_S),
-            ("transport", parts.close_transport, STOP_TRANSPORT_S),
-            ("store", self._close_store, STOP_S),
+            await self._wait(deferLater(self._clock, self._drain_s))
+        # Each part has a share of ``STOP_S``, and the time that the earlier ones leave.
+        stops: tuple[tuple[str, Callable[[], object], float, str], ...] = (
+            ("handover", parts.node.hand_over, 0.5, "the next primary has its writes"),
+            ("port", parts.port.stopService, 0.2, ""),
+            ("turns", parts.turns.stopService, 0, ""),
+            ("connections", parts.close_connections, 1.1, "clients have their replies"),
+            ("pops", parts.node.confirm_pops, 0.1, "its last pops are confirmed"),
+            ("gossip", parts.gossip.stopService, 0, ""),
+            ("node", parts.node.stopService, 1.0, ""),
+            ("transport", parts.close_transport, 0.2, ""),
+            ("store", self._close_store, 0.3, ""),
         )
-        for name, stop, until_s in stops:
-            left_s = min(began + until_s, ends_at) - self._clock.seconds()
-            await self._stop_part(name, stop, max(0.0, left_s))
+        due = self._clock.seconds()
+        for name, stop, share_s, aim in stops:
+            stopping = maybeDeferred(stop)
+            if aim and not self._is_hurried:
+                await self._stay(stopping, aim)
+            due = max(due + share_s, self._clock.seconds())
+            await self._finish(name, stopping, due - self._clock.seconds(), aim)
 
-    async def _stop_part(
-        self, name: str, stop: Callable[[], object], limit_s: float
+    async def _stay(self, stopping: Deferred[object], aim: str) -> None:
+        """Wait for a part without a time limit, until a second signal."""
+        # Beforehand, because a process that is killed logs nothing.
+        text = "this node stays until {aim}; to kill it now would be a node failure"
+        telling = self._clock.callLater(TELL_AFTER_S, self._log.warn, text, aim=aim)
+        stopped: Deferred[None] = Deferred()
+        DeferredList([stopping]).addCallback(lambda _: stopped.callback(None))
+        await self._wait(stopped)
+        if telling.active():
+            telling.cancel()
+
+    async def _finish(
+        self, name: str, stopping: Deferred[object], limit_s: float, aim: str
     ) -> None:
         try:
-            await maybeDeferred(stop).addTimeout(limit_s, self._clock)
+            await stopping.addTimeout(max(limit_s, 0), self._clock, _timed_out)
         # In both cases the remaining parts must still be stopped.
         except DeferredTimeoutError:
             self._log.warn(
-                "{part} did not stop in time, stopping the rest of the node", part=name
+                "this stop is a node failure: the node ends before {aim}"
+                if aim
+                else "{part} did not stop in time, stopping the rest of the node",
+                part=name,
+                aim=aim,
             )
         except Exception:
             self._log.failure(
                 "cannot stop {part}, stopping the rest of the node", part=name
             )
+
+
+def _timed_out(_: object, limit_s: float) -> NoReturn:
+    raise DeferredTimeoutError(limit_s)
 
 
 def one_line(error: Exception) -> str:

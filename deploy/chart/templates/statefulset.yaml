@@ -107,8 +107,8 @@ spec:
         {{- toYaml $annotations | nindent 8 }}
     spec:
       {{- include "kvs.pod" . | nindent 6 }}
-      # KVS_DRAIN_S, and ample time for the stop itself, which takes less than 4 s.
-      terminationGracePeriodSeconds: {{ add 20 (int (float64 $env.KVS_DRAIN_S)) }}
+      # KVS_DRAIN_S, and time to hand over much data. Most stops take a few seconds.
+      terminationGracePeriodSeconds: {{ add 300 (int (float64 $env.KVS_DRAIN_S)) }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname

@@ -186,6 +186,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=Tru
     keys_at_risk: tuple[str, ...] = ()
     """A key of each queue library that the sender's clients use without its key
     patterns, so that every node can warn of it (R48)."""
+    parts_stored: Natural = 0
+    """Grows while the sender receives a large delta, so that a handover waits (R38)."""
 
 
 class Vectors(msgspec.Struct, frozen=True, array_like=True, gc=False, kw_only=True):
@@ -526,7 +528,7 @@ class AskVote(PeerMessage, frozen=True, kw_only=True, tag="AskVote"):
     upto: WireVector
     """The writes that the next primary must have."""
     vector: WireVector = {}
-    """A closed vector that covers ``upto``, if that is not closed itself."""
+    """A closed vector that covers ``upto``."""
     witness: bool = False
     """Whether the member may vote without having these writes."""
 

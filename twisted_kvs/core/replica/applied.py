@@ -17,7 +17,7 @@ R55, early answers.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 import msgspec
 
@@ -40,6 +40,7 @@ from .crdt_editor import CrdtEditor
 from .executed import ExecutedRequests
 from .graveyard import Graveyard
 from .lost_ranges import Cuts
+from .majority_writes import MajorityWrites
 from .membership import Membership
 from .outcomes import Frontier
 from .pending import PendingSiblings
@@ -63,6 +64,7 @@ class AppliedState:
         graves_min: int,
         tracks_reads: bool = False,
         evicts: bool = False,
+        majority_writes: MajorityWrites | None = None,
     ) -> None:
         """
         Load the durable state, and draw a new incarnation (R1).
@@ -72,8 +74,9 @@ class AppliedState:
         :param graves_min: how many graves the change feed can always keep (R26).
         :param tracks_reads: whether to remember when keys were read, for LRU (R45).
         :param evicts: whether the node has a cap at which it evicts keys.
+        :param majority_writes: None if the node has no majority keys.
         """
-        self.name = name
+        self.name, self.majority_writes = name, majority_writes
         self.recent_reads = RecentReads() if tracks_reads else None
         self._reader = reader
         self.antichains = PendingSiblings(reader)
@@ -94,6 +97,7 @@ class AppliedState:
         return self.writers.first.actor
 
     def _load(self, stored: ReplicaState) -> None:
+        self._last_closed = stored
         self._retired = Retired.decode(stored.retired)
         known = self._retired.knows(stored.shared)
         self.shared_generation = stored.shared if known else NOTHING
@@ -293,13 +297,15 @@ class AppliedState:
         if self.writers.used:
             self.take_incarnation(rng)
 
-    def _close_commit(self) -> tuple[ReplicaState, GraveyardChanges | None]:
-        retired = self._retired
+    def _close_commit(
+        self, stored: Iterable[Version]
+    ) -> tuple[ReplicaState, GraveyardChanges | None]:
+        retired, majority = self._retired, self.majority_writes
         burials = self._graveyard.close(self._floor, retired)
         clock = join(self._clock, self._vv)
         frontier = msgspec.structs.replace(self.applied, clock=clock)
         self._frontiers[self._commits.number] = frontier
-        state = ReplicaState(
+        self._last_closed = state = ReplicaState(
             vv=on_wire(self._vv),
             clock=on_wire(retired.pack(frontier.clock, retired.head)),
             lamport=self._lamport,
@@ -316,6 +322,7 @@ class AppliedState:
             forgotten=self.forgotten,
             sites=self.sites,
             watermark=self.watermark,
+            majority_writes=majority and majority.after(self._last_closed, stored),
         )
         return state, burials
 

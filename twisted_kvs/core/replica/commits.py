@@ -10,7 +10,8 @@ Rule: R6, knowledge, applied and durable.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from itertools import chain
 
 from twisted_kvs.core.versions import Version
 
@@ -27,12 +28,14 @@ class CommitCollector:
     def __init__(
         self,
         pending: PendingSiblings,
-        close: Callable[[], tuple[ReplicaState, GraveyardChanges | None]],
+        close: Callable[
+            [Iterable[Version]], tuple[ReplicaState, GraveyardChanges | None]
+        ],
     ) -> None:
         """
         :param pending: knows what a commit changes at each key.
-        :param close: called when a commit is closed; returns its state record, and what
-            it changes in the graveyard.
+        :param close: called with the new versions of a commit; returns its state
+            record, and what it changes in the graveyard.
         """
         self._pending = pending
         self._close = close
@@ -122,7 +125,8 @@ class CommitCollector:
         if validate or forget_all:
             self.last_unlogged = number
         changes = self._pending.difference(self._touched, number)
-        state, burials = self._close()
+        staged = self._stage_part.versions if self._stage_part else ()
+        state, burials = self._close(chain(changes.inserted, staged))
         self._ready.append(
             Commit(
                 number=number,

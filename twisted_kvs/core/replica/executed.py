@@ -178,7 +178,7 @@ class ExecutedRequests:
                     break
                 if counter <= upto:
                     found.append(of_actor[counter])
-                    writes += len(found[-1].statuses)
+                    writes += len(found[-1].statuses) + len(found[-1].list_reads or ())
         return found
 
     def keep(self, vv: VersionVector) -> None:

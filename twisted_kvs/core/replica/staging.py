@@ -57,6 +57,8 @@ class Staging:
         self._stored: set[int] = set()
         """The stages that have parts on disk and are not valid; to find abandoned
         ones."""
+        self.parts_stored = 0
+        """Counts the stored parts of all stages, as a sign of progress."""
         self._forgotten = 0
         """Stages up to this number were dropped with all other data, and are void."""
 
@@ -154,6 +156,7 @@ class Staging:
                 stage.staged[stage.last] = stage.claim[stage.last]
             stage.staged[version.actor], stage.last = version.counter, version.actor
         stage.versions += len(versions)
+        self.parts_stored += 1
         return self._commits.number
 
     def void(self, stage: Stage, vv: VersionVector) -> bool:

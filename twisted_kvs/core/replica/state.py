@@ -71,6 +71,9 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     sites: dict[Name, str] = {}
     """The sites that the members have last announced; only for operators."""
     watermark: Watermark = NO_WATERMARK
+    majority_writes: tuple[Natural, WireVector] | None = None
+    """A checksum of the key patterns, and a vector that covers the stored versions of
+    majority keys (R53).  None if the last process did not keep it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

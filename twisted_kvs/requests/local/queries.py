@@ -76,7 +76,7 @@ from twisted_kvs.storage.api import END, is_full
 
 from .long_steps import LongStep, LongSteps
 from .site_rules import SiteRules
-from .store_views import applied_state, durable_state
+from .store_views import applied_state, durable_state, unchanged_state
 
 _Found = tuple[str, Antichain]
 _KEPT_BYTES_MAX = 16 * 1024
@@ -119,7 +119,13 @@ class LocalQueries:
         except DeferredTimeoutError:
             raise Overloaded(TOO_BUSY) from None
 
-    def query(self, request: KeyRequest, early: WireVector | None = None) -> Replied:
+    def query(
+        self,
+        request: KeyRequest,
+        early: WireVector | None = None,
+        *,
+        beside_commit: bool = False,
+    ) -> Replied:
         """
         Run read-only Redis commands on the durable state, and return their replies.
 
@@ -127,13 +133,15 @@ class LocalQueries:
         reads too much for it.
 
         :param early: the applied VV, to run them on that state instead (R55).
+        :param beside_commit: raise ``RunLater`` at a key with uncommitted writes.
         :raises ValueDamaged: if a value is damaged here; another replica should be
             asked.
         :raises RunLater: if the commands must run again in a later turn.
         :raises RunLong: if ``query_long`` must run them.
         """
         replica, (vector, lamport) = self._replica_set.replica, request.payload
-        source = self._applied if early else self._durable
+        durable = unchanged_state(replica) if beside_commit else self._durable
+        source = self._applied if early else durable
         looked: dict[str, Antichain] = {}
         examined: list[Antichain] = []
         named = request.keys
@@ -195,7 +203,7 @@ class LocalQueries:
             if not request.options.steps:
                 upto = replica.durable.closed  # A barrier asks what this node has.
         except RunLater:
-            if early or left_us >= 0:
+            if early or beside_commit or left_us >= 0:
                 raise
             # The replica that then runs the commands shows at least this node's state.
             replies, upto = [], replica.durable.closed

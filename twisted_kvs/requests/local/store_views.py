@@ -4,10 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from typing import NoReturn
+
+from msgspec.structs import replace
 
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.meter import RunLater
 from twisted_kvs.commands.store_view import Lua, NodeParts, StateReader
 from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.rows import head_of
 from twisted_kvs.core.versions import Antichain
 
 from .site_rules import SiteRules
@@ -61,6 +66,25 @@ def applied_state(replica: Replica) -> StateReader:
         rows=antichains.applied_rows,
         has_all=replica.has_all,
     )
+
+
+def unchanged_state(replica: Replica) -> StateReader:
+    """
+    Return the durable state, as far as it equals the applied one in this turn.  It
+    raises ``RunLater`` at any other key.
+    """
+    antichains = replica.antichains
+    changed = set(map(head_of, antichains.pending_keys()))
+
+    def siblings(key: str) -> Antichain:
+        if key in changed or antichains.is_changing_all:
+            raise RunLater
+        return antichains.durable(key)
+
+    def search(*_: object) -> NoReturn:
+        raise RunLater
+
+    return replace(durable_state(replica), siblings=siblings, search=search)
 
 
 def _listed(

@@ -1,8 +1,9 @@
 """
 The rounds in which the primary collects the votes of a majority (R53).
 
-A round first asks the replicas, which vote when they have the primary's writes.  If
-that gives no majority, the other members only record that these writes exist.
+A round first asks the replicas, which vote when they have the primary's writes of
+majority keys.  If that gives no majority, the other members only record that these
+writes exist.
 
 Rule: R53, majority keys.
 """
@@ -168,7 +169,7 @@ class Rounds:
         self._runs = False
 
     async def _round(self) -> str | None:
-        """Return why there is no majority for all that is on this node's disk."""
+        """Return why there is no majority for the majority keys on this disk."""
         order, durable = self.primary_order, self.replica_set.replica.durable
         reached, began = self.reached(), self.runtime.now()
         term = order.term if order.is_primary else None
@@ -177,8 +178,8 @@ class Rounds:
         asked = AskVote(
             header=self.messenger.header(),
             base=dict(next(iter(self.open)).base if self.open else durable.vv),
-            upto=dict(durable.vv),
-            vector={} if durable.closed else dict(durable.clock),
+            upto=dict(self._needed()),
+            vector=dict(durable.clock),
         )
         replicas = [name for name in reached if name in self.members.replicas()]
         polls = [_Poll(asked, granted := set[Name](), set(replicas) - self._behind)]
@@ -195,6 +196,19 @@ class Rounds:
             return NO_VOTES
         self.open.clear()
         return LACKS_WRITES
+
+    def _needed(self) -> VersionVector:
+        """Return the writes that the next primary must have."""
+        replica_set, mark = self.replica_set, self.runtime.settings.patterns_mark
+        writes, stored = (
+            replica_set.replica.majority_writes,
+            replica_set.committer.stored,
+        )
+        heard = [one for one in map(replica_set.of, self.members.peers) if one.wall_us]
+        # A member with other patterns may send requests for any key.
+        if writes is None or any(one.patterns_mark != mark for one in heard):
+            return stored.vv
+        return writes.visible(stored)
 
     async def _poll(self, poll: _Poll, names: list[Name]) -> None:
         if poll.awaited:

@@ -45,16 +45,17 @@ class BlockedPopServer:
     _messenger: Messenger
     _majority: MajorityKeys
     _unsettled: UnsettledWrites
-    _serve: Callable[[str], Awaitable[object]]
+    _serve: Callable[[str, bool], Awaitable[object]]
     """Makes a write request in which only blocked commands run, for the primary of a
-    site or of the cluster."""
+    site or of the cluster; with the votes of a majority, or without."""
 
     def __attrs_post_init__(self) -> None:
-        self.room = WaitingRoom(self._runtime.now)
+        self.room = WaitingRoom(self._runtime.now, self._ask_majority)
         self.clients = BlockedClients(self._runtime, self._unsettled)
         self._sending: dict[Ticket, float] = {}
         """Since when each outcome waits for the disk or is on its way."""
-        self._serves = False
+        self._serving: set[bool] = set()
+        """Which requests for blocked commands run: one with votes, one without."""
         self._first: list[Name] = []
 
     def serves_beyond(self, site: str) -> bool:
@@ -153,20 +154,28 @@ class BlockedPopServer:
         self.room.written(None if key is None else [key])
         self._serve_soon()
 
-    def _serve_soon(self) -> None:
-        if self.room.ready and not self._serves:
-            self._serves = True
-            ensureDeferred(self._serve_ready())
+    def _ask_majority(self) -> bool:
+        if not self._primary_order.is_primary or self._majority.obstacle():
+            return False
+        self._serve_soon(votes=True)
+        return True
 
-    async def _serve_ready(self) -> None:
+    def _serve_soon(self, *, votes: bool = False) -> None:
+        if (votes or self.room.ready) and votes not in self._serving:
+            self._serving.add(votes)
+            ensureDeferred(self._serve_ready(votes))
+
+    async def _serve_ready(self, votes: bool) -> None:
         try:
             await deferLater(self._runtime.clock, 0)
             with suppress(KVSError):
-                while self.room.ready and (site := self._led()) is not None:
+                while self.room.parked if votes else self.room.ready:
+                    if (site := self._led()) is None or (votes and site):
+                        break
                     await self._runtime.turn.keep()
-                    await self._serve(site)
+                    await self._serve(site, votes)
         finally:
-            self._serves = False
+            self._serving.remove(votes)
 
     def _led(self) -> str | None:
         """
@@ -186,6 +195,7 @@ class BlockedPopServer:
         alive = self._members.alive() if self.room and self._led() is not None else ()
         self.room.expire(lambda one: one.node not in alive or self._has_restarted(one))
         if self.room:
+            self.room.unpark()  # The majority may be lost by now.
             self._serve_soon()
         if self.clients:
             order = self._primary_order

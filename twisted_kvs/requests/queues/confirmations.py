@@ -9,18 +9,19 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from itertools import count, islice
+from itertools import chain, count, islice
 from typing import TypeAlias
 
 from attrs import define
 from twisted.internet.defer import Deferred, DeferredLock, ensureDeferred
-from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.task import deferLater
+from twisted.logger import Logger
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import VersionVector, join
 from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.lru_cache import LruCache
 from twisted_kvs.core.messages.peer import AskReceipts, HeldReceipts
 from twisted_kvs.core.messages.requests import WRITES_MAX
 from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
@@ -29,7 +30,10 @@ from twisted_kvs.core.replica.replica import Replica
 CONFIRM_S = 0.1
 """Confirmations are collected for so long, so that many pops share one commit."""
 FINISH_S = 1.0
-"""Time limit for the last confirmations of a node that stops."""
+"""A node that stops repeats a refused confirmation for so long.  One try may take
+longer, as behind a slow disk."""
+ORPHANS_MAX = 100_000
+"""Limit for the receipts that wait for the return of a primary."""
 _IN_TRANSIT_S = 0.5
 """Allows for clocks that run at different rates, when ages of two nodes are
 compared."""
@@ -41,9 +45,11 @@ Settle: TypeAlias = Callable[[bool], None]
 class Confirmations:
     """Confirms pops, and tells the primary which others it may still confirm."""
 
+    _log = Logger()
+
     _runtime: Runtime
-    _remove: Callable[[list[str], Payload], Awaitable[object]]
-    """Deletes receipts, after the writes of a payload."""
+    _remove: Callable[[list[str]], Awaitable[object]]
+    """Deletes receipts, after the writes of ``past``."""
 
     def __attrs_post_init__(self) -> None:
         self._open: dict[int, float] = {}
@@ -51,7 +57,9 @@ class Confirmations:
         self._numbers = count()
         self._sending: dict[int, list[str]] = {}
         self._answered: dict[str, None] = {}
-        self._past = EMPTY_PAYLOAD
+        self._orphans = LruCache[str, bool](ORPHANS_MAX, size=lambda *_: 1)
+        """Receipts of answered pops that only a failed primary may have."""
+        self.past = EMPTY_PAYLOAD
         self._timer: IDelayedCall | None = None
         self._lock = DeferredLock()
         self._stopped = False
@@ -77,19 +85,30 @@ class Confirmations:
             del self._sending[number]
             if sent:
                 self.confirm(receipts, past)
+            else:
+                for key in receipts:
+                    self._orphans.pop(key)
 
         return settle
 
     def confirm(self, receipts: Iterable[str], past: Payload) -> None:
         """Record that a client gets popped elements; ``past`` covers the pop."""
         self._answered.update(dict.fromkeys(receipts))
-        self._past = Payload(join(self._past.vector, past.vector), past.lamport)
+        self.past = Payload(join(self.past.vector, past.vector), past.lamport)
         self._flush_soon()
 
     def follow(self, settled: VersionVector) -> None:
         """Let the next confirmations come after pops that were answered early (R55)."""
         if self._answered or self._sending:
-            self._past = Payload(join(self._past.vector, settled), self._past.lamport)
+            self.past = Payload(join(self.past.vector, settled), self.past.lamport)
+
+    def keep_orphans(self) -> None:
+        """
+        Remember the open receipts, because early answers were lost (R55).  The next
+        primary may lack them, so they are confirmed again when they arrive.
+        """
+        for key in chain(self._answered, *self._sending.values()):
+            self._orphans.put(key, True)
 
     def _flush_soon(self) -> None:
         if (
@@ -107,11 +126,11 @@ class Confirmations:
         with suppress(KVSError):
             for _ in range(0, len(self._answered), WRITES_MAX):
                 if keys := list(islice(self._answered, WRITES_MAX)):
-                    await self._remove(keys, self._past)
+                    await self._remove(keys)
                 for key in keys:
                     self._answered.pop(key, None)
         if not (self._answered or self._sending):
-            self._past = EMPTY_PAYLOAD
+            self.past = EMPTY_PAYLOAD
         self._flush_soon()
 
     def answer(self, asked: AskReceipts, replica: Replica) -> HeldReceipts:
@@ -121,6 +140,9 @@ class Confirmations:
         ages = asked.ages_s.items()
         known = set(self._answered).union(*self._sending.values())
         for key in asked.ages_s:
+            if key not in known and self._orphans.get(key):
+                self.confirm([key], self.past)
+                known.add(key)
             # A confirmation that this node has stored may reach the primary late.
             if any(one.is_seal for one in replica.antichains.durable(key)):
                 known.add(key)
@@ -132,14 +154,20 @@ class Confirmations:
             # The process of another group is sending an answer for this one.
             await deferLater(self._runtime.clock, CONFIRM_S)
         self.stop()
+        until = self._runtime.now() + FINISH_S
+        while self._answered and self._runtime.now() < until:
+            # A Deferred of its own: a cancelled request would be sent elsewhere.
+            flushed: Deferred[None] = Deferred()
+            ensureDeferred(self._remove_answered()).chainDeferred(flushed)
+            await flushed
+            if self._answered:
+                await deferLater(self._runtime.clock, CONFIRM_S)
         if self._answered:
-            flushed: Deferred[None] = Deferred(lambda _: None)
-            # Without the lock: there may be no time for two requests in a row.
-            ensureDeferred(self._remove_answered()).addBoth(
-                lambda _: None if flushed.called else flushed.callback(None)
+            self._log.warn(
+                "this stop is a node failure: no replica has taken the confirmation of "
+                "{count} pops, so their elements will be handed out again",
+                count=len(self._answered),
             )
-            with suppress(DeferredTimeoutError):
-                await flushed.addTimeout(FINISH_S, self._runtime.clock)
 
     def stop(self) -> None:
         self._stopped = True

@@ -31,7 +31,7 @@ from twisted_kvs.commands.replies import Popped, Reply, unpack_reply
 from twisted_kvs.commands.steps import ALONE, LEAVE_SITE, MAJORITY, NOT_READY, StepPlan
 from twisted_kvs.commands.steps import plan as plan_step
 from twisted_kvs.commands.table import CONFIRM, KEEP, traits_of
-from twisted_kvs.core.causality import EMPTY, VersionVector
+from twisted_kvs.core.causality import EMPTY, VersionVector, leq
 from twisted_kvs.core.errors import (
     KVSError,
     NotServing,
@@ -198,6 +198,7 @@ class StepRequests:
         )
         self.confirmations = Confirmations(self._runtime, self._confirm)
         self._unsettled.on_settled.append(self.confirmations.follow)
+        self._unsettled.on_lost.append(self.confirmations.keep_orphans)
 
     def travel(self, routing: Routing) -> bool:
         """Return whether steps with this routing will probably go to another node."""
@@ -422,13 +423,14 @@ class StepRequests:
         *,
         recent: bool = False,
         site: str = "",
+        majority: bool = False,
     ) -> list[Reply]:
         """
         Run calls of one of the ``NODE_COMMANDS`` at the primary of the cluster or a
         site, each as a step; return the outcomes of those that have run.
         """
         plans = [self._plan_own(command, call) for call in calls]
-        routing = Routing(plans[0].needs, True, recent, site)
+        routing = Routing(plans[0].needs, True, recent, site, majority=majority)
         result = await self.request(plans, routing, EMPTY_PAYLOAD)
         if unpack_reply(result.replies[0]) == MAJORITY:
             routing = replace(routing, site="", majority=True)
@@ -450,27 +452,35 @@ class StepRequests:
         words = [word.encode() for word in call]
         return plan_step([RedisCall(command, words, limit, 0)], {}, None)
 
-    async def _confirm(self, receipts: list[str], past: Payload) -> None:
+    async def _confirm(self, receipts: list[str]) -> None:
         """Remove the receipts of answered pops, even at a removed node (R43)."""
         limit_s = self._runtime.settings.request_s
         options = RequestOptions(steps=(self._plan_own(CONFIRM, receipts).step,))
+        seen, order = self._unsettled.vector, self._primary_order
+
+        # Without the barriers of ``request``, which would wait for other writes.
+        def send() -> Deferred[Result]:
+            until, routing = (
+                self._runtime.now() + limit_s,
+                Routing(StepKind.WRITES, True),
+            )
+            past = self.confirmations.past
+            return self._send((), routing, past, options, until=until, waits=True)
+
         with suppress(Removed):
             await self._forwarder.ready()
-            if not self._primary_order.is_primary:
+            # The primary that has answered early has the receipts, committed or not.
+            is_same = not seen or order.first == order.of(self._sites.own).first
+            if not (is_same and leq(seen, (await send()).payload.vector)):
                 # A replica that lacks the receipts must replace them all the same.
-                past = await self._unsettled.into(past, self._unsettled.vector)
-            # Without the barriers of ``request``: a stopping node has no time for them.
-            routing, until = (
-                Routing(StepKind.WRITES, True),
-                self._runtime.now() + limit_s,
-            )
-            await self._send((), routing, past, options, until=until, waits=True)
+                await self._unsettled.settle(self._unsettled.vector)
+                await send()
             return
         request = KeyRequest(
             operation=Operation.STEPS,
             writes=(),
             options=options,
-            payload=past,
+            payload=self.confirmations.past,
             deadline=self._runtime.now() + limit_s,
         )
         # Only the primary has the receipts of early answers.

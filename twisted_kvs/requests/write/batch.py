@@ -314,8 +314,8 @@ def _executed(accepted: Accepted, written: list[Minted], wall_us: int) -> Execut
         # The reply of a script or a pop may be the only copy of a job.
         may_be_job = request.conditional
         kept = shortened(accepted.replies, LONG_BYTES_MAX if may_be_job else 0)
-        statuses = [DONE] * len(written)
-        return Executed(name, accepted.digest, dot, wall_us, statuses, kept)
+        statuses, reads = [DONE] * len(written), accepted.list_reads
+        return Executed(name, accepted.digest, dot, wall_us, statuses, kept, reads)
     # The versions are in the order of the writes.
     statuses, at = [], 0
     for write in request.writes:

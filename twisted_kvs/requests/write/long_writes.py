@@ -213,6 +213,9 @@ class LongWrites:
         if is_staged:
             await committer.durable(stored)
             await step.wait(0)
+            # Else the successor might never catch up.  It will run the step itself.
+            while self.primary_order.is_handing_over:
+                await step.wait(LOOK_MAX_S)
         await step.admit([one.key for one in versions.versions])
         return is_staged
 

@@ -84,8 +84,10 @@ class TrimChecks:
         queries = process.node.reads._queries
         query, run = queries.query, queries._long_steps.run
 
-        def short(request: KeyRequest, early: WireVector | None = None) -> Replied:
-            replied = query(request, early)
+        def short(
+            request: KeyRequest, early: WireVector | None = None, **how: bool
+        ) -> Replied:
+            replied = query(request, early, **how)
             self._read(process, request, early)
             return replied
 

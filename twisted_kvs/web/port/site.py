@@ -7,6 +7,7 @@ from functools import partial
 from twisted.internet.interfaces import IAddress
 from twisted.internet.protocol import Factory
 
+from twisted_kvs.limits.connection_limit import Activity
 from twisted_kvs.peers.tls import TlsServer
 
 from .connection import Connection
@@ -20,6 +21,12 @@ class Site(Connections, Factory):
 
     # The node's start line says more than Twisted's line about a factory.
     noisy = False
+
+    def _is_working(self) -> bool:
+        return self.state.clients.requests.used > 0 and any(
+            isinstance(one, Connection) and one.stage is Activity.ANSWERING
+            for one in self._open
+        )
 
     def buildProtocol(self, addr: IAddress | None) -> Connection | TlsServer:
         connection, certificates = Connection(self), self.certificates
