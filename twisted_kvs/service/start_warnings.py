@@ -1,0 +1,104 @@
+"""
+What a node warns of at its start: settings that are valid, but unsafe.
+
+Each sentence of ``docs/guide/guarantees.md`` holds under each setting, unless that page
+names the setting as an exception, or the node warns of it here.
+"""
+
+from __future__ import annotations
+
+from twisted_kvs.core.names import is_loopback
+from twisted_kvs.core.settings import Settings
+from twisted_kvs.peers.certificates import Certificates
+
+from .options import Configuration
+from .variables import IN_CONTAINER
+
+
+def start_warnings(
+    configuration: Configuration, listen: str, certificates: Certificates | None
+) -> list[str]:
+    """:param listen: the endpoint of the HTTP port."""
+    settings, secrets, usual = configuration.settings, configuration.secrets, Settings()
+    is_local = is_loopback(configuration.me) and "interface=" in listen
+    in_memory = configuration.directory is None
+    evicts_all = settings.evicts and settings.eviction_policy.startswith("allkeys")
+    table: tuple[tuple[object, str], ...] = (
+        (
+            secrets.is_default,
+            "this node uses the public default secret: anyone who reaches its port can "
+            "pose as a member of the cluster, without an access token; give all nodes "
+            "a secret, see KVS_SECRET_FILE, or kvs init for a new cluster",
+        ),
+        (
+            secrets.accepts_default and not secrets.is_default,
+            "this node still accepts the public default secret, so anyone can pose as "
+            "a member; when all nodes sign with the new one, remove the line 'default' "
+            "from KVS_SECRET_FILE and restart them",
+        ),
+        (
+            "*" in configuration.origins and configuration.auth_file is None,
+            "any web site can read and write all keys through the browsers of people "
+            "who reach this node; let clients use tokens, see KVS_AUTH_FILE, or name "
+            "the origins in KVS_CORS_ORIGINS",
+        ),
+        (
+            certificates is not None and not certificates.expires(),
+            "the certificate of this node has expired, or that of its CA: clients and "
+            "other nodes do not connect; replace the file, see KVS_TLS_CERT and "
+            "KVS_TLS_CA",
+        ),
+        (
+            is_local and configuration.listen == IN_CONTAINER,
+            "this node listens on a loopback address, so nothing outside the container "
+            "reaches it, even if its port is published; to change this, set "
+            "KVS_LISTEN, as in tcp:8080",
+        ),
+        (
+            in_memory and settings.majority_keys,
+            "KVS_MAJORITY_KEYS without a data directory: this node forgets its votes "
+            "at each restart, so a lock can be granted twice; set KVS_DATA_DIR",
+        ),
+        (
+            in_memory and settings.id_keys,
+            "KVS_ID_KEYS without a data directory: after a restart, this node can "
+            "return an id again; set KVS_DATA_DIR",
+        ),
+        (
+            in_memory and settings.redis_commit_ms,
+            "KVS_REDIS_COMMIT_MS without a data directory: there is no journal, so a "
+            "crash loses acknowledged writes for good; set KVS_DATA_DIR",
+        ),
+        (
+            settings.evicts and settings.majority_keys,
+            "KVS_EVICTION_POLICY also evicts keys of KVS_MAJORITY_KEYS, so a held lock "
+            "can be granted again; keep the data below the cap, or choose noeviction",
+        ),
+        (
+            evicts_all and settings.id_keys,
+            "KVS_EVICTION_POLICY also evicts counters of KVS_ID_KEYS, which then "
+            "return their ids again; choose a volatile policy, or noeviction",
+        ),
+        (
+            settings.redis_local,
+            "with KVS_REDIS_LOCAL, Redis commands have no single order: a read can "
+            "miss an acknowledged write, and INCR can return a number twice; list the "
+            "keys that need an order in KVS_ORDERED_KEYS",
+        ),
+        (
+            settings.dead_after_s < usual.dead_after_s,
+            "KVS_DEAD_AFTER_S is below its default: a short delay can count as a node "
+            "failure, in which a lock can be granted twice",
+        ),
+        (
+            settings.dead_after_s > usual.dead_after_s,
+            "KVS_DEAD_AFTER_S is above its default: after a node failure or a "
+            "partition, commands can wait or fail for longer than the guarantees say",
+        ),
+        (
+            settings.gossip_interval_s > usual.gossip_interval_s,
+            "KVS_GOSSIP_INTERVAL_S is above its default: after a partition, the "
+            "replicas can take longer to agree than the guarantees say",
+        ),
+    )
+    return [*(text for applies, text in table if applies), *configuration.warnings]
