@@ -23,6 +23,10 @@ from twisted_kvs.simulation.world.sites import FAR_S
 
 from .facts import Facts
 
+_AT_OWN_SITE = Cause.SLOW_DISK, Cause.FULL_DISK, Cause.PAUSE
+_AT_ANY_SITE = tuple(cause for cause in STALE if cause not in _AT_OWN_SITE)
+"""These may change which nodes are replicas."""
+
 
 class SiteChecks:
     """Knows which nodes are at one site, and checks that replies stay within it."""
@@ -30,21 +34,25 @@ class SiteChecks:
     def __init__(self, facts: Facts) -> None:
         self._cluster, self._oracle = facts.cluster, facts.oracle
         self._timeline, self._verdicts = facts.timeline, facts.verdicts
-        self._slow_at = -math.inf
-        """When a disk or the network was last so slow that nodes may take a near peer
-        for a far one.  Slow replies are excused for a while after it."""
-        self._long_at = -math.inf
-        """When a long step last ran.  Commands may queue for its keys or its lane."""
+        self._slow_at: dict[str | None, float] = {}
+        """When a site's disk or the network was last so slow that nodes may take a near
+        peer for a far one.  Slow replies there are excused for a while after it."""
+        self._long_at: dict[str | None, float] = {}
+        """When a long step last ran at each site.  Commands there may queue for its
+        keys or its lane."""
 
     def look(self) -> None:
-        """Record whether disks or messages are slow in this step."""
+        """Record the slow disks and messages, and the long steps."""
         cluster, now = self._cluster, self._timeline.now
-        if cluster.network.locations:
-            delays = [process.disk.delay_s[1] for process in cluster.processes]
-            if max([cluster.network.faults.delay_s[1], *delays]) >= LATE_S:
-                self._slow_at = now
-            if any(one.node.long_steps.running for one in cluster.processes):
-                self._long_at = now
+        for process in cluster.processes if cluster.sites else ():
+            site = cluster.sites.get(process.name)
+            if (
+                max(cluster.network.faults.delay_s[1], process.disk.delay_s[1])
+                >= LATE_S
+            ):
+                self._slow_at[site] = now
+            if process.node.long_steps.running:
+                self._long_at[site] = now
 
     def are_together(self, one: Name, other: Name) -> bool:
         """Return whether two nodes have the same ``KVS_SITE``, or neither has one."""
@@ -114,10 +122,15 @@ class SiteChecks:
             return
         if cluster.settings.redis_local and not plain:
             return
-        slow = Event.OVERLOAD if self._slow_at >= since else None
-        excuse = self._timeline.find(STALE, since=since) or slow
-        excuse = excuse or self._timeline.find([Cause.BUSY], since=sent)
+        site, find = cluster.sites.get(node), self._timeline.find
+        excuse: Cause | Event | None = find(_AT_ANY_SITE, since=since)
+        for name in [name for name in cluster.sites if self.are_together(node, name)]:
+            excuse = excuse or find(_AT_OWN_SITE, since=since, node=name)
+            excuse = excuse or find([Cause.BUSY], since=sent, node=name)
+        if self._slow_at.get(site, -math.inf) >= since:
+            excuse = excuse or Event.OVERLOAD
         waited = self._timeline.now - sent
-        limit_s = self._timeline.far_s if self._long_at >= sent else FAR_S
+        may_queue = self._long_at.get(site, -math.inf) >= sent
+        limit_s = self._timeline.far_s if may_queue else FAR_S
         if self._verdicts.judges("sites", excuse) and waited > limit_s:
             raise Violation("sites", f"{node} took {waited:.3f} s: {what}")

@@ -1,0 +1,38 @@
+"""Only what happens at a site excuses a slow reply there."""
+
+from __future__ import annotations
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.selection import slow
+from twisted_kvs.simulation.simulation import Simulation
+from twisted_kvs.simulation.violation import Violation
+from twisted_kvs.simulation.world.sites import Sites
+
+
+@slow
+class LocalReplyTests(SynchronousTestCase):
+    """Two sites with a node each; the first has the event."""
+
+    def setUp(self) -> None:
+        self.simulation = Simulation(nodes=2, k=2, sites=Sites("ab", 300, True))
+        self.simulation.cluster.advance(2)
+
+    def assert_only_first_may_wait(self) -> None:
+        checks, (first, second) = self.simulation.monitor.sites, self.simulation.names
+        sent = self.simulation.cluster.clock.seconds() - 0.2
+        checks.look()
+        checks.check_local(first, "GET", sent=sent, plain=True)
+        with self.assertRaises(Violation):
+            checks.check_local(second, "GET", sent=sent, plain=True)
+
+    def test_long_step(self) -> None:
+        """It holds keys only at its own site."""
+        node = self.simulation.cluster.processes[0].node
+        self.patch(node.long_steps, "running", [object()])
+        self.assert_only_first_may_wait()
+
+    def test_slow_disk(self) -> None:
+        """No other site waits for it."""
+        self.simulation.injector.slow(0, 900)
+        self.assert_only_first_may_wait()
