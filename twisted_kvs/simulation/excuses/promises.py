@@ -44,10 +44,6 @@ TWO_WINNERS = (
 """The faults after which two conditional writes that exclude each other may both
 succeed."""
 
-FORGETS_VOTES = (Cause.LOST_DISK, Cause.VIEW_CHANGE)
-"""The faults after which a command for a majority key may miss an acknowledged write:
-the members that have recorded it need no longer meet each majority (R53)."""
-
 NO_ORDER = (
     *TWO_WINNERS,
     Cause.KILL,
@@ -109,6 +105,16 @@ NO_COPY = tuple(
 )
 """The faults after which a node may acknowledge a write without waiting for a second
 copy."""
+
+APART = tuple(
+    c for c in STALE if c not in (Cause.VIEW_CHANGE, Cause.REMOVED, Cause.NOT_ADDED)
+)
+"""The faults after which the members may not all reach each other in time, as majority
+keys need it for a change of the view (R53)."""
+
+NO_VOTE = (*(c for c in STALE if c is not Cause.CUT), Cause.NEW_CUT, Cause.BUSY)
+"""The faults within a side that has the majority, after which it may refuse majority
+keys."""
 
 BELIEVED_DEAD = (
     Cause.CUT,

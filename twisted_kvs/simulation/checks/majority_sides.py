@@ -1,0 +1,125 @@
+"""
+Which side of a partition may change majority keys, and which must serve them.
+
+* A side without the majority changes none, also not by an eviction or a renewal.
+* A side is *able* if it has the majority, its nodes reach each other and have one view,
+  and its replicas have every write of these keys.  It serves them, whatever writes of
+  other keys it lacks.
+
+The sides follow from the links and processes, never from whom a node believes alive.
+
+Rule: R53, majority keys.
+"""
+
+from __future__ import annotations
+
+from itertools import islice, permutations
+
+from twisted_kvs.core.causality import Name, actor_name
+from twisted_kvs.simulation.excuses.destruction import vv_on
+from twisted_kvs.simulation.excuses.events import Cause
+from twisted_kvs.simulation.excuses.promises import NO_VOTE, SETTLED_S
+from twisted_kvs.simulation.model.jobs import QueueCall
+from twisted_kvs.simulation.model.oracle import Write, covered, joined
+from twisted_kvs.simulation.testbed import Testbed
+from twisted_kvs.simulation.violation import Violation
+
+PREFIX, CHECKER = "major.", "majority"
+
+
+class MajoritySides:
+    """Follows the sides, and sees each write of a majority key."""
+
+    def __init__(self, testbed: Testbed) -> None:
+        self._cluster, self._oracle = testbed.cluster, testbed.monitor.oracle
+        self._timeline, self._verdicts = testbed.timeline, testbed.verdicts
+        self.written_at: dict[Write, float] = {}
+        self._seen = 0
+        self._shape: object = None
+        """The cuts and the views of the running nodes, from which the sides follow."""
+        self._outvoted_since: dict[Name, float] = {}
+        self._able_since: dict[Name, float] = {}
+
+    def look(self) -> None:
+        """Check the new writes; call this after every step."""
+        cluster, now = self._cluster, self._timeline.now
+        views = {name: node.members.view for name, node in cluster.nodes.items()}
+        if (shape := (set(cluster.network.faults.cuts), views)) != self._shape:
+            self._shape, self._able_since = shape, {}
+            self._outvoted_since = {
+                name: self._outvoted_since.get(name, now)
+                for name in views
+                if not self._has_majority(name)
+            }
+        writes = self._oracle.writes.values()
+        for write in islice(reversed(writes), len(writes) - self._seen):
+            if write.key.startswith(PREFIX):
+                self.written_at[write] = now
+                self._check_write(write)
+        self._seen = len(writes)
+
+    def _side(self, name: Name) -> list[Name]:
+        """List the running nodes to which any chain of links leads from a node."""
+        side, cuts = [name], self._cluster.network.faults.cuts
+        for one in side:
+            side += [
+                other
+                for other in self._cluster.nodes
+                if other not in side and not {(one, other), (other, one)} <= cuts
+            ]
+        return side
+
+    def _has_majority(self, name: Name) -> bool:
+        order = self._cluster.nodes[name].members.view.order or (name,)
+        voters = set(order).intersection(self._side(name))
+        return 2 * len(voters) + (order[0] in voters) > len(order)
+
+    def _check_write(self, write: Write) -> None:
+        evicts = write.dot in self._oracle.evictions
+        # Compaction writes seals and CRDTs, and changes no value by that.
+        if not evicts and (write.ts < 0 or write.key in self._oracle.merging):
+            return
+        name, now = actor_name(write.actor), self._timeline.now
+        outvoted_s = now - self._outvoted_since.get(name, now)
+        # A frozen clock prolongs the votes.
+        excuse = self._timeline.find([Cause.PAUSE], since=now - SETTLED_S, node=name)
+        judges = self._verdicts.judges(f"{CHECKER}: one side", excuse)
+        if judges and outvoted_s > SETTLED_S:
+            what = f"{name} {'evicts' if evicts else 'writes'} {write.key}"
+            raise Violation(CHECKER, f"{what}, {outvoted_s:.1f} s without a majority")
+
+    def note_able(self) -> None:
+        """Record which nodes are at an able side; too slow for every step."""
+        self._able_since = {
+            name: self._able_since.get(name, self._timeline.now)
+            for name in self._cluster.nodes
+            if name not in self._outvoted_since and self._is_able(self._side(name))
+        }
+
+    def _is_able(self, side: list[Name]) -> bool:
+        cluster = self._cluster
+        inside = [one for one in cluster.processes if one.name in side]
+        replicas = list(filter(self._timeline.has_all_data, inside))
+        has = joined(*[vv_on(one.disk) for one in replicas])
+        away = joined(*[vv_on(d) for n, d in cluster.disks.items() if n not in side])
+        return (
+            bool(replicas)
+            and cluster.network.faults.cuts.isdisjoint(permutations(side, 2))
+            and len({one.node.members.view for one in inside}) == 1
+            and all(covered(w, has) for w in self.written_at if covered(w, away))
+        )
+
+    def check_served(self, call: QueueCall) -> None:
+        """Check that a command which has just ended got no error at an able side."""
+        assert call.node is not None
+        since, find = call.sent - SETTLED_S, self._timeline.find
+        if self._able_since.get(call.node, call.sent) > since:
+            return
+        found = (find(NO_VOTE, since=since, node=n) for n in self._side(call.node))
+        excuse = next(filter(None, found), None)
+        if call.error.startswith("UNKNOWN"):
+            # The copy of a request gets no result before the first is confirmed.
+            excuse = excuse or find([Cause.DUPLICATE], since=call.sent)
+        if self._verdicts.judges(f"{CHECKER}: served", excuse) and call.error:
+            what = "a majority has all writes of its keys, and refuses"
+            raise Violation(CHECKER, f"{what} {call}")
