@@ -357,6 +357,8 @@ MAJORITY = Mode(
     workloads=(
         form("advance", (700, 2500, 5000)),
         form("move_majority", DRAW, needs="partition restart", weight=2),
+        form("leave_with_other_writes", KEY, (False,), needs="partition"),
+        form("leave_with_other_writes", KEY, (True,), needs="partition crash"),
     ),
     counts=range(1, 3),
     checkers=("majority",),

@@ -156,7 +156,7 @@ class Simulation:
             quiet_periods=self.quiet_periods,
         )
         self._make_queue_parts()
-        self.majority = MajorityClients(testbed, self.clients)
+        self.majority = MajorityClients(testbed, self.clients, self.injector)
         others = self.crdt_clients, self.workers, self.evictions
         self.absences = AbsenceScenarios(
             testbed, self.clients, self.injector, others=others

@@ -99,6 +99,7 @@ CHECKERS = (
     "membership",
     "groups",
     "sites",
+    "majority",
     "convergence",
     "errors",
 )
