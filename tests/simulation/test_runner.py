@@ -28,7 +28,7 @@ from twisted_kvs.simulation.fault_kinds import FAULTS, MESSAGES, Op
 from twisted_kvs.simulation.histories import Plan, run
 from twisted_kvs.simulation.model.jobs import ID_KEYS
 from twisted_kvs.simulation.modes import MODES
-from twisted_kvs.simulation.report import command, violation
+from twisted_kvs.simulation.report import command, mode_lines, violation
 from twisted_kvs.simulation.runner import Broken, Order, explain, run_all
 from twisted_kvs.simulation.shrinking import shrink, shrunk
 from twisted_kvs.simulation.simulation import FaultMissing, Simulation
@@ -123,12 +123,21 @@ class DrawTests(SynchronousTestCase):
             self.assertEqual(len(words), 1 + len(arguments), words)
 
     def test_all_modes_meet(self) -> None:
-        """Without flags, each two of them are in some history together."""
-        drawn = [set(draw(seed).modes) for seed in range(200)]
+        """Without flags, each two of them meet in over 1 % of the histories."""
+        drawn = [set(draw(seed).modes) for seed in range(1000)]
         for pair in combinations(MODES, 2):
-            # A cap may evict majority keys, too.
-            meet = pair != ("evictions", "majority")
-            self.assertEqual(any(modes.issuperset(pair) for modes in drawn), meet, pair)
+            self.assertGreater(sum(one.issuperset(pair) for one in drawn), 10, pair)
+
+    def test_pairs_are_reported(self) -> None:
+        """The row of a mode says how often it has met each earlier one."""
+        one, totals = runner.Totals(), runner.Totals()
+        one.take(draw(0, ["plain", "queues"]), Simulation(nodes=1))
+        totals.join(one)
+        totals.join(one)
+        head, _, merging, queues, *_ = map(str.split, mode_lines(totals))
+        self.assertEqual(head[3:5], ["+plain", "+merging"])
+        self.assertEqual(merging, ["merging", "0", "0"])
+        self.assertEqual(queues, ["queues", "2", "2", "0"])
 
     def test_flags_name_the_modes(self) -> None:
         """Only the kinds of values are drawn, and only if no flag names one."""

@@ -37,7 +37,7 @@ from .world.sites import FAR_S, Sites
 DESTRUCTIVE = "destructive"
 """Allowed like a kind of fault, in the histories that may lose an only copy."""
 DESTRUCTIVE_SHARE = 0.2
-SHIFTING_SHARE, MAJORITY_SHARE = 0.2, 0.12
+SHIFTING_SHARE, MAJORITY_SHARE = 0.2, 0.15
 EARLY_SHARE, COMMITS_MS = 1 / 3, (5, 50, 50, 500, 500)
 _BESIDE = "race", "script", "change_crdt", "work_queue", "work_stream", "produce"
 """Redis clients of these operations may still be active during the next one."""
@@ -69,29 +69,24 @@ def draw(
     :param allowed: the kinds of faults that it may have.
     """
     others = [name for name in modes if name != EARLY.name]
-    plan, rng = _draw_with_majority(seed, others, allowed), Random(f"early {seed}")
-    if (rng.random() >= EARLY_SHARE or modes) and EARLY.name not in modes:
-        return plan
-    history = list(plan.history)
-    for op in drawn(rng, _allowed(EARLY.workloads, allowed), rng.choice(EARLY.counts)):
+    plan, rng = _draw_with_knobs(seed, others, allowed), Random(f"majority {seed}")
+    if not others and rng.random() < MAJORITY_SHARE:
+        plan = _with_mode(rng, plan, MAJORITY, allowed)
+    rng = Random(f"early {seed}")
+    if (rng.random() < EARLY_SHARE and not modes) or EARLY.name in modes:
+        plan = _with_mode(rng, plan, EARLY, allowed)
+        plan = replace(plan, commit_ms=rng.choice(COMMITS_MS))
+    return plan
+
+
+def _with_mode(rng: Random, plan: Plan, mode: Mode, allowed: Collection[str]) -> Plan:
+    """Add a mode to any plan; its operations prefer to meet active Redis clients."""
+    history = [*[one.draw(rng) for one in mode.opening], *plan.history]
+    count = rng.randint(0, max(mode.counts))
+    for op in drawn(rng, _allowed(mode.workloads, allowed), count):
         weights = [1 + 5 * (one[0] in _BESIDE) for one in history]
         history.insert(rng.choices(range(len(history)), weights)[0] + 1, op)
-    return replace(
-        plan,
-        modes=(*plan.modes, EARLY.name),
-        commit_ms=rng.choice(COMMITS_MS),
-        history=tuple(history),
-    )
-
-
-def _draw_with_majority(
-    seed: int, modes: Collection[str], allowed: Collection[str]
-) -> Plan:
-    plan, rng = _draw_with_knobs(seed, modes, allowed), Random(f"majority {seed}")
-    if modes or plan.policy or rng.random() >= MAJORITY_SHARE:
-        return plan
-    history = *[one.draw(rng) for one in MAJORITY.opening], *plan.history
-    return replace(plan, modes=(*plan.modes, MAJORITY.name), history=history)
+    return replace(plan, modes=(*plan.modes, mode.name), history=tuple(history))
 
 
 def _draw_with_knobs(

@@ -46,8 +46,7 @@ def summary(result: Result) -> list[str]:
         f"{'trace':<28}{totals.trace:>14x}",
         f"{'took':<28}{result.seconds:>12.1f} s, {rate:.0f} histories a second",
         "",
-        f"{'mode':<16}{'in histories':>14}",
-        *[f"{name:<16}{totals.modes[name]:>14,}" for name in (*MODES, CONTROL)],
+        *mode_lines(totals),
         "",
         f"{'fault':<16}{'in histories':>14}{'times':>14}",
     ]
@@ -57,6 +56,20 @@ def summary(result: Result) -> list[str]:
             f"{fault.name:<16}{totals.planned[fault.name]:>14,}{happened:>14,}"
         )
     return [*lines, "", *verdict_lines(totals)]
+
+
+def mode_lines(totals: Totals) -> list[str]:
+    """Return a table of the histories with each mode, and with each pair of modes."""
+    names = list(MODES)
+    heads = [f" {'+' + name:>7}" for name in names[:-1]]
+    lines = [f"{'mode':<10}{'in histories':>12}{''.join(heads)}"]
+    for place, name in enumerate(names):
+        cells = [
+            f"{totals.pairs[name, other]:>{len(head)},}"
+            for other, head in zip(names[:place], heads, strict=False)
+        ]
+        lines.append(f"{name:<10}{totals.modes[name]:>12,}{''.join(cells)}")
+    return [*lines, f"{CONTROL:<10}{totals.modes[CONTROL]:>12,}"]
 
 
 def too_lenient(totals: Totals, percent: float) -> list[str]:

@@ -20,7 +20,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from itertools import count, islice
+from itertools import count, islice, permutations
 from random import Random
 from types import FrameType
 from typing import TypeAlias
@@ -68,6 +68,8 @@ class Totals:
     that happen by chance are not counted."""
     modes: Counter[str] = field(default_factory=Counter)
     """How many histories had each mode."""
+    pairs: Counter[tuple[str, str]] = field(default_factory=Counter)
+    """The same for each two modes, in both orders."""
     events: Counter[str] = field(default_factory=Counter)
     verdicts: Counter[tuple[str, Event | None]] = field(default_factory=Counter)
     """The sum of ``Verdicts.counts``."""
@@ -88,6 +90,7 @@ class Totals:
         self.planned.update(plan.faults or happened)
         self.planned.update(f.name for f in MODE_FAULTS if simulation.events[f.event])
         self.modes.update(plan.modes)
+        self.pairs.update(permutations(plan.modes, 2))
         self.events.update(simulation.events)
         self.verdicts.update(simulation.monitor.verdicts.counts)
         self.trace ^= zlib.crc32(f"{plan.seed} {traffic.trace}".encode())
@@ -113,6 +116,7 @@ class Totals:
         self.converged = max(self.converged, other.converged)
         self.planned.update(other.planned)
         self.modes.update(other.modes)
+        self.pairs.update(other.pairs)
         self.events.update(other.events)
         self.verdicts.update(other.verdicts)
         self.trace ^= other.trace
