@@ -3,8 +3,8 @@ Which side of a partition may change majority keys, and which must serve them.
 
 * A side without the majority changes none, also not by an eviction or a renewal.
 * A side is *able* if it has the majority, its nodes reach each other and have one view,
-  and its replicas have every write of these keys.  It serves them, whatever writes of
-  other keys it lacks.
+  none of them has a fault, and its replicas have every write of these keys.  It serves
+  them, whatever writes of other keys it lacks.
 
 The sides follow from the links and processes, never from whom a node believes alive.
 
@@ -115,11 +115,12 @@ class MajoritySides:
         since, find = call.sent - SETTLED_S, self._timeline.find
         if self._able_since.get(call.node, call.sent) > since:
             return
-        found = (find(NO_VOTE, since=since, node=n) for n in self._side(call.node))
-        excuse = next(filter(None, found), None)
+        if any(find(NO_VOTE, since=since, node=n) for n in self._side(call.node)):
+            return
+        excuse = None
         if call.error.startswith("UNKNOWN"):
             # The copy of a request gets no result before the first is confirmed.
-            excuse = excuse or find([Cause.DUPLICATE], since=call.sent)
+            excuse = find([Cause.DUPLICATE], since=call.sent)
         if self._verdicts.judges(f"{CHECKER}: served", excuse) and call.error:
             what = "a majority has all writes of its keys, and refuses"
             raise Violation(CHECKER, f"{what} {call}")
