@@ -29,6 +29,7 @@ class GuaranteeTests(SynchronousTestCase):
             MAJORITY | IDS | EARLY | CAP,
             MEMORY | ALLKEYS | {"KVS_WRITE_COPIES": "1", "KVS_DRAIN_S": "0"},
             VOLATILE | IDS,
+            ALLKEYS | MAJORITY,
             {"KVS_DEAD_AFTER_S": "3", "KVS_GOSSIP_INTERVAL_S": "0.1"},
         ):
             self.assertEqual(warnings_of(settings), [], settings)
@@ -39,7 +40,6 @@ class GuaranteeTests(SynchronousTestCase):
             (MEMORY | MAJORITY, "forgets its votes"),
             (MEMORY | IDS, "an id again"),
             (MEMORY | EARLY, "no journal"),
-            (VOLATILE | MAJORITY, "granted again"),
             (ALLKEYS | IDS, "ids again"),
             ({"KVS_REDIS_LOCAL": "1"}, "no single order"),
             ({"KVS_DEAD_AFTER_S": "1"}, "granted twice"),

@@ -70,11 +70,6 @@ def start_warnings(
             "crash loses acknowledged writes for good; set KVS_DATA_DIR",
         ),
         (
-            settings.evicts and settings.majority_keys,
-            "KVS_EVICTION_POLICY also evicts keys of KVS_MAJORITY_KEYS, so a held lock "
-            "can be granted again; keep the data below the cap, or choose noeviction",
-        ),
-        (
             evicts_all and settings.id_keys,
             "KVS_EVICTION_POLICY also evicts counters of KVS_ID_KEYS, which then "
             "return their ids again; choose a volatile policy, or noeviction",
