@@ -117,10 +117,6 @@ class MajoritySides:
             return
         if any(find(NO_VOTE, since=since, node=n) for n in self._side(call.node)):
             return
-        excuse = None
-        if call.error.startswith("UNKNOWN"):
-            # The copy of a request gets no result before the first is confirmed.
-            excuse = find([Cause.DUPLICATE], since=call.sent)
-        if self._verdicts.judges(f"{CHECKER}: served", excuse) and call.error:
+        if self._verdicts.judges(f"{CHECKER}: served", None) and call.error:
             what = "a majority has all writes of its keys, and refuses"
             raise Violation(CHECKER, f"{what} {call}")
