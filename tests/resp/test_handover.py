@@ -6,9 +6,14 @@ from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs, formatEvent
 
 from tests.selection import slow
+from twisted_kvs.commands import meter
 from twisted_kvs.replication import handover
+from twisted_kvs.requests.write import long_writes
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
 
 from .test_long_steps import MANY, PAIRS, LongStepCase, outcome, send_together
+from .test_master import QUESTION
+from .test_sites import SitesCase
 
 
 @slow
@@ -21,6 +26,18 @@ class HandoverTests(LongStepCase):
     def slow_down(self, commit_s: float) -> None:
         for name in self.names[1:3]:
             self.cluster.disks[name].delay_s = commit_s, commit_s
+
+    def own_client(self, at: int) -> SimulatedRedisClient:
+        """Connect to the port that a stop of the node closes."""
+        return SimulatedRedisClient(
+            self.cluster, self.cluster.processes[at].ports.redis
+        )
+
+    def stop(self, at: int, limit_s: float) -> None:
+        self.cluster.wait(
+            self.cluster.stop(self.cluster.processes[at]), limit_s=limit_s
+        )
+        self.simulation.injector.end(at)
 
     def stop_after_transaction(self) -> Deferred[None]:
         """Stop when a read shows the lock of a transaction that takes 10 s to pull."""
@@ -79,9 +96,73 @@ class HandoverTests(LongStepCase):
         """The node stays for the reply, whether or not it is the primary."""
         for at in 0, 3:
             self.begin()
-            process = self.cluster.processes[at]
-            self.ports[process.node] = process.ports.redis
-            send_together(line := self.connect(at), "INCR n", "SLEEP 8")
+            send_together(line := self.own_client(at), "INCR n", "SLEEP 8")
             self.cluster.advance(0.5)
-            self.cluster.wait(self.cluster.stop(process), limit_s=15)
+            self.stop(at, 15)
             self.assertEqual(outcome(line), [1, None])
+
+    def test_short_partition(self) -> None:
+        """The primary waits for its successors to return."""
+        stopped, injector = self.stop_after_transaction(), self.simulation.injector
+        injector.partition(0b0001)
+        self.cluster.advance(5)
+        injector.heal()
+        self.cluster.wait(stopped, limit_s=40)
+        injector.end(0)
+        self.assertEqual(self.lines[2].ask("GET", "lock", limit_s=3), b"first")
+
+    def test_full_successors(self) -> None:
+        """The primary does not wait for them, and logs a node failure."""
+        stopped = self.stop_after_transaction()
+        self.cluster.advance(2)
+        with capturedLogs() as logs:
+            for at in 1, 2:
+                self.simulation.injector.full(at, True)
+            self.cluster.wait(stopped, limit_s=10)
+        self.assertIn("this stop is a node failure", " ".join(map(formatEvent, logs)))
+
+    def test_pop_with_a_late_reply(self) -> None:
+        """It is not undone, although the primary cannot ask the stopping node."""
+        self.patch(long_writes, "_PULLED_S", 0.05)
+        self.lines[0].ask("RPUSH", "jobs", "job")
+        self.slow_down(0.25)
+        send_together(
+            line := self.own_client(3), "SLEEP 1", "LPOP jobs", f"MSET {MANY}"
+        )
+        self.stop(3, 30)
+        self.cluster.advance(5)
+        self.assertEqual(outcome(line), [None, b"job", "OK"])
+        self.assertIsNone(self.lines[0].ask("LPOP", "jobs"))
+
+    def test_wait_for_too_many(self) -> None:
+        """It gets the present number of copies."""
+        (line := self.own_client(1)).ask("SET", "a", 1)
+        line.send("WAIT", 3, 0)
+        self.stop(1, 5)
+        self.assertEqual(line.received(), [2])
+
+    def test_local_commands(self) -> None:
+        """With KVS_REDIS_LOCAL, a long step moves to the primary."""
+        self.patch(meter, "SHORT_US_MAX", 1000)
+        self.begin(redis_local=True)
+        self.cluster.disks[self.names[1]].delay_s = 0.1, 0.1
+        (line := self.own_client(1)).send("MSET", *MANY.split())
+        self.cluster.advance(0.5)
+        self.assertTrue(self.node(1).long_steps.running)
+        self.stop(1, 15)
+        self.assertEqual(line.received(), ["OK"])
+        self.assertEqual(self.lines[0].ask("GET", "m7"), b"new")
+
+
+class SentinelTests(SitesCase):
+    """The primary drains, and has not resigned yet."""
+
+    def test_successor_is_named(self) -> None:
+        """By all nodes."""
+        self.spread("aaa", 0, named=False)
+        old = self.lines[0].ask(*QUESTION)
+        self.port_of(0).state.draining = True
+        self.cluster.advance(2)
+        named = [self.connect(at).ask(*QUESTION) for at in range(3)]
+        self.assertEqual(named, [named[1]] * 3)
+        self.assertNotIn(named[1], (old, None))

@@ -129,13 +129,14 @@ class QuestionTests(MasterCase):
         """No node names one that is about to stop."""
         self.open()
         self.port_of(0).state.drain()
-        self.assertEqual([self.master(0), self.master(2)], [None, "10.1.0.2:6379"])
+        self.assertEqual(
+            [self.master(0), self.master(2)], ["10.1.0.1:6379", "10.1.0.2:6379"]
+        )
 
     def test_successor(self) -> None:
         """A node that stops names the next primary, and never gives an error."""
         self.open()
         self.port_of(0).state.drain()
-        self.assertEqual(self.connect(0).ask("SENTINEL", "MASTERS"), [])
         self.node(0).leave()
         self.cluster.advance(0.5)
         self.assertEqual(self.master(0), "10.1.0.1:6379")

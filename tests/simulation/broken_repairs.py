@@ -18,7 +18,7 @@ REPAIRS = (
         "R38",
         "a primary resigns while its successor is far behind",
         "await self._close_gap([one for one in orders if one.is_primary])",
-        "pass",
+        "None",
         test="resp.test_handover.HandoverTests.test_next_large_transaction",
     ),
     _undone(

@@ -50,7 +50,7 @@ launcher, though a terminal sends Ctrl-C to all processes."""
 BEAT_S = 0.5
 """A stopping child sends the launcher an empty line this often: it does not hang."""
 
-_STAYS: Procedure[None, bool] = Procedure("stays", None, bool, limit_s=ANSWER_S + 0.1)
+_STAYS: Procedure[None, bool] = Procedure("stays", None, bool, limit_s=2.5)
 """Asks whether a process has connections to close.  It waits a moment for their end."""
 
 

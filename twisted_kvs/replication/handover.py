@@ -14,7 +14,6 @@ Rule: R38, failover and handover.
 from __future__ import annotations
 
 import math
-from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 
 from twisted.internet.defer import CancelledError, Deferred, ensureDeferred, succeed
@@ -39,10 +38,6 @@ _LOOK_S = 0.005, 0.1
 """The shortest and the longest pause between two looks at the successor."""
 
 
-class _Stalled(Exception):
-    """The handover makes no progress; the message says where."""
-
-
 @dataclass(eq=False, repr=False)
 class Handover:
     """Passes this node's writes and its role of primary on, before it stops."""
@@ -61,6 +56,7 @@ class Handover:
         self._during_drain: Deferred[None] = succeed(None)
         self._led: dict[PrimaryOrder, None] = {}
         """The failover orders whose next primary needs this node's writes."""
+        self._successors: dict[PrimaryOrder, Name] = {}
 
     def begin(self) -> None:
         """Hand over during the drain, if another replica of this site can take over."""
@@ -82,74 +78,68 @@ class Handover:
     async def _hand_over(self, *, may_return: bool) -> None:
         order, takeover, runtime = self._order, self.takeover, self.runtime
         orders = order.with_sites()
-        self._led |= {
-            one: None for one in orders if one.is_first() or one.last_decision
-        }
-        stalled = None
+        runs_commands = self.members.sites.is_solitary and self.members.is_replica
+        for one in orders:
+            if one.is_first() or one.last_decision or runs_commands:
+                self._led[one] = None
+        order.is_handing_over = True
         try:
-            await self._close_gap([one for one in orders if one.is_primary])
-        except _Stalled as error:
-            stalled = error
+            obstacle = await self._close_gap([one for one in orders if one.is_primary])
+        finally:
+            order.is_handing_over = False
         order.resign(may_return=may_return)
         hello = Hello(takeover.messenger.header())
         told = [
             ensureDeferred(takeover.probes.ask(name, hello))
             for name in sorted(filter(takeover.must_ask, self.members.peers))
         ]
-        try:
-            if not stalled:
-                await self._pass_writes(list(self._led))
-        except _Stalled as error:
-            stalled = error
-        if stalled:
+        obstacle = obstacle or await self._pass_writes(list(self._led))
+        if obstacle and not may_return:
             self._log.warn(
-                "the handover has failed, so this stop is a node failure: {cause} has "
-                "made no progress for {seconds:.0f} s; start this node again",
-                cause=stalled,
-                seconds=STALLED_S,
+                "the handover has failed, so this stop is a node failure: {obstacle}; "
+                "start this node again",
+                obstacle=obstacle,
             )
         until = runtime.now() + takeover.probe_s()
-        with suppress(_Stalled):
-            await self._pass_writes(orders, until)
+        await self._pass_writes(orders, until)
         # A member that missed the resignation would send requests to a closed port.
         while order.has_unconfirmed() or (
             runtime.now() < until and not all(one.called for one in told)
         ):
             await deferLater(runtime.clock, _LOOK_S[0])
 
-    async def _close_gap(self, orders: list[PrimaryOrder]) -> None:
-        """Pass on writes until that is quick, or gets no quicker despite new ones."""
-        self._order.is_handing_over, before_s = True, math.inf
-        quick_s = QUICK_S + 2 * self.members.longest_delay_s()
+    async def _close_gap(self, orders: list[PrimaryOrder]) -> str | None:
+        """Pass on writes until that is quick, or until it gets no quicker."""
+        quick_s, before_s = QUICK_S + 2 * self.members.longest_delay_s(), math.inf
         while True:
             began = self.runtime.now()
-            await self._pass_writes(orders)
-            if not quick_s < (took_s := self.runtime.now() - began) < 0.9 * before_s:
-                return
+            obstacle = await self._pass_writes(orders)
+            took_s = self.runtime.now() - began
+            if obstacle or not quick_s < took_s < 0.9 * before_s:
+                return obstacle
             before_s = took_s
 
     async def _pass_writes(
         self, orders: list[PrimaryOrder], until: float = math.inf
-    ) -> None:
-        """Gossip with the successors until they have all writes made so far."""
-        runtime, replica, of = (
-            self.runtime,
-            self.replica_set.replica,
-            self.replica_set.of,
-        )
+    ) -> str | None:
+        """Gossip until the successors have all writes so far; else return why not."""
+        runtime, committer = self.runtime, self.replica_set.committer
+        replica, of = self.replica_set.replica, self.replica_set.of
         commit, began = replica.last_commit, runtime.now()
         written: VersionVector | None = None
         progress: tuple[object, float] = None, began
-        self.replica_set.committer.kick()
-        while names := self._successors(orders):
+        committer.kick()
+        while names := self._find_successors(orders):
             # After a failed commit, the earlier writes must still be passed on.
             is_stored = replica.durable_commit >= commit
-            if written is None and (is_stored or self.replica_set.committer.full):
+            if written is None and (is_stored or committer.full):
                 written = replica.durable.vv
             cause, state = "its disk", list[object]([replica.durable_commit])
             if written is not None:
                 if not (names := [n for n in names if not leq(written, of(n).vv)]):
-                    return
+                    return None
+                if all(of(name).place >= 2 * TIER for name in names):
+                    return f"the disk of {names[0]} is full"
                 cause = names[0]
                 state = [(of(n).parts_stored, meet(written, of(n).vv)) for n in names]
                 for name in names:
@@ -158,12 +148,16 @@ class Handover:
             if state != progress[0]:
                 progress = state, now
             if now >= min(progress[1] + STALLED_S, until):
-                raise _Stalled(cause)
+                return f"{cause} has made no progress for {STALLED_S:.0f} s"
             pause_s = min(_LOOK_S[0] + (now - began) / 10, _LOOK_S[1])
             await deferLater(runtime.clock, pause_s)
+        return "no other replica takes its writes" if progress[0] else None
 
-    def _successors(self, orders: list[PrimaryOrder]) -> list[Name]:
-        """List the next primaries, except those whose disks have no room for writes."""
-        me, of = self.members.me, self.replica_set.of
-        names = {next((n for n in one.queue() if n != me), me) for one in orders} - {me}
-        return sorted([name for name in names if of(name).place < 2 * TIER])
+    def _find_successors(self, orders: list[PrimaryOrder]) -> list[Name]:
+        """List the next primaries.  The last one stays even if it is out of reach."""
+        me, known = self.members.me, self._successors
+        for order in orders:
+            others = [name for name in order.queue() if name != me]
+            known[order] = others[0] if others else known.get(order, me)
+        names = sorted({known[order] for order in orders} - {me})
+        return [name for name in names if self.replica_set.of(name).place]

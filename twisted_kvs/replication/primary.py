@@ -218,8 +218,12 @@ class PrimaryOrder:
         :param may_return: whether the node drains, and so still answers for a while.
         """
         self._resigned, self._may_return = True, may_return
-        self.is_handing_over = False
         self._step_down_everywhere()
+
+    @property
+    def has_successor(self) -> bool:
+        """Whether this node has resigned, and another replica takes its requests."""
+        return self._resigned and self.answers
 
     def go_last(self) -> None:
         """Stop being the primary, and take the last place."""

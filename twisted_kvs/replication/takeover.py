@@ -189,10 +189,12 @@ class Takeover:
         return False if it objects.
         """
         runtime, settings = self.runtime, self.runtime.settings
-        staging, stored, until = self.replica_set.replica.staging, -1, 0.0
+        receiver, received = self.pulls.receiver, 0
+        until = runtime.now() + 2 * settings.dead_after_s
         with suppress(CancelledError):
             while self.must_ask(peer):
-                if stored != (stored := staging.parts_stored):
+                if receiver.receiving and receiver.received > received:
+                    received = receiver.received
                     until = runtime.now() + 2 * settings.dead_after_s
                 # A member that never sends its writes must not block all decisions.
                 if runtime.now() >= until:

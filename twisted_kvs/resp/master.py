@@ -157,7 +157,15 @@ class Master:
 
     def _primary(self) -> Destination | None:
         """Return the primary and its address; None if this node names itself."""
-        queue = self._node.primary_order.of(self._node.members.sites.own).queue()
+        node = self._node
+        queue = node.primary_order.of(node.members.sites.own).queue()
+        # A primary that drains may keep its role for a while; name its successor.
+        if queue and (
+            self._state.draining
+            if queue[0] == node.me
+            else node.peers.redis_address(queue[0]) is None
+        ):
+            del queue[0]
         return self._destination(queue[0]) if queue else None
 
     def _destination(self, name: Name) -> Destination | None:

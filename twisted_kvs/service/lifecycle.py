@@ -53,14 +53,14 @@ from .options import Configuration
 from .variables import DRAIN_DEFAULT_S
 
 STOP_S = 3.4
-"""Time limit for a node's shutdown after the drain; the interpreter needs the rest of 5
-s to exit."""
+"""Time limit for a node's shutdown after the drain, without its three waits; the
+interpreter needs the rest of 5 s to exit."""
 TELL_AFTER_S = 2.0
 """A stopping node logs what it waits for after this time."""
 ANSWER_S = 1.0
 """The time within which a request in progress is answered; a shutdown keeps the
 connections open for at least this long."""
-assert DRAIN_DEFAULT_S + STOP_S < 4.5, "by default a node ends within 5 s"
+assert DRAIN_DEFAULT_S + STOP_S < 4.5, "a usual stop ends within 5 s"
 HURRIED = "second signal to stop: the node waits no longer"
 
 

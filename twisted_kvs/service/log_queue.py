@@ -33,7 +33,7 @@ LAST_CHARS = 8 * 2**10
 ERRORS_SPARED = 16
 """So many errors are kept beyond those limits, the latest ones."""
 FINISH_S = 0.5
-"""How long an ending process waits for its log; a node must end within 5 s."""
+"""How long an ending process waits for its log; a usual stop ends within 5 s."""
 FINISH_ERROR_S = 2.0
 """The same while an error waits, which may be the reason for the end."""
 _DROPPED = (

@@ -7,7 +7,6 @@ Rules: R43, pops; R52, long steps.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field
 from itertools import groupby, islice, takewhile
 
@@ -19,7 +18,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.receipts import unpack_receipt
 from twisted_kvs.commands.replies import Reply
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.errors import KVSError, PeerRefused
 from twisted_kvs.core.messages.peer import AskReceipts, HeldReceipts
 from twisted_kvs.core.replica.executed import CLIENTS_S
 from twisted_kvs.core.replica.replica import Replica
@@ -145,13 +144,18 @@ class Redelivery:
         """Return the receipts that a node may still confirm."""
         if origin == self.runtime.me:
             return self.confirmations.answer(asked, self.replica).keys
-        with suppress(KVSError):
+        limit_s = UNREACHED_S
+        try:
             answer = await self.messenger.ask(origin, asked, connect_s=1, total_s=2)
             if isinstance(answer, HeldReceipts):
                 return answer.keys
+        except KVSError as error:
+            if isinstance(error, PeerRefused):
+                # A node that stops closes its port first, and stays for its replies.
+                limit_s = self.runtime.settings.long_step_s
         if origin not in self.members.alive():
             return []
-        return [key for key, age in asked.ages_s.items() if age < UNREACHED_S]
+        return [key for key, age in asked.ages_s.items() if age < limit_s]
 
     async def _restore(self, origin: Name, keys: list[str]) -> None:
         try:

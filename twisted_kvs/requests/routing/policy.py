@@ -433,6 +433,8 @@ class RoutingPolicy:
             # Nothing of the write is stored, so another replica can take it.
             route.discount_busy_time(now, idle_s=self.runtime.settings.request_s)
             if isinstance(error, NotPrimary):
+                if not request.needs_primary:  # A long step at a node that stops.
+                    request = request.with_options(ordered=True, skipped=())
                 route.request = request.after_busy_primary(error.queued_s)
             return 0.0
         raise request.worded(error) from None

@@ -163,7 +163,10 @@ class LongWrites:
         def check() -> None:
             if self.executor.find(request) is not None:
                 raise _Executed
-            if request.needs_primary and not (order.is_primary and order.term == term):
+            # No replica could pull a stage once a stopping node has closed its port.
+            if cluster.has_successor or (
+                request.needs_primary and not (order.is_primary and order.term == term)
+            ):
                 why = f"{self.members.me} is not the primary any more"
                 raise Interrupted(NotPrimary(why, self.runtime.now() - began))
             if replica.writers is not writers or replica.cuts.known != cuts:

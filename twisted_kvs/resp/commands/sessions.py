@@ -35,11 +35,18 @@ async def _wait(client: RedisClient, args: Args) -> list[Reply]:
     limit_s, began = min(limit_s or WAIT_MAX_S, WAIT_MAX_S), node.runtime.now()
     if not await client.shared.session.settle_within(limit_s):
         return [0, 0]
+
+    def must_end() -> bool:
+        # A WAIT for a replica that is away must not hold up a stop.
+        is_late = node.runtime.now() > began + node.settings.request_s
+        has_left = client.number not in client.shared.clients
+        return has_left or (is_late and client.shared.state.draining)
+
     copies = await node.peers.wait_for_copies(
         client.shared.session.written,
         wanted,
         limit_s=limit_s - (node.runtime.now() - began),
-        client_left=lambda: client.number not in client.shared.clients,
+        client_left=must_end,
     )
     return [1, copies]
 
