@@ -38,6 +38,7 @@ from tests.simulation.broken_long_steps import LONG_STEPS
 from tests.simulation.broken_majority import MAJORITY
 from tests.simulation.broken_pages import PAGES
 from tests.simulation.broken_preloads import PRELOADS
+from tests.simulation.broken_promises import PROMISES
 from tests.simulation.broken_pushes import FRAMES, PACING
 from tests.simulation.broken_queues import QUEUES
 from tests.simulation.broken_reads import READS
@@ -63,6 +64,7 @@ MUTATIONS = (
     *DIRECT_READS,
     *EARLY_ANSWERS,
     *JOURNAL,
+    *PROMISES,
     *FULL_DISKS,
     *TRACKING,
     *MERGES,

@@ -39,6 +39,8 @@ MESSAGES = (
     *["Forwarded"] * 2,  # Forwarded answers both Forward and ForwardGets.
 )
 """Kinds of messages during which a process can be killed."""
+MOMENTS = ("commit", "long step", "vote", "handover", "transfer")
+"""The events in a node at which ``faults/aimed.py`` strikes."""
 _WELL: tuple[Op, ...] = (("repair_nodes",), ("heal",), ("end_noise",))
 _MEMBERS: tuple[Op, ...] = (*_WELL, ("advance", 1100), ("readd_removed",))
 _WRITES: tuple[Op, ...] = (("advance", 1600), ("write_at_all_nodes", 0))

@@ -13,7 +13,18 @@ from random import Random
 from types import MappingProxyType
 from typing import TypeAlias
 
-from .fault_kinds import CLIENT, DRAW, KEY, NODE, YES_NO, Form, Op, form
+from .fault_kinds import (
+    CLIENT,
+    DRAW,
+    FAULTS,
+    KEY,
+    MOMENTS,
+    NODE,
+    YES_NO,
+    Form,
+    Op,
+    form,
+)
 
 Run: TypeAlias = list[Op]
 """Operations that stay together."""
@@ -62,6 +73,26 @@ def _absences(name: str, weight: int = 1) -> tuple[Form, ...]:
     return away((False,), needs="partition"), away((True,), needs="partition restart")
 
 
+def _aim(how: str, needs: str = "", weight: int = 1) -> Form:
+    # The moment of a handover needs a stop.
+    needs, lasts_ms = f"{needs or how} stop", (0, 50, 700, 700)
+    return form("aim", MOMENTS, (how,), lasts_ms, DRAW, needs=needs, weight=weight)
+
+
+_AIMED = (
+    _aim("not", "stop", weight=2),
+    _aim("stop", weight=5),
+    _aim("power-cut", "crash"),
+    *map(_aim, ("crash", "partition", "slow-disk", "full-disk", "pause")),
+)
+
+
+def _aimed_faults(rng: Random, forms: Forms) -> Iterable[Run]:
+    able = [f for f in _AIMED if all(FAULTS[n].forms[0].name in forms for n in f.needs)]
+    if able and rng.random() < 0.4:
+        yield drawn(rng, able, 1)
+
+
 _RACE = form("race", DRAW, KEY, (False, True))
 _SCRIPT = form("script", DRAW, (False, True))
 _PUBLISH = form("publish", DRAW)
@@ -95,6 +126,7 @@ PLAIN = Mode(
         form("reconnect_and_read", NODE, KEY),
         _RACE,
         _SCRIPT,
+        form("overlap_steps", DRAW),
         _PUBLISH,
         form("cache", CLIENT, NODE, NODE, KEY),
         form("renew", KEY),
@@ -149,7 +181,9 @@ PLAIN = Mode(
         form("return_deleted_write", NODE, NODE, needs="exile"),
         form("update_all_but_one", NODE, NODE, needs="updates"),
         *_absences("stay_away"),
+        *_AIMED,
     ),
+    own_faults=_aimed_faults,
     checkers=("sessions", "conditions", "order", "renewals", "feed", "messages"),
 )
 
@@ -193,6 +227,7 @@ MERGING = Mode(
         _IDS_APART((False,), needs="partition"),
         _IDS_APART((True,), needs="lost-disk partition"),
     ),
+    own_faults=_aimed_faults,
     checkers=("merging", "ids"),
 )
 
@@ -244,6 +279,7 @@ QUEUES = Mode(
         form("hold_primary", (20, 200), needs="busy"),
     ),
     aftermath=(form("advance", (0, 0, 700, 4000)), _WORK, _PAUSE),
+    own_faults=_aimed_faults,
     checkers=("queues",),
 )
 

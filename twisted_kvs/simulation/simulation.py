@@ -29,6 +29,7 @@ from twisted_kvs.web.answers import Answers
 from .checks.sessions import stamp_of
 from .excuses.promises import CONVERGE_S
 from .fault_kinds import FAULTS, Fault, Op
+from .faults.aimed import AimedFaults
 from .faults.early_failures import EarlyFailures
 from .faults.group_splits import GroupSplits
 from .faults.injector import FaultInjector
@@ -57,6 +58,7 @@ from .workloads.clients import PATIENCE_S, Clients
 from .workloads.crdt_clients import CrdtClients
 from .workloads.feed_streams import FeedStreams
 from .workloads.majority_clients import MajorityClients
+from .workloads.overlapping_steps import OverlappingSteps
 from .workloads.overload import Overload
 from .workloads.pubsub import PubSubClients
 from .workloads.queue_clients import QueueClients
@@ -156,6 +158,7 @@ class Simulation:
             quiet_periods=self.quiet_periods,
         )
         self._make_queue_parts()
+        self._make_aimed_parts()
         self.majority = MajorityClients(testbed, self.clients)
         others = self.crdt_clients, self.workers, self.evictions
         self.absences = AbsenceScenarios(
@@ -179,8 +182,15 @@ class Simulation:
         self.queue_faults = QueueFaults(
             testbed, self.injector, self.workers, self.streams
         )
-        self.early_failures = EarlyFailures(testbed, self.injector)
         self.ids_and_trims = IdsAndTrims(testbed, self.clients, self.injector)
+
+    def _make_aimed_parts(self) -> None:
+        testbed = self.testbed
+        self.overlaps = OverlappingSteps(testbed, self.clients)
+        self.aimed = AimedFaults(
+            testbed, self.injector, self.overlaps, self.quiet_periods
+        )
+        self.early_failures = EarlyFailures(testbed, self.clients, self.aimed)
 
     def _ends(self, process: Process, keep_disk: bool) -> None:
         self.monitor.ends(process, keep_disk)
@@ -189,6 +199,7 @@ class Simulation:
         self.streams.lost_with(process)
         self.majority.lost_with(process)
         self.early_failures.lost_with(process)
+        self.overlaps.lost_with(process)
 
     def run(
         self,
@@ -297,6 +308,7 @@ class Simulation:
         self.streams.look()
         self.majority.look()
         self.early_failures.look()
+        self.overlaps.look()
         now = self.cluster.clock.seconds()
         for session in self.clients.sessions:
             asking = session.asking

@@ -64,8 +64,6 @@ class JournalChecks:
         it, with the state after them."""
         self._closed_at: dict[Process, float] = {}
         self._settled_at: dict[Process, float] = {}
-        if self.window_s:
-            facts.cluster.network.sends = self.check_payloads
 
     def watch(self, process: Process) -> None:
         """Observe the promises of a new process, and the closing of its connections."""

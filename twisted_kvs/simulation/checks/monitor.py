@@ -20,10 +20,8 @@ from twisted_kvs.core.causality import (
     Actor,
     Dot,
     Name,
-    actor_name,
     all_actors,
     both_actors,
-    covers,
     leq,
     meet,
 )
@@ -36,11 +34,10 @@ from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.core.versions import Antichain, Version
 from twisted_kvs.node import Node
 from twisted_kvs.requests.write.batch import OpenBatch
-from twisted_kvs.simulation.excuses.destruction import Destruction, vv_on
+from twisted_kvs.simulation.excuses.destruction import Destruction
 from twisted_kvs.simulation.excuses.events import Cause, Timeline, Verdicts
 from twisted_kvs.simulation.excuses.fault_log import FaultLog
 from twisted_kvs.simulation.excuses.feed_resets import LostGraves
-from twisted_kvs.simulation.excuses.promises import NO_COPY, SETTLED_S
 from twisted_kvs.simulation.model.oracle import Oracle, Write, covered, joined
 from twisted_kvs.simulation.violation import Violation, checking
 from twisted_kvs.simulation.world.cluster import Process, SimulatedCluster
@@ -63,6 +60,7 @@ from .journal import JournalChecks
 from .key_counts import check_key_counts
 from .made import Made
 from .pages import PageChecks
+from .promises import PromiseChecks
 from .refusals import RefusalChecks
 from .renewals import RenewalChecks
 from .seed_joins import SeedJoinChecks
@@ -78,6 +76,7 @@ CHECKERS = (
     "stability",
     "durability",
     "journal",
+    "promises",
     "sessions",
     "unseen",
     "hidden",
@@ -107,9 +106,6 @@ LARGE_ANSWER_S = 10.0
 """The promise of a second leaves out large values; a knob makes small ones large."""
 SLACK_S = 0.002
 """The tolerance of deadlines: virtual time moves in steps of a millisecond."""
-PUSHES = 100
-"""The second copy is checked only with a push queue this long; a shorter may
-overflow."""
 BUFFERS_EVERY = 16
 """The number of steps between two checks of all buffers."""
 
@@ -164,10 +160,9 @@ class Monitor:
         """The ETags that each conditional write expects, by its unique value."""
         self.seed_joins = SeedJoinChecks(cluster)
         self.separation, self.sites = GroupChecks(), SiteChecks(facts)
+        self.promises = PromiseChecks(facts, self.journal, self.sites)
         self._looked_at = 0.0
         self._steps, self._counted_at = 0, dict[Process, int]()
-        cluster.committing, cluster.started = self._committing, self._started
-        cluster.ends, cluster.minted = self.ends, self._batch_made
         self._executions = Executions(
             cluster,
             self._mint,
@@ -175,7 +170,13 @@ class Monitor:
             merges=self.merges,
             renewals=self.renewals,
         )
+        self._attach(cluster)
+
+    def _attach(self, cluster: SimulatedCluster) -> None:
+        cluster.committing, cluster.started = self._committing, self._started
+        cluster.ends, cluster.minted = self.ends, self._batch_made
         cluster.network.reaches_older = self._reaches_older
+        cluster.network.sends = self._sends
 
     @property
     def is_strict(self) -> bool:
@@ -208,6 +209,14 @@ class Monitor:
             self.jobs.minted(process, batch, before, self.timeline.now)
             self._executions.minted(made)
             self.trims.minted(made)
+            if process in self.cluster.processes:
+                self.promises.minted(process, batch)
+
+    def _sends(self, boot_id: int, message: object, request: object) -> None:
+        self.journal.check_payloads(message)
+        for process in self.cluster.processes:
+            if process.boot_id == boot_id and self.is_strict:
+                self.promises.sends(process, message, request)
 
     def _long_batch_made(self, made: Made) -> None:
         long = made.batch.long
@@ -243,6 +252,8 @@ class Monitor:
             # Not raised here: the node would take it for a failed commit.
             self.cluster.deaths.append(violation)
         self.journal.committing(name, commit)
+        if self.is_strict:
+            self.promises.committing(name, commit)
         self.lost_graves.committing(name, commit, seals=self.events["sealed"])
         self.events["delta in parts"] += commit.validate is not None
         fenced = commit.validate is not None and commit.validate.fence is not None
@@ -361,6 +372,8 @@ class Monitor:
 
     def look(self) -> None:
         """Run the checks that must hold after every step."""
+        if self.cluster.network.transfers:
+            self.timeline.note(Cause.SLOW_NETWORK)
         self.timeline.stepped()
         self.faults.look()
         self.note()
@@ -395,6 +408,7 @@ class Monitor:
                 what = f"{process.name} gives up the writes above {cuts}; none is lost"
                 raise Violation("durability", what)
         self.journal.look()
+        self.promises.look()
         self.merges.look([process.node.replica for process in changed])
         with checking("stability"):
             self.stability.look()
@@ -422,11 +436,7 @@ class Monitor:
 
     def on_disk(self, dot: Dot) -> bool:
         """Return whether any disk has a write, or one that replaced it."""
-        return self.copies(dot) > 0
-
-    def copies(self, dot: Dot) -> int:
-        """Return how many disks have a write, or one that replaced it."""
-        return sum(covers(vv_on(disk), dot) for disk in self.cluster.disks.values())
+        return self.promises.copies(dot) > 0
 
     # Clients.
 
@@ -507,25 +517,6 @@ class Monitor:
             "staleness", f"{node.me} has heard of no other node and flags no answer"
         )
 
-    def _check_copies(self, asking: Asking, dot: Dot) -> None:
-        """
-        Check that, without faults, an acknowledged write is on two disks, or its node
-        has waited the full time for the second copy (R3).
-        """
-        members, settings = asking.node.members, self.cluster.settings
-        others = self.sites.near(actor_name(dot[0]), members.replicas())
-        waited = self.cluster.clock.seconds() - asking.since
-        may_drop = settings.push_queue_versions_max < PUSHES
-        if not others or may_drop or settings.write_copies == 1:
-            return
-        excuse = self.timeline.find(NO_COPY, since=asking.sent - SETTLED_S)
-        if not self.verdicts.judges("durability: second copy", excuse):
-            return
-        with checking("durability"):
-            assert self.copies(dot) > 1 or waited >= settings.push_ack_s, (
-                f"{dot} was acknowledged but is on one disk only"
-            )
-
     def _is_unread(self, asking: Asking, write: Write) -> bool:
         """Return whether a write's node could not expand the client's payload (R20)."""
         given = asking.node.payloads.decode(asking.token).vector
@@ -572,7 +563,9 @@ class Monitor:
         if "KVS-Repeated" not in headers and self.verdicts.judges("unseen"):
             with checking("unseen"):
                 self.unseen.check(asking, dots)
-            self._check_copies(asking, dot)
+            self.promises.check_copies(
+                asking.node, dot, sent=asking.sent, since=asking.since
+            )
         session = asking.session
         session.knows = joined(session.knows, payload.vector)
         now = self.cluster.clock.seconds()

@@ -17,6 +17,7 @@ from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.model.jobs import Act
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import Violation
+from twisted_kvs.simulation.workloads.clients import Clients
 from twisted_kvs.simulation.workloads.queue_clients import (
     Script,
     ScriptedClients,
@@ -24,7 +25,7 @@ from twisted_kvs.simulation.workloads.queue_clients import (
 )
 from twisted_kvs.simulation.world.cluster import Process
 
-from .injector import FaultInjector
+from .aimed import AimedFaults
 
 _PAUSES_S = (0, 0, 0.003, 0.02, 0.1, 0.5)
 """Before each read of a witness."""
@@ -33,26 +34,14 @@ _PAUSES_S = (0, 0, 0.003, 0.02, 0.1, 0.5)
 class EarlyFailures(ScriptedClients):
     """The witnesses, and the faults that strike while they are active."""
 
-    def __init__(self, testbed: Testbed, injector: FaultInjector) -> None:
-        super().__init__(testbed, injector.clients)
-        self._injector, self._monitor = injector, testbed.monitor
-
-    @operation
-    def cut_power(self, node: int, draw: int) -> None:
-        """A process is killed, and its journal is shortened or torn."""
-        name, rng = self._testbed.at(node), Random(draw)
-        self._monitor.note()
-        self._injector.end(node)
-        if (disk := self._cluster.disks.get(name)) and disk.journal.size:
-            kept_bytes = rng.randrange(disk.journal.size)
-            disk.damage_journal(kept_bytes, tears=rng.random() < 0.5)
-            self._monitor.journal.lose(name, kept_bytes)
-            self._testbed.events["journal damaged"] += 1
+    def __init__(self, testbed: Testbed, clients: Clients, aimed: AimedFaults) -> None:
+        super().__init__(testbed, clients)
+        self._aimed, self._monitor = aimed, testbed.monitor
 
     @operation
     def fail_owing(self, how: str, milliseconds: int, draw: int) -> None:
         """A primary that owes a commit fails or leaves for some time."""
-        rng, injector, names = Random(draw), self._injector, self._testbed.names
+        rng, names = Random(draw), self._testbed.names
         keys = [f"w{next(self._jobs)}" for _ in names]
         for node, key in enumerate(keys):
             if process := self._testbed.main(names[node]):
@@ -62,26 +51,9 @@ class EarlyFailures(ScriptedClients):
         self._cluster.advance(0.5, until=lambda: any(map(promised, names)))
         node = rng.choice([n for n, name in enumerate(names) if promised(name)] or [0])
         self._testbed.events["failed owing"] += bool(promised(names[node]))
-        match how:
-            case "crash":
-                injector.kill(node)
-            case "power-cut":
-                self.cut_power(node, draw)
-            case "full-disk":
-                injector.full(node, True)
-            case "partition":
-                injector.partition(1 << node)
-            case "pause":
-                injector.pause(node, milliseconds)
-            case "stop":
-                injector.stop(node)
-            case "views":
-                injector.view(draw, node)
+        self._aimed.strike(how, node, milliseconds, draw)
         self._cluster.advance(milliseconds / 1000)
-        if how == "partition":
-            injector.heal()
-        injector.full(node, False)
-        injector.start(node)
+        self._aimed.recover(how, node)
 
     def _witness(
         self, rng: Random, process: Process, own: str, keys: list[str]
@@ -118,7 +90,9 @@ class EarlyFailures(ScriptedClients):
 
     def _copies(self, key: str) -> int:
         writes = self._monitor.oracle.by_key.get(key, ())
-        return max([self._monitor.copies(one.dot) for one in writes], default=0)
+        return max(
+            [self._monitor.promises.copies(one.dot) for one in writes], default=0
+        )
 
     def _is_unsettled(self, process: Process, key: str) -> bool:
         past = process.ports.redis.shared.session.past

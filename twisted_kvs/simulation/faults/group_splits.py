@@ -40,6 +40,7 @@ MOMENTS: Mapping[str, Callable[[Process], object]] = {
 UNDISTURBED = frozenset(
     {
         "reconnect_and_read",
+        "aim",
         "race",
         "script",
         "stop",

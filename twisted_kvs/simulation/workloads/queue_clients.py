@@ -152,6 +152,7 @@ class ScriptedClients:
             call.jobs = call.jobs or jobs_in(client.replies)
             call.reply, call.missed = client.replies[-1], client.replies == [0]
             self._end_call(client)
+            self._testbed.monitor.promises.answered(client.process.node, call)
 
     def _end_call(self, client: _Worker) -> None:
         if client.call is not None:

@@ -12,7 +12,7 @@ from functools import partial
 from twisted_kvs.core.crdt.consumer_groups import GROUP_ROW
 from twisted_kvs.core.rows import RECEIPTS, ROWS, head_of, rows_of
 from twisted_kvs.simulation.checks.consumer_groups import ConsumerGroupChecks
-from twisted_kvs.simulation.checks.monitor import PUSHES
+from twisted_kvs.simulation.checks.promises import PUSHES
 from twisted_kvs.simulation.checks.queues import SERVED_S, SERVED_TRIPS, QueueChecks
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import DISK_RETRY_S, SETTLED_S

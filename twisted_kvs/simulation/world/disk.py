@@ -26,7 +26,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from twisted_kvs.core.causality import Name
+from twisted_kvs.core.causality import Dot, Name
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.versions import Antichain, Version
@@ -125,6 +125,7 @@ class SimulatedDisk(SqliteStorage):
         self._done: Deferred[CommitResult] = Deferred()
         self._read: dict[str, Antichain] = {}
         self._read_at: tuple[object, int] = None, 0
+        self._journaled: tuple[bytes, list[Dot]] = b"", []
 
     def open(self) -> ReplicaState | None:
         super().close()
@@ -154,6 +155,17 @@ class SimulatedDisk(SqliteStorage):
             self._resting.stop()
         self._thread.release()
         self.close_snapshots()
+
+    def journaled(self) -> list[Dot]:
+        """Return the writes that a new process would read from the journal's file."""
+        try:
+            data = self.journal.path.read_bytes()
+        except FileNotFoundError:
+            return []
+        if data != self._journaled[0]:
+            left = Journal(self._directory.path, self._progress._store_id).left
+            self._journaled = data, [version.dot for version in left.versions]
+        return self._journaled[1]
 
     def damage_journal(self, at: int, *, tears: bool) -> None:
         """End the journal at a byte, or spoil only that one, as a power cut may."""

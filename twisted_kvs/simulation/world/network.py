@@ -43,6 +43,10 @@ REORDER_S = 0.1
 LATE_S = 0.015
 """A message that takes this long counts as delayed; a healthy network is faster."""
 
+BURST_BYTES = 4000
+"""So much of each message is sent at once, whatever the bandwidth."""
+TRANSFER_S = 0.7
+"""The longest time to send one message; a second would count as a partition."""
 _FORWARDING = frozenset({Forward.__name__, ForwardGets.__name__, DirectRead.__name__})
 
 Answerer = Callable[..., Deferred[PeerAnswer]]
@@ -57,6 +61,8 @@ class Faults:
 
     delay_s: tuple[float, float] = (0.0002, 0.002)
     """Shortest and longest time that a message takes."""
+    bytes_per_s: int = 0
+    """The bandwidth of each connection; 0: no limit."""
     loss: float = 0.0
     duplicate: float = 0.0
     """The probability that a request arrives twice."""
@@ -127,8 +133,11 @@ class Network:
         self.reaches_older: Callable[[Link, bool], None] = lambda link, refused: None
         """Called when gossip arrives at a process of the last release, with the link
         and whether the process refuses it."""
-        self.sends: Callable[[object], None] = lambda message: None
-        """Called with each request and answer that is sent."""
+        self.sends: Callable[[int, object, object], None] = lambda *_: None
+        """Called with a sender's boot id, its message, and the request that this
+        answers, if any."""
+        self.transfers = 0
+        """The number of messages that are still being sent, for lack of bandwidth."""
         self.doubled: list[bytes] = []
         """The requests that were delivered twice, and so may be executed twice."""
         self.heard: set[int] = set()
@@ -272,6 +281,20 @@ class Network:
         apart = self.locations.get(one) != self.locations.get(other)
         return self.round_trip_s if apart else 0.0
 
+    def transfer(self, packed: bytes, then: Callable[[], None]) -> None:
+        """Call ``then`` when the last byte of a message has left its sender."""
+        rate, size = self.faults.bytes_per_s, len(packed) - BURST_BYTES
+        if not rate or size <= 0:
+            then()
+            return
+
+        def sent() -> None:
+            self.transfers -= 1
+            then()
+
+        self.transfers += 1
+        self.clock.callLater(min(size / rate, TRANSFER_S), sent)
+
     def deliver(self, link: Link, arrive: Callable[[], None]) -> None:
         """Let a message arrive after a while.  Unequal delays reorder messages."""
         delay = self.rng.uniform(*self.faults.delay_s)
@@ -361,6 +384,7 @@ class _Asking:
         self._peer = peer
         self._timer: IDelayedCall | None = None
         self._sent_at = 0.0
+        self._request: PeerRequest | None = None
         self.result: Deferred[Reply] = Deferred(lambda _: self._end())
 
     def fail(self, error: Exception) -> None:
@@ -371,7 +395,8 @@ class _Asking:
     def send(self, request: PeerRequest, connect_s: float, total_s: float) -> None:
         """Encode a request, and let it arrive after a while, twice, or never."""
         network, link = self._network, (self._me, self._peer)
-        network.sends(request)
+        self._request = request
+        network.sends(self._boot_id, request, None)
         packed = network.codec.encode(request)
         network.count(link, packed, type(request).__name__)
         dark = link in network.faults.cuts
@@ -382,7 +407,12 @@ class _Asking:
         self._timer = self._transport.clock.callLater(
             limit, self.fail, error(f"{self._peer} did not answer in {limit} s")
         )
-        if not network.carries(*link):
+        if network.carries(*link):
+            network.transfer(packed, lambda: self._leave(packed))
+
+    def _leave(self, packed: bytes) -> None:
+        network, link = self._network, (self._me, self._peer)
+        if self._transport.closed:
             return
         network.deliver(link, lambda: self._arrive(packed))
         twice = network.faults.duplicate
@@ -457,10 +487,16 @@ class _Asking:
         network = self._network
         if not network.listens(self._peer, port):
             return  # The process died before it could answer.
-        network.answering.get(port.boot_id, {}).pop(self, None)
-        network.sends(answer)
+        network.sends(port.boot_id, answer, self._request)
         packed = network.codec.encode(answer)
         network.count((self._peer, self._me), packed, type(answer).__name__)
+        network.transfer(packed, lambda: self._leave_peer(packed, port))
+
+    def _leave_peer(self, packed: bytes, port: _Port) -> None:
+        network = self._network
+        if not network.listens(self._peer, port):
+            return
+        network.answering.get(port.boot_id, {}).pop(self, None)
         if network.carries(self._peer, self._me):
             self._return(lambda: self._finish(packed, port))
 

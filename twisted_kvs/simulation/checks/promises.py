@@ -1,0 +1,269 @@
+"""
+Checks that each node could die at any moment, and keep what it has promised.
+
+So a promise that comes too early is found without a crash at the right moment.  The
+checks read the disks and the journal files, never what a node believes to be durable.
+
+* A node's disk has the writes that it sends, acknowledges or reports to a peer.
+* A voter's disk has the watermark, and unless it is a witness, the writes.
+* A disk has the versions that its vector claims.  Its watermark never goes back, and
+  its vector only when the node becomes a proxy.
+* A node's disk and journal have what it has answered early.
+* Some disk or journal has each value in a reply, and two disks a write that was
+  acknowledged at once.  For a majority key, most members have it in their watermarks.
+* A primary decides only when it has the decisions of the one before.
+
+Rules: R3, write; R6, knowledge, applied and durable; R38, failover and handover;
+R53, majority keys; R55, early answers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from fnmatch import fnmatchcase
+
+from twisted_kvs.core.causality import (
+    Dot,
+    Name,
+    VersionVector,
+    actor_name,
+    both_actors,
+    covers,
+    leq,
+)
+from twisted_kvs.core.messages.peer import AskVote, Push, PushAnswer, Vote
+from twisted_kvs.core.replica.state import NO_WATERMARK, Commit, ReplicaState
+from twisted_kvs.node import Node
+from twisted_kvs.requests.write.batch import OpenBatch
+from twisted_kvs.simulation.excuses.destruction import vv_on
+from twisted_kvs.simulation.excuses.events import Cause
+from twisted_kvs.simulation.excuses.promises import NO_COPY, SETTLED_S, TWO_WINNERS
+from twisted_kvs.simulation.model.jobs import QueueCall
+from twisted_kvs.simulation.model.oracle import covered, joined
+from twisted_kvs.simulation.violation import Violation
+from twisted_kvs.simulation.world.cluster import Process
+from twisted_kvs.simulation.world.disk import SimulatedDisk
+
+from .facts import Facts
+from .journal import JournalChecks
+from .sites import SiteChecks
+
+PUSHES = 100
+"""The second copy is checked only with a push queue this long; a shorter may
+overflow."""
+_UNPLANNED = (*TWO_WINNERS, Cause.KILL, Cause.FULL_DISK)
+"""The faults after which a primary may lack a decision.  The last two undo those that
+were not committed."""
+
+
+class PromiseChecks:
+    """Compares what leaves the nodes with what a crash would leave of them."""
+
+    def __init__(self, facts: Facts, journal: JournalChecks, sites: SiteChecks) -> None:
+        self._cluster, self._oracle = facts.cluster, facts.oracle
+        self._timeline, self._verdicts = facts.timeline, facts.verdicts
+        self._journal, self._sites = journal, sites
+        self._states: dict[SimulatedDisk, ReplicaState] = {}
+        """The last state record that was checked, of lost disks too."""
+        self._dropped: dict[SimulatedDisk, VersionVector] = {}
+        """What a disk had before its last commit, if that drops all data."""
+        self._safe: VersionVector = {}
+        """All that was ever on a disk or in a journal."""
+        self._decided: dict[str, tuple[Name, VersionVector, float]] = {}
+        """By site: who has decided last, its own writes then, and the time."""
+
+    def _demand(self, part: str, holds: bool, *what: object) -> None:
+        if self._verdicts.judges(f"promises: {part}") and not holds:
+            # Not raised here: the node would take it for an error of its own.
+            self._cluster.deaths.append(Violation("promises", " ".join(map(str, what))))
+
+    def _demand_on(
+        self, part: str, process: Process, said: VersionVector, has: VersionVector
+    ) -> None:
+        said = process.node.replica.applied.retired.unpack(said)
+        what = process.name, f"has promised in {part}", said, "but a crash leaves", has
+        self._demand(part, leq(said, has), *what)
+
+    # Disks.
+
+    def committing(self, name: Name, commit: Commit) -> None:
+        """Check the last commit of a node, since the next one begins."""
+        for process in self._cluster.processes:
+            if process.name == name:
+                self._look_at_disk(process)
+                self._dropped.pop(process.disk, None)
+                if commit.forget_all:
+                    self._dropped[process.disk] = vv_on(process.disk)
+
+    def look(self) -> None:
+        """Check what has changed; call this after every step."""
+        for process in self._cluster.processes:
+            self._look_at_disk(process)
+            if promised := self._journal.promised(process.name):
+                kept = self._after_crash(process.disk)
+                self._demand_on("early answers", process, promised, kept)
+            if seen := process.node.unsettled.vector:
+                what = "no disk or journal has what clients have seen at", process.name
+                self._demand("early answers", self._is_safe(seen), *what, seen)
+
+    def _look_at_disk(self, process: Process) -> None:
+        disk, state = process.disk, process.disk.state
+        before = self._states.get(disk)
+        # Reads of the store need not show a commit before it has ended.
+        if state is None or state is before or disk.waiting:
+            return
+        self._states[disk] = state
+        if before is not None and before.watermark.vv:
+            self._demand_on("votes", process, before.watermark.vv, state.watermark.vv)
+        had = {} if before is None or disk in self._dropped else before.vv
+        if had != state.vv:
+            self._safe = joined(self._safe, state.vv)
+            self._demand_on("commits", process, had, state.vv)
+            for actor, last in state.vv.items():
+                for counter in range(had.get(actor, 0) + 1, last + 1):
+                    self._check_stored(process, (actor, counter), state.vv)
+
+    def _check_stored(self, process: Process, dot: Dot, vv: VersionVector) -> None:
+        """Check that a disk has a new value, unless it has a write that replaces it."""
+        write = self._oracle.writes.get(dot)
+        if write is None or write.value is None or write.key in process.foreign:
+            return
+        is_stored = any(one.dot == dot for one in process.disk.versions(write.key))
+        is_kept = is_stored or any(
+            one is not write and covered(one, vv) and not covered(one, write.past)
+            for one in self._oracle.by_key[write.key]
+        )
+        self._demand("commits", is_kept, "the disk of", process.name, "lacks", dot)
+
+    def _after_crash(self, disk: SimulatedDisk) -> VersionVector:
+        """Return the writes that a new process would find on a disk."""
+        vv = dict(vv_on(disk))
+        for actor, counter in disk.journaled():
+            if counter == vv.get(actor, 0) + 1:
+                vv[actor] = counter
+        if not leq(vv, self._safe):
+            self._safe = joined(self._safe, vv)
+        return vv
+
+    def _is_safe(self, vv: VersionVector) -> bool:
+        if not leq(vv, self._safe):
+            for disk in self._cluster.disks.values():
+                self._after_crash(disk)
+        return leq(vv, self._safe)
+
+    # Messages.
+
+    def sends(self, process: Process, message: object, request: object) -> None:
+        """:param request: what the message answers; None if it is a request."""
+        disk = process.disk
+        # A node learns that its data is dropped only when the commit has ended.
+        has = (disk.waiting and self._dropped.get(disk)) or vv_on(disk)
+        for claim in _claims(message):
+            self._demand_on("messages", process, claim, has)
+        if isinstance(message, Vote) and message.granted:
+            assert isinstance(request, AskVote)
+            self._demand_on("votes", process, request.upto, _watermark_on(disk))
+            if not request.witness:
+                self._demand_on("votes", process, request.upto, has)
+        for result in getattr(message, "results", [message]) if request else ():
+            if early := getattr(result, "early", None):
+                kept = joined(has, self._after_crash(disk))
+                self._demand_on("early answers", process, early, kept)
+
+    # Clients.
+
+    def answered(self, node: Node, call: QueueCall) -> None:
+        """Check the plain values that a Redis client has written or read."""
+        settings = self._cluster.settings
+        for key, value, is_write in _values(call):
+            writes = self._oracle.by_key.get(key, ())
+            # A command that was sent again may have written its value twice.
+            dots = [one.dot for one in writes if one.value == b'"%b"' % value]
+            if not dots:
+                continue  # A CRDT, or its request has overwritten it.
+            is_safe = any(self._is_safe(dict([dot])) for dot in dots)
+            self._demand("replies", is_safe, "no disk or journal has", dots, "of", call)
+            if any(fnmatchcase(key, one) for one in settings.majority_keys):
+                self._check_majority(call, dots)
+            if is_write and not settings.redis_commit_ms:
+                self.check_copies(node, dots[-1], sent=call.sent, since=call.sent)
+
+    def _check_majority(self, call: QueueCall, dots: list[Dot]) -> None:
+        causes = Cause.VIEW_CHANGE, Cause.REMOVED, Cause.NOT_ADDED, Cause.LOST_DISK
+        if excuse := self._timeline.find(causes, since=call.sent):
+            self._verdicts.judges("promises: votes", excuse)
+            return
+        voters = [
+            name
+            for name, disk in self._cluster.disks.items()
+            if any(covers(_watermark_on(disk), dot) for dot in dots)
+        ]
+        views = {one.node.members.view.members for one in self._cluster.processes}
+        holds = any(2 * len(view.intersection(voters)) >= len(view) for view in views)
+        self._demand("votes", holds, "only", voters, "have recorded", dots, "of", call)
+
+    def copies(self, dot: Dot) -> int:
+        """Return how many disks have a write, or one that replaced it."""
+        return sum(covers(vv_on(disk), dot) for disk in self._cluster.disks.values())
+
+    def check_copies(self, node: Node, dot: Dot, *, sent: float, since: float) -> None:
+        """
+        Check that, without faults, an acknowledged write is on two disks, or its node
+        has waited the full time for the second copy (R3).
+
+        :param since: from when on the wait counts.
+        """
+        settings, waited = self._cluster.settings, self._timeline.now - since
+        others = self._sites.near(actor_name(dot[0]), node.members.replicas())
+        may_drop = settings.push_queue_versions_max < PUSHES
+        if not others or may_drop or settings.write_copies == 1:
+            return
+        excuse = self._timeline.find(NO_COPY, since=sent - SETTLED_S)
+        is_hasty = self.copies(dot) < 2 and waited < settings.push_ack_s
+        if self._verdicts.judges("durability: second copy", excuse) and is_hasty:
+            what = f"{dot} was acknowledged but is on one disk only"
+            raise Violation("durability", what)
+
+    def minted(self, process: Process, batch: OpenBatch) -> None:
+        """Check that a decision comes after the last one, whatever their keys (R38)."""
+        name, vv = process.name, process.node.replica.applied.vv
+        requests = [one.request for one in batch.accepted if one.request.needs_primary]
+        for site in sorted({one.options.site for one in requests}):
+            other, made, at = self._decided.get(site, (name, {}, 0.0))
+            actor = batch.long.last[0] if batch.long else process.node.replica.actor
+            own = {one: vv[one] for one in both_actors(actor) if one in vv}
+            self._decided[site] = name, own, self._timeline.now
+            # Only a planned change is a case: most changes of the primary are not.
+            if other != name and not self._timeline.find(
+                _UNPLANNED, since=at - SETTLED_S
+            ):
+                what = name, "decides without", made, "of the last primary"
+                self._demand("handovers", leq(made, vv), *what)
+
+
+def _watermark_on(disk: SimulatedDisk) -> VersionVector:
+    return (NO_WATERMARK if disk.state is None else disk.state.watermark).vv
+
+
+def _claims(message: object) -> Iterator[VersionVector]:
+    """Yield the writes that a message's receiver takes for durable at the sender."""
+    if isinstance(message, Push):
+        yield dict(one.dot for one in message.versions)
+    elif isinstance(message, PushAnswer):
+        yield message.vv
+    if vectors := getattr(message, "vectors", None):
+        yield vectors.vv
+    if delta := getattr(message, "delta", None):
+        yield delta.claim
+
+
+def _values(call: QueueCall) -> Iterator[tuple[str, bytes, bool]]:
+    """Yield the keys and values of a call's SETs and GETs, and which are SETs."""
+    commands, replies = call.commands, [call.reply]
+    if commands[0] == [b"MULTI"] and isinstance(call.reply, list):
+        commands, replies = commands[1:-1], call.reply
+    for words, reply in zip(commands, replies, strict=False):
+        if words[0] == b"SET" and (reply == "OK" or words[3:] == [b"GET"]):
+            yield words[1].decode(), words[2], True
+        elif words[0] == b"GET" and isinstance(reply, bytes):
+            yield words[1].decode(), reply, False

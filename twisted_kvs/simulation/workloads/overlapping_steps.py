@@ -1,0 +1,192 @@
+"""
+Redis clients whose long steps overlap with each other, and with short ones (R52).
+
+A long step is a transaction that uses a key, computes, and uses more keys.  Some also
+lock the *bait*, a key that an HTTP client writes meanwhile: their views then stay
+behind.  The replies must be those of some serial order.
+
+Rule: R52, long steps.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from random import Random
+
+from twisted.internet.defer import maybeDeferred
+
+from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.simulation.checks.refusals import ErrorKind, Requires, kind_of
+from twisted_kvs.simulation.excuses.events import Cause
+from twisted_kvs.simulation.excuses.promises import NO_ORDER, SETTLED_S
+from twisted_kvs.simulation.model.jobs import Act, QueueCall
+from twisted_kvs.simulation.model.linearizability import (
+    LUA,
+    RaceCall,
+    Words,
+    demand_order,
+)
+from twisted_kvs.simulation.testbed import Testbed, operation
+from twisted_kvs.simulation.violation import checking
+from twisted_kvs.simulation.world.redis_calls import CallGenerator
+from twisted_kvs.simulation.world.redis_client import RefusedCommand
+from twisted_kvs.web.answers import Answers
+
+from .clients import Clients
+from .queue_clients import Script, ScriptedClients
+
+_BAIT = "bait"
+_LARGE_KEYS, _LARGE_BYTES = 4, 4000
+"""What a large step writes besides: enough for a stage, if a knob is turned."""
+_READS = "GET key", "MGET keys"
+_SWAP = "SET key value GET"
+"""Its reply names the write before it, so each lost update shows."""
+_COMMANDS = (*[_SWAP] * 5, *_READS, "SET key value", "SET key value NX", "GETDEL key")
+_PATIENCE_S, _EXCUSED_S = 30.0, 2.0
+"""How long the clients wait for their replies, without a fault and with one."""
+
+
+class OverlappingSteps(ScriptedClients):
+    """One race at a time, for new keys; each client sends one step."""
+
+    def __init__(self, testbed: Testbed, clients: Clients) -> None:
+        super().__init__(testbed, clients)
+        self._rng, self._began, self._is_majority = Random(0), 0.0, False
+        self._keys: list[str] = []
+        self._nodes: list[int] = []
+        self._race: list[RaceCall] = []
+
+    @operation
+    def overlap_steps(self, draw: int) -> None:
+        """Long and short steps race for two or three keys."""
+        self.begin(draw)
+        self.conclude()
+
+    def begin(self, draw: int, *, majority: bool = False) -> None:
+        """
+        Start a race at the primary's site; it goes on until ``conclude``.
+
+        :param majority: use majority keys for certain, if the cluster has any.
+        """
+        testbed, now = self._testbed, self._testbed.timeline.now
+        rng = self._rng = Random(f"{draw} {self._serial()}")
+        patterns = self._cluster.settings.majority_keys
+        self._is_majority = bool(patterns) and (majority or rng.random() < 0.5)
+        pattern = patterns[0] if self._is_majority else "*"
+        names = [f"step{next(self._jobs)}" for _ in range(rng.randint(2, 3))]
+        self._keys = [pattern.replace("*", name) for name in names]
+        self._began, self._race = now, []
+        primary, outside = testbed.primary(), (Cause.REMOVED, Cause.NOT_ADDED)
+        self._nodes = [
+            node
+            for node, name in enumerate(testbed.names)
+            if testbed.monitor.sites.are_together(name, testbed.at(primary))
+            if not testbed.timeline.find(outside, since=now, node=name)
+        ]
+        self.send_long(0, rng.choice((0.25, 0.5)))
+        for _ in range(rng.randint(1, 3)):
+            self.send_long(rng.uniform(0, 0.3), rng.choice((0, 0, 0.25)))
+        for _ in range(rng.randint(0, 3)):
+            self.send_short(rng.uniform(0, 0.6))
+        if primary in self._nodes:
+            self.connect(primary, self._write_bait(primary, rng.uniform(0.01, 0.1)))
+
+    def send_short(self, after_s: float = 0.0, *, near: int | None = None) -> None:
+        """:param near: the node to use, if it takes part in the race."""
+        self._send(self._draw(_COMMANDS, 1), after_s, near)
+
+    def send_long(self, after_s: float, computes_s: float) -> None:
+        """Let a client send a long step; some only read."""
+        rng = self._rng
+        name, forms = (
+            ("EVAL_RO", _READS) if rng.random() < 0.15 else ("EVAL", _COMMANDS)
+        )
+        commands = self._draw(forms, rng.randint(0, 1))
+        commands += [("EXISTS", _BAIT)] * (rng.random() < 0.7)
+        commands.append((name, LUA["slow"], "0", str(computes_s)))
+        self._send(commands + self._draw(forms, rng.randint(1, 2)), after_s, None)
+
+    def send_large(self, node: int) -> None:
+        """Let a client send a long step whose writes take time to copy."""
+        commands = [("EVAL", LUA["slow"], "0", "0"), *self._draw([_SWAP], 1)]
+        for number in range(_LARGE_KEYS):
+            value = self._rng.randbytes(_LARGE_BYTES // 2).hex()
+            commands.append(("SET", f"large{number}", value))
+        self._send(commands, 0, node)
+
+    def _serial(self) -> int:
+        self._http.serial += 1
+        return self._http.serial
+
+    def _draw(self, forms: Sequence[str], count: int) -> list[Words]:
+        call = CallGenerator(self._rng, self._keys, self._serial).call
+        return [call(form).commands[0] for form in self._rng.choices(forms, k=count)]
+
+    def _send(self, commands: list[Words], after_s: float, node: int | None) -> None:
+        if self._nodes:
+            if node is None or node not in self._nodes:
+                node = self._rng.choice(self._nodes)
+            self.connect(node, self._ask(commands, after_s))
+            self._testbed.monitor.note()
+
+    def _ask(self, commands: list[Words], after_s: float) -> Script:
+        if after_s:
+            yield after_s
+        is_long, timeline = len(commands) > 1, self._testbed.timeline
+        raced = [at for at, words in enumerate(commands) if words[1] in self._keys]
+        step = RaceCall(tuple(commands[at] for at in raced), is_long, sent=timeline.now)
+        self._race.append(step)
+        framed = [("MULTI",), *commands, ("EXEC",)] if is_long else commands
+        words = [[word.encode() for word in one] for one in framed]
+        reply = yield (call := QueueCall(Act.COUNT, self._keys[0], words))
+        if call.answered:
+            if is_long and isinstance(reply, list):
+                reply = [reply[at] for at in raced]
+            step.reply, step.answered = reply, call.ended
+            return
+        error = RefusedCommand(call.error)
+        if kind_of(error) != ErrorKind.UNKNOWN:
+            step.sent = math.inf
+        # Majority keys are also refused for as long as most members are down.
+        if call.node and not self._is_majority:
+            self._testbed.monitor.refusals.check(
+                call.node, error, sent=call.sent, needs=Requires.DECISION, what=call
+            )
+
+    def _write_bait(self, node: int, after_s: float) -> Script:
+        yield after_s
+        process = self._testbed.main(self._testbed.at(node))
+        if process is not None and process.paused_at is None:
+            put, value = Answers(process.node).put, b'"%d"' % self._serial()
+            answer = maybeDeferred(lambda: put(_BAIT, value, EMPTY_PAYLOAD))
+            answer.addErrback(lambda failure: failure.trap(KVSError))
+            answer.addErrback(self._testbed.failed)
+
+    def _excuse(self) -> Cause | None:
+        timeline, since = self._testbed.timeline, self._began - SETTLED_S
+        return timeline.destroyed_by or timeline.find(NO_ORDER, since=since)
+
+    def wait(self) -> None:
+        """Let the race end; after a fault, its clients soon hang up."""
+        self._cluster.advance(_EXCUSED_S, until=lambda: not self._clients)
+        if self._clients and not self._excuse():
+            self._cluster.advance(_PATIENCE_S, until=lambda: not self._clients)
+        for client in tuple(self._clients):
+            with checking("answers"):
+                assert self._excuse(), f"no reply to {client.call}"
+            self._close(client)
+
+    def conclude(self) -> None:
+        """Let the race end, read its keys, and check its order."""
+        self.wait()
+        self._send(self._draw(["MGET keys"], 1), 0, None)
+        self.wait()
+        testbed = self._testbed
+        is_evicted = testbed.monitor.evictions.any_since(self._began, self._keys)
+        if is_evicted or (self._cluster.settings.redis_local and not self._is_majority):
+            return
+        if testbed.verdicts.judges("order: long steps", self._excuse()):
+            with checking("order"):
+                demand_order([[step] for step in self._race])
