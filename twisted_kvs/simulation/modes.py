@@ -73,15 +73,18 @@ def _absences(name: str, weight: int = 1) -> tuple[Form, ...]:
     return away((False,), needs="partition"), away((True,), needs="partition restart")
 
 
-def _aim(how: str, needs: str = "", weight: int = 1) -> Form:
+def _aim(
+    how: str, needs: str = "", weight: int = 1, moments: Sequence[str] = MOMENTS
+) -> Form:
     # The moment of a handover needs a stop.
     needs, lasts_ms = f"{needs or how} stop", (0, 50, 700, 700)
-    return form("aim", MOMENTS, (how,), lasts_ms, DRAW, needs=needs, weight=weight)
+    return form("aim", moments, (how,), lasts_ms, DRAW, needs=needs, weight=weight)
 
 
 _AIMED = (
     _aim("not", "stop", weight=2),
-    _aim("stop", weight=5),
+    _aim("stop", weight=3),
+    _aim("stop", weight=2, moments=("transfer",)),
     _aim("power-cut", "crash"),
     *map(_aim, ("crash", "partition", "slow-disk", "full-disk", "pause")),
 )
@@ -391,6 +394,7 @@ MAJORITY = Mode(
     percent=0,  # ``drawing.draw`` adds it to some histories of other modes.
     opening=(_USE_MAJORITY,),
     workloads=(
+        *[_aim(how, moments=("vote",)) for how in ("crash", "partition", "stop")],
         form("advance", (700, 2500, 5000)),
         form("move_majority", DRAW, needs="partition restart", weight=2),
     ),
@@ -413,6 +417,7 @@ EARLY = Mode(
             _fail_owing, ("crash", "full-disk", "partition", "pause", "stop", "views")
         ),
         form("fail_owing", ("not",), (0,), DRAW),
+        form("overlap_steps", DRAW, weight=4),
     ),
     counts=range(3),
     checkers=("journal",),

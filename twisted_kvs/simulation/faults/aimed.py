@@ -19,8 +19,8 @@ from .quiet_periods import QuietPeriods
 
 _AWAITED_S = 0.8
 """The longest wait for a moment: the length of a race."""
-_BYTES_PER_S = 10_000
-"""With this bandwidth, the copy of a large step takes most of a second."""
+_BYTES_PER_S = 2000
+"""With this bandwidth, each value of a large step takes over half a second."""
 _HARMLESS = "not", "stop"
 """The faults that excuse no wrong order."""
 

@@ -20,6 +20,8 @@ from twisted_kvs.node import Node
 from twisted_kvs.requests.view_changes import ViewResult
 from twisted_kvs.simulation.checks.monitor import ANSWER_S, SLACK_S
 from twisted_kvs.simulation.excuses.events import Cause
+from twisted_kvs.simulation.excuses.promises import DELAYS, NO_ORDER, SETTLED_S
+from twisted_kvs.simulation.excuses.reply_limits import BUSY_S
 from twisted_kvs.simulation.fault_kinds import NEW_NODES_MAX
 from twisted_kvs.simulation.testbed import DISK_S, Testbed, operation
 from twisted_kvs.simulation.violation import Violation
@@ -269,8 +271,14 @@ class FaultInjector:
             return
         self.testbed.timeline.stops(process)
         stopped = self.cluster.stop(process, drains=drains)
+        timeline, began = self.testbed.timeline, self.testbed.timeline.now
         work()
-        self.cluster.wait(stopped, limit_s=STOPPED_S)
+        self.cluster.wait(stopped, limit_s=BUSY_S + STOPPED_S)
+        # The node stays for its successor and its clients, which faults may hold up.
+        excuse = timeline.find((*NO_ORDER, *DELAYS), since=began - SETTLED_S)
+        if timeline.now - began > STOPPED_S and not (excuse or timeline.destroyed_by):
+            late = f"{process.name} took {timeline.now - began:.3f} s to stop"
+            raise Violation("answers", late)
         assert not self.clients.is_asked(process), (
             "a node that stops answers what it took"
         )

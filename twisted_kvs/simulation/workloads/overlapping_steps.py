@@ -5,6 +5,8 @@ A long step is a transaction that uses a key, computes, and uses more keys.  Som
 lock the *bait*, a key that an HTTP client writes meanwhile: their views then stay
 behind.  The replies must be those of some serial order.
 
+Beside them, a client writes a key of its own whenever the primary begins a commit.
+
 Rule: R52, long steps.
 """
 
@@ -37,8 +39,10 @@ from twisted_kvs.web.answers import Answers
 from .clients import Clients
 from .queue_clients import Script, ScriptedClients
 
-_BAIT = "bait"
-_LARGE_KEYS, _LARGE_BYTES = 4, 4000
+_BAIT, _BESIDE = "bait", "beside"
+_COMMITS = 4
+"""So many commits of a race meet a write."""
+_LARGE_KEYS, _LARGE_BYTES = 5, 6000
 """What a large step writes besides: enough for a stage, if a knob is turned."""
 _READS = "GET key", "MGET keys"
 _SWAP = "SET key value GET"
@@ -57,6 +61,9 @@ class OverlappingSteps(ScriptedClients):
         self._keys: list[str] = []
         self._nodes: list[int] = []
         self._race: list[RaceCall] = []
+        self._primary, self._commits = 0, 0
+        """The index of the primary, and how many more commits are to meet a write."""
+        self._met: object = None
 
     @operation
     def overlap_steps(self, draw: int) -> None:
@@ -85,27 +92,44 @@ class OverlappingSteps(ScriptedClients):
             if testbed.monitor.sites.are_together(name, testbed.at(primary))
             if not testbed.timeline.find(outside, since=now, node=name)
         ]
-        self.send_long(0, rng.choice((0.25, 0.5)))
+        self.send_long(0, rng.choice((0.25, 0.5)), reads_all=rng.random() < 0.7)
         for _ in range(rng.randint(1, 3)):
-            self.send_long(rng.uniform(0, 0.3), rng.choice((0, 0, 0.25)))
+            self.send_long(rng.uniform(0.02, 0.25), rng.choice((0, 0, 0.25)))
         for _ in range(rng.randint(0, 3)):
             self.send_short(rng.uniform(0, 0.6))
         if primary in self._nodes:
-            self.connect(primary, self._write_bait(primary, rng.uniform(0.01, 0.1)))
+            self.connect(primary, self._write_bait(primary, rng.uniform(0.01, 0.04)))
+            self._primary, self._commits = primary, _COMMITS
+            self._write_beside()
+
+    def look(self) -> None:
+        """Also write if the primary has begun a commit."""
+        super().look()
+        if self._commits:
+            disk = self._cluster.disks.get(self._testbed.at(self._primary))
+            if disk and disk.waiting and disk.waiting is not self._met:
+                self._met, self._commits = disk.waiting, self._commits - 1
+                self._write_beside()
+
+    def _write_beside(self) -> None:
+        self._send([("SET", _BESIDE, str(self._serial()))], 0, self._primary)
 
     def send_short(self, after_s: float = 0.0, *, near: int | None = None) -> None:
         """:param near: the node to use, if it takes part in the race."""
         self._send(self._draw(_COMMANDS, 1), after_s, near)
 
-    def send_long(self, after_s: float, computes_s: float) -> None:
+    def send_long(
+        self, after_s: float, computes_s: float, *, reads_all: bool = False
+    ) -> None:
         """Let a client send a long step; some only read."""
         rng = self._rng
         name, forms = (
             ("EVAL_RO", _READS) if rng.random() < 0.15 else ("EVAL", _COMMANDS)
         )
-        commands = self._draw(forms, rng.randint(0, 1))
-        commands += [("EXISTS", _BAIT)] * (rng.random() < 0.7)
+        commands = self._draw(forms, rng.choice((0, 0, 1)))
+        commands += [("EXISTS", _BAIT)] * (rng.random() < 0.8)
         commands.append((name, LUA["slow"], "0", str(computes_s)))
+        commands += self._draw(["MGET keys"], reads_all)
         self._send(commands + self._draw(forms, rng.randint(1, 2)), after_s, None)
 
     def send_large(self, node: int) -> None:
@@ -137,7 +161,7 @@ class OverlappingSteps(ScriptedClients):
         is_long, timeline = len(commands) > 1, self._testbed.timeline
         raced = [at for at, words in enumerate(commands) if words[1] in self._keys]
         step = RaceCall(tuple(commands[at] for at in raced), is_long, sent=timeline.now)
-        self._race.append(step)
+        self._race += [step] * bool(raced)
         framed = [("MULTI",), *commands, ("EXEC",)] if is_long else commands
         words = [[word.encode() for word in one] for one in framed]
         reply = yield (call := QueueCall(Act.COUNT, self._keys[0], words))
@@ -171,6 +195,7 @@ class OverlappingSteps(ScriptedClients):
     def wait(self) -> None:
         """Let the race end; after a fault, its clients soon hang up."""
         self._cluster.advance(_EXCUSED_S, until=lambda: not self._clients)
+        self._commits = 0
         if self._clients and not self._excuse():
             self._cluster.advance(_PATIENCE_S, until=lambda: not self._clients)
         for client in tuple(self._clients):

@@ -43,7 +43,7 @@ REORDER_S = 0.1
 LATE_S = 0.015
 """A message that takes this long counts as delayed; a healthy network is faster."""
 
-BURST_BYTES = 4000
+BURST_BYTES = 2000
 """So much of each message is sent at once, whatever the bandwidth."""
 TRANSFER_S = 0.7
 """The longest time to send one message; a second would count as a partition."""
