@@ -233,7 +233,7 @@ class PromiseChecks:
             actor = batch.long.last[0] if batch.long else process.node.replica.actor
             own = {one: vv[one] for one in both_actors(actor) if one in vv}
             self._decided[site] = name, own, self._timeline.now
-            # Only a planned change is a case: most changes of the primary are not.
+            # Only a planned change of the primary is a handover.
             if other != name and not self._timeline.find(
                 _UNPLANNED, since=at - SETTLED_S
             ):

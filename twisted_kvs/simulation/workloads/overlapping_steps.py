@@ -40,8 +40,8 @@ from .clients import Clients
 from .queue_clients import Script, ScriptedClients
 
 _BAIT, _BESIDE = "bait", "beside"
-_COMMITS = 4
-"""So many commits of a race meet a write."""
+_WRITES = 5
+"""The writes beside a race: one to cause a commit, and then one in each."""
 _LARGE_KEYS, _LARGE_BYTES = 5, 6000
 """What a large step writes besides: enough for a stage, if a knob is turned."""
 _READS = "GET key", "MGET keys"
@@ -61,9 +61,8 @@ class OverlappingSteps(ScriptedClients):
         self._keys: list[str] = []
         self._nodes: list[int] = []
         self._race: list[RaceCall] = []
-        self._primary, self._commits = 0, 0
-        """The index of the primary, and how many more commits are to meet a write."""
-        self._met: object = None
+        self._primary, self._writes = 0, 0
+        """The index of the primary, and the writes that are still to meet its commits."""
 
     @operation
     def overlap_steps(self, draw: int) -> None:
@@ -99,20 +98,16 @@ class OverlappingSteps(ScriptedClients):
             self.send_short(rng.uniform(0, 0.6))
         if primary in self._nodes:
             self.connect(primary, self._write_bait(primary, rng.uniform(0.01, 0.04)))
-            self._primary, self._commits = primary, _COMMITS
-            self._write_beside()
+            self._primary, self._writes = primary, _WRITES
 
     def look(self) -> None:
-        """Also write if the primary has begun a commit."""
+        """Also write if the primary has begun a commit, and let the next one linger."""
         super().look()
-        if self._commits:
-            disk = self._cluster.disks.get(self._testbed.at(self._primary))
-            if disk and disk.waiting and disk.waiting is not self._met:
-                self._met, self._commits = disk.waiting, self._commits - 1
-                self._write_beside()
-
-    def _write_beside(self) -> None:
-        self._send([("SET", _BESIDE, str(self._serial()))], 0, self._primary)
+        disk = self._cluster.disks.get(self._testbed.at(self._primary))
+        if self._writes and disk and not disk.lingers:
+            self._writes -= 1
+            disk.lingers = bool(self._writes)
+            self._send([("SET", _BESIDE, str(self._serial()))], 0, self._primary)
 
     def send_short(self, after_s: float = 0.0, *, near: int | None = None) -> None:
         """:param near: the node to use, if it takes part in the race."""
@@ -195,7 +190,7 @@ class OverlappingSteps(ScriptedClients):
     def wait(self) -> None:
         """Let the race end; after a fault, its clients soon hang up."""
         self._cluster.advance(_EXCUSED_S, until=lambda: not self._clients)
-        self._commits = 0
+        self._writes = 0
         if self._clients and not self._excuse():
             self._cluster.advance(_PATIENCE_S, until=lambda: not self._clients)
         for client in tuple(self._clients):

@@ -48,6 +48,8 @@ T = TypeVar("T")
 
 SLOW_S = 0.02
 """A commit that takes at least this long is counted as slow."""
+LINGER_S = 0.006
+"""Long enough for all turns of a command, since each takes a millisecond here."""
 EARLY_EVERY = 3
 """One in this many commits is written when it begins."""
 OPEN_FILES_MAX = 1500
@@ -109,6 +111,8 @@ class SimulatedDisk(SqliteStorage):
         self.delay_s = delay_s
         """Shortest and longest time of a commit; can be raised for a while."""
         self._on_commit = on_commit
+        self.lingers = False
+        """Whether the next commit takes at least ``LINGER_S``."""
         self.full = False
         self.short = False
         """Whether the disk has room only for deletes, and for the writes of peers."""
@@ -199,6 +203,7 @@ class SimulatedDisk(SqliteStorage):
         self._on_commit(commit)
         self.waiting, self._done = commit, Deferred()
         delay = self._rng.uniform(*self.delay_s)
+        delay, self.lingers = max(delay, LINGER_S * self.lingers), False
         self.slow += delay >= SLOW_S
         self.clock.callLater(delay, self._end, commit)
         if self.serial % EARLY_EVERY == EARLY_EVERY - 1 and not self.full:
