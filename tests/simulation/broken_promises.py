@@ -39,8 +39,8 @@ PROMISES = (
         "a push is acknowledged before its commit",
         (
             (
-                "            await stored\n",
-                "            stored.addErrback(lambda _: None)\n",
+                "on_applied()\n        try:\n            await stored",
+                "on_applied()\n        try:\n            stored.addErrback(lambda _: 0)",
             ),
             (
                 "restrict(replica.durable.vv, sorted(",

@@ -54,7 +54,7 @@ class MutationTests(SynchronousTestCase):
         """From the patch to the checker, for one that takes a history or two."""
         mutation = named("before it is on disk")
         caught = check(mutation, seed=1, limit=100)
-        self.assertIn(caught.checker, {"durability", "sessions"})
+        self.assertIn(caught.checker, {"durability", "sessions", "promises"})
 
     def test_renewals_on_both_sides(self) -> None:
         """Drawn histories seldom have them."""

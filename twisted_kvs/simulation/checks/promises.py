@@ -71,6 +71,7 @@ class PromiseChecks:
         """All that was ever on a disk or in a journal."""
         self._decided: dict[str, tuple[Name, VersionVector, float]] = {}
         """By site: who has decided last, its own writes then, and the time."""
+        self._missed: list[str] = []
 
     def _demand(self, part: str, holds: bool, *what: object) -> None:
         if self._verdicts.judges(f"promises: {part}") and not holds:
@@ -237,8 +238,15 @@ class PromiseChecks:
             if other != name and not self._timeline.find(
                 _UNPLANNED, since=at - SETTLED_S
             ):
-                what = name, "decides without", made, "of the last primary"
-                self._demand("handovers", leq(made, vv), *what)
+                self._verdicts.judges("promises: handovers")
+                if not leq(made, vv):
+                    when = f"at {self._timeline.now:.3f} s"
+                    self._missed.append(f"{name} decides without {made} {when}")
+
+    def conclude(self) -> None:
+        """Report a missed decision; only now, as a wrong reply would say more."""
+        if self._missed:
+            raise Violation("promises", self._missed[0])
 
 
 def _watermark_on(disk: SimulatedDisk) -> VersionVector:

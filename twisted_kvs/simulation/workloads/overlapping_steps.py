@@ -62,7 +62,7 @@ class OverlappingSteps(ScriptedClients):
         self._nodes: list[int] = []
         self._race: list[RaceCall] = []
         self._primary, self._writes = 0, 0
-        """The index of the primary, and the writes that are still to meet its commits."""
+        """The index of the primary, and the writes that are left for its commits."""
 
     @operation
     def overlap_steps(self, draw: int) -> None:
