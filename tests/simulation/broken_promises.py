@@ -40,7 +40,7 @@ PROMISES = (
         (
             (
                 "on_applied()\n        try:\n            await stored",
-                "on_applied()\n        try:\n            stored.addErrback(lambda _: 0)",
+                "on_applied()\n        try:\n            stored.addErrback(repr)",
             ),
             (
                 "restrict(replica.durable.vv, sorted(",

@@ -73,7 +73,7 @@ class AimedFaults:
         else:
             node = rng.choice(self._await(moment, primary) or [primary])
             hit()
-        steps.send_short()
+        steps.send_decision()
         steps.send_long(0, 0)
         cluster.advance(milliseconds / 1000)
         self.recover(how, node)

@@ -127,6 +127,10 @@ class OverlappingSteps(ScriptedClients):
         commands += self._draw(["MGET keys"], reads_all)
         self._send(commands + self._draw(forms, rng.randint(1, 2)), after_s, None)
 
+    def send_decision(self) -> None:
+        """Let a client send a write that only a primary may run."""
+        self._send(self._draw([_SWAP], 1), 0, None)
+
     def send_large(self, node: int) -> None:
         """Let a client send a long step whose writes take time to copy."""
         commands = [("EVAL", LUA["slow"], "0", "0"), *self._draw([_SWAP], 1)]
@@ -144,9 +148,10 @@ class OverlappingSteps(ScriptedClients):
         return [call(form).commands[0] for form in self._rng.choices(forms, k=count)]
 
     def _send(self, commands: list[Words], after_s: float, node: int | None) -> None:
-        if self._nodes:
-            if node is None or node not in self._nodes:
-                node = self._rng.choice(self._nodes)
+        at, running = self._testbed.at, self._cluster.nodes
+        if nodes := [one for one in self._nodes if at(one) in running]:
+            if node is None or node not in nodes:
+                node = self._rng.choice(nodes)
             self.connect(node, self._ask(commands, after_s))
             self._testbed.monitor.note()
 
@@ -159,7 +164,7 @@ class OverlappingSteps(ScriptedClients):
         self._race += [step] * bool(raced)
         framed = [("MULTI",), *commands, ("EXEC",)] if is_long else commands
         words = [[word.encode() for word in one] for one in framed]
-        reply = yield (call := QueueCall(Act.COUNT, self._keys[0], words))
+        reply = yield (call := QueueCall(Act.COUNT, commands[-1][1], words))
         if call.answered:
             if is_long and isinstance(reply, list):
                 reply = [reply[at] for at in raced]
