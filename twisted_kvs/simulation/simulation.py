@@ -157,8 +157,8 @@ class Simulation:
             redis_races=self.redis_races,
             quiet_periods=self.quiet_periods,
         )
-        self._make_queue_parts()
         self._make_aimed_parts()
+        self._make_queue_parts()
         self.majority = MajorityClients(testbed, self.clients)
         others = self.crdt_clients, self.workers, self.evictions
         self.absences = AbsenceScenarios(

@@ -106,6 +106,8 @@ class PromiseChecks:
             if seen := process.node.unsettled.vector:
                 what = "no disk or journal has what clients have seen at", process.name
                 self._demand("early answers", self._is_safe(seen), *what, seen)
+        if self._cluster.deaths:
+            raise self._cluster.deaths[0]
 
     def _look_at_disk(self, process: Process) -> None:
         disk, state = process.disk, process.disk.state
@@ -176,7 +178,7 @@ class PromiseChecks:
     def answered(self, node: Node, call: QueueCall) -> None:
         """Check the plain values that a Redis client has written or read."""
         settings = self._cluster.settings
-        for key, value, is_write in _values(call):
+        for key, value, is_write in _values(call) if call.answered else ():
             writes = self._oracle.by_key.get(key, ())
             # A command that was sent again may have written its value twice.
             dots = [one.dot for one in writes if one.value == b'"%b"' % value]
