@@ -26,7 +26,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from twisted_kvs.core.causality import Name
+from twisted_kvs.core.causality import Dot, Name
 from twisted_kvs.core.errors import DiskFull
 from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.versions import Antichain, Version
@@ -48,6 +48,8 @@ T = TypeVar("T")
 
 SLOW_S = 0.02
 """A commit that takes at least this long is counted as slow."""
+LINGER_S = 0.006
+"""Long enough for all turns of a command, since each takes a millisecond here."""
 EARLY_EVERY = 3
 """One in this many commits is written when it begins."""
 OPEN_FILES_MAX = 1500
@@ -109,6 +111,8 @@ class SimulatedDisk(SqliteStorage):
         self.delay_s = delay_s
         """Shortest and longest time of a commit; can be raised for a while."""
         self._on_commit = on_commit
+        self.lingers = False
+        """Whether the next commit takes at least ``LINGER_S``."""
         self.full = False
         self.short = False
         """Whether the disk has room only for deletes, and for the writes of peers."""
@@ -125,6 +129,7 @@ class SimulatedDisk(SqliteStorage):
         self._done: Deferred[CommitResult] = Deferred()
         self._read: dict[str, Antichain] = {}
         self._read_at: tuple[object, int] = None, 0
+        self._journaled: tuple[bytes, list[Dot]] = b"", []
 
     def open(self) -> ReplicaState | None:
         super().close()
@@ -154,6 +159,17 @@ class SimulatedDisk(SqliteStorage):
             self._resting.stop()
         self._thread.release()
         self.close_snapshots()
+
+    def journaled(self) -> list[Dot]:
+        """Return the writes that a new process would read from the journal's file."""
+        try:
+            data = self.journal.path.read_bytes()
+        except FileNotFoundError:
+            return []
+        if data != self._journaled[0]:
+            left = Journal(self._directory.path, self._progress._store_id).left
+            self._journaled = data, [version.dot for version in left.versions]
+        return self._journaled[1]
 
     def damage_journal(self, at: int, *, tears: bool) -> None:
         """End the journal at a byte, or spoil only that one, as a power cut may."""
@@ -187,6 +203,7 @@ class SimulatedDisk(SqliteStorage):
         self._on_commit(commit)
         self.waiting, self._done = commit, Deferred()
         delay = self._rng.uniform(*self.delay_s)
+        delay, self.lingers = max(delay, LINGER_S * self.lingers), False
         self.slow += delay >= SLOW_S
         self.clock.callLater(delay, self._end, commit)
         if self.serial % EARLY_EVERY == EARLY_EVERY - 1 and not self.full:
