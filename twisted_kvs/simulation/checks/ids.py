@@ -8,8 +8,9 @@ Rule: R48, ordered keys and ids.
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Mapping
 
+from twisted_kvs.simulation.excuses.promises import CONVERGE_S, STALE
 from twisted_kvs.simulation.model.jobs import QueueCall
 from twisted_kvs.simulation.violation import Violation
 
@@ -19,15 +20,21 @@ from .facts import Facts
 class IdChecks:
     """Remembers the ids that clients have got."""
 
-    def __init__(self, facts: Facts, evicted: Container[str]) -> None:
-        """:param evicted: the keys that any node has evicted so far."""
+    def __init__(self, facts: Facts, evicted: Mapping[str, float]) -> None:
+        """:param evicted: when any node has last evicted each key."""
         self._verdicts, self._evicted = facts.verdicts, evicted
-        self._returned: dict[tuple[str, int], QueueCall] = {}
+        self._timeline = facts.timeline
+        self._returned: dict[object, QueueCall] = {}
 
     def returned(self, call: QueueCall, number: int) -> None:
         """Check the reply to an increment."""
-        if call.key in self._evicted:
+        # An evicted counter begins again, wherever the eviction arrives.
+        since = call.sent - CONVERGE_S
+        if call.key in self._evicted and (
+            self._evicted[call.key] >= since or self._timeline.find(STALE, since=since)
+        ):
             return
-        first = self._returned.setdefault((call.key, number), call)
+        key = call.key, number, self._evicted.get(call.key)
+        first = self._returned.setdefault(key, call)
         if self._verdicts.judges("ids") and first is not call:
             raise Violation("ids", f"{number} was returned twice:\n  {first}\n  {call}")

@@ -10,7 +10,7 @@ Rule: R49, late elements.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -73,8 +73,8 @@ class Consumed:
 class TrimChecks:
     """Sees each read and trim of the consumers' lists, and judges at the end."""
 
-    def __init__(self, facts: Facts, evicted: Container[str], log: JobLog) -> None:
-        """:param evicted: the keys that any node has evicted so far."""
+    def __init__(self, facts: Facts, evicted: Mapping[str, float], log: JobLog) -> None:
+        """:param evicted: when any node has last evicted each key."""
         self._timeline, self._verdicts = facts.timeline, facts.verdicts
         self._evicted, self._log = evicted, log
         self.lists: dict[str, Consumed] = {}
@@ -157,7 +157,7 @@ class TrimChecks:
         seen = {n for call in calls if call.act is Act.READ for n in call.jobs}
         for push in calls:
             one = self.lists.get(push.key)
-            if not one or one.is_edited or push.key in self._evicted:
+            if not one or one.is_edited or push.sent <= self._evicted.get(push.key, -1):
                 continue
             # LINSERT answers 0 or -1 if its pivot is gone.
             if push.act is Act.PUSH and push.answered and push.reply not in (0, -1):
