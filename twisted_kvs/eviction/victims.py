@@ -4,7 +4,7 @@ The order in which a node evicts keys, for each policy (R45).
 No policy has an index of its own.  The store lists the versions of each actor in the
 order of their writing, all values by key, and those with a TTL by their expiry.
 
-Rule: R45, eviction.
+Rules: R45, eviction; R53, majority keys.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import math
 from collections.abc import Iterator
 
 from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.commands.key_patterns import compiled
 from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.replica.recent_reads import RecentReads
 from twisted_kvs.core.rows import is_internal, outside
@@ -44,6 +45,7 @@ class Victims:
         self._policy, self._rng = runtime.settings.eviction_policy, runtime.rng
         self._wall_us = runtime.wall_us
         self._volatile = self._policy.startswith("volatile")
+        self._majority_keys = compiled(runtime.settings.majority_keys) or ()
         self.laps = 0
         """How often the scan of all candidates has reached its end."""
         self._restart()
@@ -51,6 +53,8 @@ class Victims:
     def _restart(self) -> None:
         self._holds_all, reads = self._replica.holds_all, self._replica.recent_reads
         self._hand = self._go_round()
+        self._skipped = 0
+        """How many more keys the scan by expiry has skipped than proposed."""
         self._pool = pool = _Pool(reads) if reads else None
         self.order = self._by_hand() if pool is None else self._by_use(pool)
         """Yields the proposals without end, and None after each query of the store, so
@@ -58,10 +62,12 @@ class Victims:
 
     def refresh(self) -> None:
         """
-        Restart the scan if it may have passed better candidates: always for
+        Restart the scan if it may have passed better candidates: for
         ``volatile-ttl``, otherwise if the node has begun or ceased to hold all keys.
         """
-        if self._policy == "volatile-ttl" or self._holds_all != self._replica.holds_all:
+        # A scan that began anew each time might never get past many majority keys.
+        is_due = self._policy == "volatile-ttl" and self._skipped < OUTLINES_MAX
+        if is_due or self._holds_all != self._replica.holds_all:
             self._restart()
 
     def give_back(self, unused: list[VersionSummary]) -> None:
@@ -71,7 +77,10 @@ class Victims:
 
     def allows(self, key: str, expires: int) -> bool:
         """Whether the policy may evict a key whose value has this expiry."""
-        return (expires > 0 or not self._volatile) and not is_internal(key)
+        if is_internal(key) or (self._volatile and not expires):
+            return False
+        # An eviction asks for no votes, and this node may be cut off unawares (R53).
+        return key not in self._majority_keys
 
     def _candidates(self, found: list[VersionSummary]) -> list[VersionSummary]:
         wall_us = self._wall_us()
@@ -92,10 +101,12 @@ class Victims:
             first, left = outside(found[-1].key + "\0"), left - len(found)
 
     def _expiring(self) -> Iterator[list[VersionSummary]]:
-        after = Expiry(self._wall_us(), END)
+        after, self._skipped = Expiry(self._wall_us(), END), 0
         while found := self._storage.by_expiry(after):
             after = Expiry(found[-1].expires, found[-1].cursor)
-            yield self._candidates(found)
+            candidates = self._candidates(found)
+            self._skipped += len(found) - 2 * len(candidates)
+            yield candidates
 
     def _go_round(self) -> Iterator[list[VersionSummary]]:
         """Yield all candidates in the store, in an endless cyclic scan."""
