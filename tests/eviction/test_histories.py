@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.selection import slow
+from twisted_kvs.core.settings import PageSize
 from twisted_kvs.core.versions import visible
-from twisted_kvs.simulation.checks.crdts import COUNTER, KEYS
+from twisted_kvs.simulation.checks.crdts import COUNTER, HASH, KEYS
 from twisted_kvs.simulation.histories import SETTINGS
 from twisted_kvs.simulation.model.crdt_spec import WRITTEN, Numbers, numbers_of
+from twisted_kvs.simulation.scenarios.evictions import CAP_BYTES
 from twisted_kvs.simulation.simulation import Simulation
 
 _STABLE_START_VALUE = [("overwrite_crdt", 0, 0), ("advance", 2500)]
@@ -77,3 +82,33 @@ class StartValueTests(SynchronousTestCase):
             _ONE_INCREMENT,
         )
         self.assertEqual(shown, {"": WRITTEN + 1})
+
+
+@slow
+class DeleteTests(SynchronousTestCase):
+    """The model of CRDTs judges deletes in a partition."""
+
+    def play(self, key: str, *history: tuple[object, ...]) -> Simulation:
+        settings = replace(
+            SETTINGS["ordinary"],
+            data_bytes_max=CAP_BYTES,
+            eviction_policy="allkeys-lru",
+            page_size=PageSize(items=1),
+            retire_interval_s=0.5,
+            writers_kept=1,
+        )
+        simulation = Simulation(settings, nodes=2, k=2, keys=1, older=False)
+        self.patch(simulation.crdt_clients, "keys", [key])
+        simulation.run(list(history), brief=True)
+        return simulation
+
+    def test_beside_evictions(self) -> None:
+        """For each type, with and without pages."""
+        for at, key in enumerate(KEYS):
+            history = [("delete_beside_eviction", n, 6 * at + n) for n in range(6)]
+            self.assertGreater(self.play(key, *history).testbed.events["evicted"], 0)
+
+    def test_while_a_page_folds(self) -> None:
+        """The deleted count of an old writer does not return."""
+        simulation = self.play(HASH, ("delete_while_folding", 1))
+        self.assertGreater(simulation.testbed.events["joins judged"], 0)

@@ -14,6 +14,9 @@ from twisted.internet.defer import maybeDeferred
 
 from tests.protocol.test_crdts import MergingCase
 from tests.selection import slow
+from twisted_kvs.core.crdt.cells import FOLDED
+from twisted_kvs.core.crdt.state import State
+from twisted_kvs.core.pages.tree import PageTree
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
 from twisted_kvs.core.replica.eviction import evict
 from twisted_kvs.core.settings import PageSize
@@ -355,3 +358,48 @@ class SummaryTests(PagesCase):
         asking = maybeDeferred(Answers(self.node(2)).get, "k", EMPTY_PAYLOAD)
         status = asking.addCallbacks(attrgetter("status"), attrgetter("value"))
         self.assertEqual(self.cluster.wait(status), 200)
+
+
+@slow
+class FoldTests(PagesCase):
+    """One side sums up the old writers of a hash, while the other removes a count."""
+
+    def part(self) -> None:
+        self.setUp(writers_kept=1, retire_interval_s=0.5)
+        self.ask(0, "HINCRBY k n 1000")
+        for name in MANY[:8]:
+            self.ask(0, f"HINCRBY k {name} 1")
+        self.sweep_all()
+        self.ask(0, "HINCRBY k m7 1")
+        self.cluster.advance(SWEPT_S)
+        self.cut_off()
+        self.injector.restart(2)
+        self.cluster.advance(4)
+        for count in 1001, 1002:
+            self.assertEqual(self.ask(0, "HINCRBY k n 1"), count)
+
+    def test_removed_count(self) -> None:
+        """Only the concurrent increments stay."""
+        for removal in "DEL k", "HDEL k n":
+            self.part()
+            self.assertEqual(self.ask(2, removal), 1)
+            self.heal()
+            self.assert_everywhere("HGET k n", b"2")
+
+    def test_without_totals(self) -> None:
+        """Also after a delete over HTTP, which reads no page."""
+        self.part()
+        self.cluster.wait(Answers(self.node(2)).delete("k", EMPTY_PAYLOAD))
+        self.heal()
+        self.assert_everywhere("HGET k n", b"2")
+
+    def test_page_follows(self) -> None:
+        """The page sums them up when every member has the head."""
+        self.part()
+        self.heal()
+        self.cluster.advance(SWEPT_S)
+        self.assertEqual(self.ask(0, "HINCRBY k n 1"), 1003)
+        antichains = self.node(0).replica.antichains
+        head = State.of(antichains.applied("k")[0].value)
+        tree = PageTree("k", head, antichains.applied, antichains.applied_rows)
+        self.assertEqual(tree.page_of(b"n").cell(b"n").shares[FOLDED].total, 1000)

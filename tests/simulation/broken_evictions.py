@@ -25,6 +25,10 @@ def _counted(says: str, old: str, new: str, test: str) -> Mutation:
     )
 
 
+def _tested(says: str, old: str, new: str, test: str) -> Mutation:
+    return Mutation("R45", says, ((old, new),), test=f"tests.eviction.test_{test}")
+
+
 def _absent(rule: str, says: str, old: str, new: str, test: str) -> Mutation:
     return Mutation(
         rule, says, ((old, new),), test=f"tests.protocol.test_absences.{test}"
@@ -161,6 +165,78 @@ ABSENCES = (
     ),
 )
 EVICTIONS = (
+    _tested(
+        "a delete leaves an evicted CRDT",
+        "apply_deferred(self.state)",
+        "pass",
+        "histories.DeleteTests.test_beside_evictions",
+    ),
+    _tested(
+        "a renewal undoes what an eviction has forgotten",
+        "siblings[at].ts < later.ts and",
+        "False and",
+        "histories.DeleteTests.test_beside_evictions",
+    ),
+    _tested(
+        "an eviction beats a concurrent addition",
+        " and not _after(state, deferred).items",
+        "",
+        "histories.DeleteTests.test_beside_evictions",
+    ),
+    _tested(
+        "a second eviction forgets the first",
+        "    apply_deferred(state)\n",
+        "",
+        "deletes.DeleteTests.test_concurrent_changes",
+    ),
+    _tested(
+        "HDEL of an evicted hash writes nothing",
+        " or (history.deferred and not history.seen)",
+        "",
+        "deletes.DeleteTests.test_removed_items",
+    ),
+    _tested(
+        "EXPIRE 0 of an evicted key writes nothing",
+        'options.keys() <= {b"LT"}',
+        "False",
+        "deletes.DeleteTests.test_each_command",
+    ),
+    _tested(
+        "a new process knows of no forgotten eviction",
+        "self._has_forgotten or not stable or ",
+        "",
+        "deletes.DeleteTests.test_after_a_restart",
+    ),
+    _tested(
+        "deletes are deferred beside the last release",
+        "durable.protocol >= DEFERRING_PROTOCOL",
+        "durable.protocol >= 0",
+        "deletes.DeleteTests.test_rolling_update",
+    ),
+    _tested(
+        "a majority key is evicted",
+        "return key not in self._majority_keys",
+        "return True",
+        "majority_keys.MajorityKeyTests.test_not_evicted",
+    ),
+    _tested(
+        "a majority key is freed",
+        " if key not in spared]",
+        "]",
+        "majority_keys.MajorityKeyTests.test_not_freed",
+    ),
+    _tested(
+        "the scan for victims never passes the majority keys",
+        " and self._skipped < OUTLINES_MAX",
+        "",
+        "majority_keys.MajorityKeyTests.test_many_that_expire_first",
+    ),
+    _tested(
+        "a blocked pop skips a majority key without a vote",
+        '            self.access.check_key(key, "read")\n',
+        "",
+        "majority_keys.MajorityKeyTests.test_blocked_client",
+    ),
     _broken(
         "an eviction is dated after all writes",
         "(key, None, 0), below, _names(siblings)",
@@ -208,7 +284,7 @@ EVICTIONS = (
         "an eviction removes the items that it has seen",
         (
             (
-                "replica.editor.forgetting(shown)",
+                "replica.editor.forgetting(shown, defers=defers_deletes(replica))",
                 "replica.editor.replacing(siblings, None, 0, below)[0]",
             ),
         ),

@@ -11,6 +11,12 @@ def _broken(says: str, old: str, new: str, test: str = "") -> Mutation:
 
 
 PAGES = (
+    _broken(
+        "a page folds writers before every member has its folded head",
+        "history.sweep = Sweep(heads[0].dot, heads[0].ts, writers)",
+        "_fold(page, set(writers))",
+        "FoldTests.test_removed_count",
+    ),
     Mutation(
         "R45",
         "an ended tree is counted from the page that the sweeper meets first",

@@ -42,6 +42,7 @@ from .causality import (
 )
 from .crdt.cells import TAG_BYTES
 from .crdt.contents import ONLY, kind_of
+from .crdt.evictions import overtaken
 from .crdt.join import Dated, join_values
 from .crdt.state import State
 from .databases import STORED_KEY_MAX
@@ -304,11 +305,17 @@ def doubted(siblings: Antichain) -> list[Dot]:
     return _merged(siblings).doubted if len(siblings) > 1 and has_crdt(siblings) else []
 
 
+def lost_to_eviction(siblings: Antichain) -> Sequence[Dot]:
+    """Return the dots of the siblings that the merge leaves out as overtaken (R45)."""
+    return _merged(siblings).lost if len(siblings) > 1 and has_crdt(siblings) else ()
+
+
 class _Merged(NamedTuple):
     won: Version
     doubted: list[Dot]
     expires: int
     """The expiry that ``won`` would have if no value were freed."""
+    lost: Sequence[Dot] = ()
 
 
 # Siblings stay until the next write, and a request asks several times.
@@ -327,7 +334,9 @@ def _merged(stored: Antichain) -> _Merged:
     if len(ranked) == 1:
         return _Merged(ranked[0], [], ranked[0].expires)
     try:
-        state, places = join_values([Dated(v.value, v.ts, v.expires) for v in ranked])
+        lost = [ranked[at] for at in overtaken(_dated(ranked))]
+        ranked = [version for version in ranked if version not in lost]
+        state, places = join_values(_dated(ranked))
     except (ValueDamaged, msgspec.DecodeError):
         return _Merged(damaged, [], 0)
     expires, history = state.expires, state.history
@@ -338,7 +347,12 @@ def _merged(stored: Antichain) -> _Merged:
     ):
         history.lifetime = history.lifetime._replace(expires=EMPTIED)
     won = msgspec.structs.replace(ranked[0], value=state.pack(), expires=state.expires)
-    return _Merged(won, [ranked[at].dot for at in places], expires)
+    doubts = [ranked[at].dot for at in places]
+    return _Merged(won, doubts, expires, [siblings[one].dot for one in lost])
+
+
+def _dated(versions: list[Version]) -> list[Dated]:
+    return [Dated(one.value, one.ts, one.expires) for one in versions]
 
 
 def _plain_winner(siblings: Antichain) -> Version:

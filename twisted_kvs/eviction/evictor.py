@@ -27,7 +27,7 @@ from twisted_kvs.core.crdt.contents import content_of, is_paged, kind_of
 from twisted_kvs.core.crdt.lanes import lanes_of
 from twisted_kvs.core.errors import CapReached, Overloaded, StorageFull
 from twisted_kvs.core.messages.peer import Cap
-from twisted_kvs.core.replica.eviction import evict, is_evicting
+from twisted_kvs.core.replica.eviction import evict, has_deferred_delete, is_evicting
 from twisted_kvs.core.settings import MIB
 from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import Antichain, Version, visible
@@ -110,8 +110,11 @@ class Evictor:
         the scan may restart; infinite if there is none to wait for."""
         self._was_over = self._stopped = self._is_counting = False
         self._timer: IDelayedCall | None = None
-        self._has_forgotten = False
-        """Whether evictions may be gone that an absent member has not seen."""
+        self._has_forgotten = self._settings.evicts and bool(
+            self._replica.applied.floor
+        )
+        """Whether evictions may be gone that an absent member has not seen.  A new
+        process assumes so until each member has reported the floor."""
         self._logged_caps: dict[Name, Cap] = {}
         self._logged_at = self._lowered_at = -math.inf
 
@@ -146,16 +149,20 @@ class Evictor:
             self._schedule()
             if self.compactor.rows.hurry() or not self.refuses:
                 return None
+        spared = (
+            " (majority keys are never evicted)" if self._settings.majority_keys else ""
+        )
         return CapReached(
             f"{_REFUSED}the data exceeds the cap of {self._cap} bytes, and the policy "
-            f"{self._settings.eviction_policy} has no key to evict; delete keys, or "
-            "change KVS_DATA_BYTES_MAX or KVS_EVICTION_POLICY"
+            f"{self._settings.eviction_policy} has no key to evict{spared}; delete "
+            "keys, or change KVS_DATA_BYTES_MAX or KVS_EVICTION_POLICY"
         )
 
     def may_have_evicted(self, siblings: Antichain) -> bool:
         """Whether a key without a value may have one at a node that has renewed it."""
         # A freed value names a version, too (R46).
         marks = [one.evicted or is_evicting(one) for one in siblings]
+        marks += [has_deferred_delete(one.value) for one in siblings]
         return any(marks) if siblings else self._has_forgotten
 
     def charge(
@@ -172,7 +179,10 @@ class Evictor:
         if is_bulk_delete and self.replica_set.outruns_full_disk():
             raise Overloaded("a replica with a full disk is still deleting; try again")
         seeks = self._cap and self._exhausted and self._settings.evicts
-        if seeks and any(expires > EMPTIED for _, _, expires in writes):
+        if seeks and any(
+            expires > EMPTIED and self._victims.allows(key, expires)
+            for key, _, expires in writes
+        ):
             # A key gets a TTL, so a volatile policy has a candidate again.
             self._exhausted, self._debt = False, 0
             self._useful_lap = self._victims.laps
@@ -216,11 +226,11 @@ class Evictor:
         if not self._cap:
             return
         self._fit_cap_to_disk()
-        floor, compactor = self._replica.applied.floor, self.compactor
+        floor, stable = self._replica.applied.floor, self.compactor.stable
+        # In a healthy cluster, too, a peer's floor may arrive before the reports.
+        is_in_doubt = self._has_forgotten or not stable or self.compactor.blocked_by()
         self._has_forgotten = bool(
-            self._settings.evicts
-            and compactor.blocked_by()
-            and not leq(floor, compactor.stable)
+            self._settings.evicts and is_in_doubt and not leq(floor, stable)
         )
         self._victims.refresh()
         is_over = self._excess(self._cap) > 0

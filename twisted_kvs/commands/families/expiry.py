@@ -92,6 +92,9 @@ def expire(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
     expires = due(keyspace, args, time, unit, least=INTEGERS.start)
     before = keyspace.expiry(key)
     if before is None:
+        # The value may have been evicted.  Only LT holds whatever its TTL was.
+        if expires <= keyspace.wall_us and options.keys() <= {b"LT"}:
+            keyspace.delete(key)
         return 0
     holds = {
         b"NX": not before,

@@ -29,7 +29,7 @@ def keep(keyspace: Keyspace, args: Args) -> Reply:
     """KVS.KEEP: renew a stored key with the TTL that it has (R45)."""
     key = args.take().decode()
     if expires := keyspace.expiry(key):
-        keyspace.renew(key, expires)
+        keyspace.renew(key, expires, is_same=True)
     return int(bool(expires))
 
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 from twisted_kvs.commands.args import Args, wrong_count
 from twisted_kvs.commands.keyspace import Keyspace
-from twisted_kvs.commands.replies import OK, Reply
+from twisted_kvs.commands.replies import OK, RedisError, Reply
 from twisted_kvs.commands.store_view import Held
 from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.core.values import from_stored
@@ -84,8 +85,7 @@ def getdel(keyspace: Keyspace, args: Args) -> Reply:
     """GETDEL: delete a key, and return its string value."""
     key = args.key()
     held = keyspace.get(key)
-    if held is not None:
-        keyspace.delete(key)
+    keyspace.delete(key)
     return _shown(args, held)
 
 
@@ -97,6 +97,11 @@ def getex(keyspace: Keyspace, args: Args) -> Reply:
         expires = due_of(keyspace, args, options)
         if expires or held.expires:
             renew(keyspace, key, expires or None)
+    elif options:
+        # As in Redis, a bad time is no error without a value.
+        with suppress(RedisError):
+            if 0 < due_of(keyspace, args, options) <= keyspace.wall_us:
+                keyspace.delete(key)  # The value may have been evicted.
     return _shown(args, held)
 
 

@@ -1,7 +1,7 @@
 """
 The operations that change a CRDT value, and the limits for its size (R33).
 
-Rules: R31, renewals; R33, changes of CRDTs.
+Rules: R31, renewals; R33, changes of CRDTs; R45, eviction.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from twisted_kvs.core.values import VALUE_BYTES_MAX
 
 from .cells import PLAIN, Cell, make_tag
 from .contents import ONLY, Content, Items, ValueKind, content_of
+from .evictions import apply_deferred
 from .numbers import Number, minus, plus
 from .state import Lifetime, State
 
@@ -125,13 +126,19 @@ class Draft:
 
     def remove(self, names: list[bytes]) -> None:
         """Remove fields or members; ``names`` must be distinct and present."""
-        if names:
+        history = self.state.history
+        # An evicted value may have had the names, so its renewals must lose (R45).
+        if names or (history.deferred and not history.seen):
             self.state.remove(names, self._change())
 
     def expire(self, expires: int) -> None:
         """Change when the value expires; 0: never."""
         tag = make_tag(self._stamp(), self.writer)
         self.state.history.lifetime = Lifetime(tag, expires)
+
+    def empty(self) -> None:
+        """Remove all items; unlike a delete, none that were evicted (R45)."""
+        self.state.clear(self._change())
 
     def replace(self, content: Content | None, expires: int) -> None:
         """Replace the value; None deletes.  The history stays, for later merges."""
@@ -142,7 +149,8 @@ class Draft:
             # A concurrent TTL change of this plain value may have a timestamp that is
             # one microsecond later (R31).
             seen[PLAIN] += 1
-        self.state.clear(self._change())
+        self.empty()
+        apply_deferred(self.state)
         if content is None:
             return
         is_counter = content.kind is ValueKind.COUNTER
@@ -164,7 +172,7 @@ class Draft:
         :param renewed: whether that write has changed only the TTL.
         """
         if write is None:
-            if self.state.items:
+            if self.state.items or self.state.history.deferred:
                 self.replace(None, 0)
         elif renewed:
             self.expire(write[1])

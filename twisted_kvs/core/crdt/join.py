@@ -77,6 +77,7 @@ def join_values(siblings: Sequence[Dated]) -> Joined:
         if joined.items:
             break
     _join_lifetimes(joined, kept, states)
+    joined.history.deferred = sorted({d for s in states for d in s.history.deferred})
     return Joined(joined, _doubted([state.history for state in states]))
 
 

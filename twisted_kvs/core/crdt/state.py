@@ -123,6 +123,8 @@ class History(msgspec.Struct, array_like=True, gc=False, omit_defaults=True):
     strict_ttl: bool = False
     """Marks a string that was written under protocol 8 or later.  In a join with it,
     only the siblings that contribute to the shown value count for the TTL (R32)."""
+    deferred: list[bytes] = []
+    """The deferred deletes of the key's evictions; ``evictions.py`` explains them."""
 
     def unseen(self, lane: bytes) -> int:
         """

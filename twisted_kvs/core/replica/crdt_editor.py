@@ -31,6 +31,7 @@ from twisted_kvs.core.crdt.cells import (
 )
 from twisted_kvs.core.crdt.contents import content_of
 from twisted_kvs.core.crdt.draft import Draft
+from twisted_kvs.core.crdt.evictions import defer_delete
 from twisted_kvs.core.crdt.lanes import writer_of_lane
 from twisted_kvs.core.crdt.state import (
     History,
@@ -166,27 +167,34 @@ class CrdtEditor:
             history.lifetime = Lifetime()
         if len(siblings) > 1:
             self.inspect(siblings)
-        elif history.sweep or history.removed or len(history.seen) > kept:
+        elif history.sweep or _has_garbage(history) or len(history.seen) > kept:
             self._sweep(state)
             self._plan_sweep(state, won.dot, won.ts)
             self._sweep(state)
         return self.resume(state, wall_us)
 
-    def tidy(self, page: State, siblings: Antichain, head: History) -> None:
+    def tidy(self, page: State, siblings: Antichain, heads: Antichain) -> None:
         """
         Drop the history of a page that is no longer needed.  It folds the writers that
-        its head has folded.
+        its head has folded, once every member has that head.  A delete of an earlier
+        head does not know the page's horizon, and would not remove the folded share.
+
+        :param heads: the stored versions of the value's key.
         """
         history = page.history
         if len(siblings) != 1:
             return
         self._sweep(page)
+        if len(heads) == 1 and not history.sweep:
+            head = _history_of(heads[0])
+            unlisted = sorted(history.seen.keys() - head.seen.keys())
+            if writers := [w for w in unlisted if history.seen[w] <= head.horizon]:
+                history.sweep = Sweep(heads[0].dot, heads[0].ts, writers)
+                self._sweep(page)
         if history.removed and not history.sweep:
             history.leaving, history.removed = history.removed, {}
             history.sweep = Sweep(siblings[0].dot, siblings[0].ts, [])
             self._sweep(page)
-        unlisted = history.seen.keys() - head.seen.keys()
-        _fold(page, {w for w in unlisted if history.seen[w] <= head.horizon})
 
     def resume(self, state: State, wall_us: int) -> Draft:
         """
@@ -207,15 +215,20 @@ class CrdtEditor:
         writer = writer_of(self._actor(), history.generation)
         return Draft(state, clock.tick, writer, wall_us)
 
-    def forgetting(self, shown: Version) -> bytes:
+    def forgetting(self, shown: Version, *, defers: bool) -> bytes:
         """
         Return the emptied CRDT that evicts a value.  It has seen none of the items,
         so a concurrent version keeps them all (R45).
+
+        :param defers: whether it carries a deferred delete.
         """
         state = State.of(None)
         with suppress(ValueDamaged):
             old = State.of(shown.value, shown.ts, shown.expires)
             state.kind, state.history.generation = old.kind, old.history.generation
+            if defers:
+                self._sweep(old)
+                state.history.deferred = defer_delete(old, max(shown.ts, 1))
         state.history.generation = max(state.history.generation + 1, shown.ts)
         return state.pack()
 
@@ -253,7 +266,7 @@ class CrdtEditor:
             oldest = sorted(history.seen, key=history.seen.__getitem__)[:-kept]
             writers = [w for w in oldest if process_of(w) in ended]
             writers = [w for w in writers if history.seen[w] < until]
-        if writers or history.removed:
+        if writers or _has_garbage(history):
             history.leaving, history.removed = history.removed, {}
             history.sweep = Sweep(dot, ts, writers)
 
@@ -264,8 +277,14 @@ class CrdtEditor:
             return
         if not covers(known.stable, sweep.dot):
             return
-        history.leaving, history.sweep = {}, None
+        history.leaving, history.deferred, history.sweep = {}, [], None
         _fold(state, history.seen.keys() & sweep.writers)
+
+
+# A step asks for each page that it changes.
+@lru_cache(maxsize=1)
+def _history_of(head: Version) -> History:
+    return State.of(head.value).history
 
 
 def _fold(state: State, writers: set[bytes]) -> None:
@@ -281,6 +300,10 @@ def _fold(state: State, writers: set[bytes]) -> None:
             cell = state.cell(name)
             cell.fold(writers)
             state.store(name, cell)
+
+
+def _has_garbage(history: History) -> bool:
+    return bool(history.removed or history.deferred)
 
 
 def _is_new(history: History) -> bool:

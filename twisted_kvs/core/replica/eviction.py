@@ -5,7 +5,7 @@ Invariant: an eviction replaces only what its node has, and loses against a conc
 write as a whole.  That of a plain value ranks just below the value, so that a write
 which the value has beaten stays hidden.  It also names the value, so that a write which
 has replaced it wins with any timestamp.  That of a CRDT is a value that has seen
-nothing, so it removes no item from a concurrent version.
+nothing, so it removes no item from a concurrent version; see ``crdt/evictions.py``.
 
 Rules: R3, write; R9, delete; R12, stable; R45, eviction; R46, absent members;
 R47, pages.
@@ -19,11 +19,12 @@ from typing import TypeAlias
 
 from twisted_kvs.core.causality import VersionVector, join, leq
 from twisted_kvs.core.crdt.contents import is_paged
+from twisted_kvs.core.crdt.evictions import DEFERRING_PROTOCOL
 from twisted_kvs.core.crdt.heads import trees_of
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.freed import may_free, pack_freed, unpack_freed
-from twisted_kvs.core.values import EMPTIED
+from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import (
     SEAL_TS,
     Antichain,
@@ -115,11 +116,17 @@ def _eviction(replica: Replica, shown: Version, stable: VersionVector) -> _Remov
     key, below = shown.key, max(shown.ts - 1, 0)
     siblings = replica.antichains.applied(key)
     if has_crdt(siblings):
-        return (key, replica.editor.forgetting(shown), EMPTIED), below, ()
+        emptied = replica.editor.forgetting(shown, defers=defers_deletes(replica))
+        return (key, emptied, EMPTIED), below, ()
     # No older write can follow a stable value, so the first phase of R9 is not needed.
     if len(siblings) == 1 and leq(shown.upto, stable):
         return (key, None, EMPTIED), SEAL_TS, ()
     return (key, None, 0), below, _names(siblings)
+
+
+def defers_deletes(replica: Replica) -> bool:
+    """Return whether all members know deferred deletes, which change a join."""
+    return replica.membership.durable.protocol >= DEFERRING_PROTOCOL
 
 
 def _names(siblings: Antichain) -> Evicted:
@@ -138,6 +145,13 @@ def is_evicting(version: Version) -> bool:
         return is_marked if version.is_seal else bool(version.evicted) and not is_marked
     with suppress(ValueDamaged):
         return version.expires == EMPTIED and not State.of(version.value).history.seen
+    return False
+
+
+def has_deferred_delete(value: bytes | None) -> bool:
+    """Return whether a delete of a stored value would remove an evicted CRDT, too."""
+    with suppress(ValueDamaged):
+        return merges(value) and bool(State.of(value).history.deferred)
     return False
 
 

@@ -29,7 +29,13 @@ from twisted_kvs.core.causality import (
 from twisted_kvs.core.crdt.contents import is_paged
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.values import EMPTIED
-from twisted_kvs.core.versions import Antichain, Version, visible
+from twisted_kvs.core.versions import (
+    Antichain,
+    Version,
+    has_crdt,
+    lost_to_eviction,
+    visible,
+)
 from twisted_kvs.simulation.excuses.events import Event
 from twisted_kvs.simulation.model.collection_replies import demand_replies
 from twisted_kvs.simulation.model.crdt_spec import (
@@ -39,6 +45,7 @@ from twisted_kvs.simulation.model.crdt_spec import (
     Effect,
     ModelVersion,
     Ttl,
+    demand_overtaken,
     ends_whole,
     is_plain,
     not_evicted,
@@ -111,7 +118,9 @@ class CrdtChecks:
         write = self._oracle.writes[dot]
         process, siblings = made.process, made.before[write.key]
         now, stamps = made.wall_us, [old.ts for old in siblings]
-        kept = any(map(renews, run)) and write.ts in stamps
+        # The renewal of a key that is read changes nothing, not even the TTL (R45).
+        sent, run = run, [words for words in run if words[0] != "KVS.KEEP"]
+        kept = (sent != run or any(map(renews, run))) and write.ts in stamps
         kept = kept or dot in self._oracle.evictions
         raised = is_plain(write) and write.ts - 1 in stamps
         assert kept or raised or write.ts == made.ts, f"{write} was made at {made.ts}"
@@ -120,8 +129,9 @@ class CrdtChecks:
         if write.key not in KEYS:
             return
         entry = self._new_entry(process, write, now)
-        for old in siblings:
-            entry.take(self._entry(old.dot))
+        taken, entry.left_out = self._joined(siblings)
+        for old in taken:
+            entry.take(old)
         had, known = set(entry.added), self._known(write.key, made.vv, but=write)
         bounds = self.bounds(known, siblings)
         entry.added |= self._revived(known, siblings)[1] & bounds.may
@@ -140,6 +150,8 @@ class CrdtChecks:
         for words in run:
             if paging and words[0] == "DEL":
                 entry.uncounted |= lacked if by_redis else entry.added
+            for old in entry.evicted if words[0] == "DEL" else ():
+                entry.uncounted |= old.added if is_paged(old.write.value) else set()
             entry.run(words)
             self.executions.setdefault(words, []).append((process, write))
         if ends_whole(run):
@@ -148,7 +160,7 @@ class CrdtChecks:
                 if other not in known:
                     entry.unsure |= self._excuse(other.added - had, Event.PARTITION)
                     entry.undone |= other.removed - entry.removed
-        joined = joined_siblings([self._entry(old.dot) for old in siblings])
+        joined = joined_siblings(taken)
         if all(is_plain(one.write) for one in joined):
             # A plain value does not record whether it ever had a TTL.
             ttls = {ttl if ttl.expires else NO_TTL for ttl in ttls}
@@ -182,9 +194,24 @@ class CrdtChecks:
         ):
             demand_replies(before, answered)
 
-    def evicted(self, dot: Dot) -> None:
+    def evicted(self, dot: Dot, before: Antichain, *, defers: bool) -> None:
         """Model an eviction: it has seen no effect, and so removes none (R45)."""
-        self._entry(dot).is_eviction = True
+        entry = self._entry(dot)
+        entry.is_eviction = True
+        for old in self._joined(before)[0] if defers and has_crdt(before) else ():
+            entry.evicted |= {old, *old.evicted}
+
+    def _joined(
+        self, siblings: Sequence[Version | Write]
+    ) -> tuple[list[ModelVersion], set[ModelVersion]]:
+        """Return the siblings that a join takes, and the versions it leaves out."""
+        entries = [self._entry(one.dot) for one in siblings]
+        if len(entries) < 2 or not any(one.evicted for one in entries):
+            return entries, set()
+        dots = lost_to_eviction(versions_of(one.write for one in entries))
+        demand_overtaken(entries, lost := list(map(self._entry, dots)))
+        taken = [one for one in entries if one not in lost]
+        return taken, {old for one in lost for old in (one, *one.sources)}
 
     def _take_ttl(self, entry: ModelVersion, allowed: set[Ttl]) -> None:
         """Check that a new version has an allowed TTL, and record those that match."""
@@ -224,7 +251,7 @@ class CrdtChecks:
     ) -> set[Ttl]:
         joins = known if len(siblings) > 1 else ()
         ignored = {one.write for one in joins if self._may_be_ignored(one, known)}
-        entries = [self._entry(v.dot) for v in siblings]
+        entries, _ = self._joined(siblings)
         may_fold = self._has_many_writers(one.write for one in joins)
         lingering = self._lingering(entries)
         return allowed_ttls(entries, bounds, ignored, lingering, may_fold=may_fold)
@@ -281,6 +308,8 @@ class CrdtChecks:
             write = self._oracle.writes[dot]
             entry = ModelVersion(write)
             if write.ts < 0:
+                sealed = self._oracle.live(write.key, earlier_than(write))
+                _, entry.left_out = self._joined(sealed)
                 expired = self._expired_under(write)
                 entry.unsure |= self._excuse(expired, Event.PARTITION)
             elif is_plain(write) and write.value is not None:
@@ -324,6 +353,9 @@ class CrdtChecks:
         evictions = [one for one in (*known, *missing) if one.is_eviction]
         gone, revived = self._revived(known, siblings)
         known, missing = not_evicted(known, evictions), not_evicted(missing, evictions)
+        taken, left_out = self._joined(siblings)
+        left_out = left_out.union(*[one.left_out for one in (*known, *missing)])
+        known = [one for one in known if one in taken or one not in left_out]
         live, removed, unsure = set[Effect](), set[Effect](), set[Effect]()
         for entry in known:
             live |= entry.added
@@ -427,7 +459,8 @@ class CrdtChecks:
         they may show again (R5).
         """
         lost, back = set[Effect](), set[Effect]()
-        plain = [entry for entry in known if is_plain(entry.write)]
+        seen = {old for entry in known for old in (entry, *entry.sources)}
+        plain = [entry for entry in seen if is_plain(entry.write)]
         values = {e for entry in known for e in entry.added if is_plain(e.origin)}
         for entry in plain:
             for effect in values - entry.live:

@@ -6,6 +6,7 @@ Checks that an eviction removes the value that its node showed, and nothing else
   no eviction wins against a concurrent write, or brings an older value back.
 * It removes no item from a concurrent version of a CRDT: see ``crdts.py``.
 * With any clocks, an eviction hides no write that has replaced all that it removed.
+* No majority key is evicted or freed.
 
 Rules: R45, eviction; R46, absent members.
 """
@@ -18,7 +19,9 @@ from functools import partial
 
 from attrs import define
 
+from twisted_kvs.commands.key_patterns import compiled
 from twisted_kvs.core.causality import VersionVector
+from twisted_kvs.core.crdt.evictions import DEFERRING_PROTOCOL
 from twisted_kvs.core.versions import Antichain, Version, has_crdt, visible
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import CONVERGE_S
@@ -80,7 +83,10 @@ class EvictionChecks:
             made = evict(keys, *more)
             self._oracle.evictions.update(version.dot for version in made)
             self._note()
+            spared = compiled(self._cluster.settings.majority_keys) or ()
             for version in made:
+                with checking("eviction"):
+                    assert version.key not in spared, f"{version} had no majority"
                 check(process, version, before[version.key], vv)
         except Violation as violation:
             # Not raised here: the node would take it for an error of its own.
@@ -117,7 +123,9 @@ class EvictionChecks:
                     f"the eviction {eviction} replaces {write}, which its node lacks"
                 )
         if version.key in KEYS:
-            self._merges.evicted(version.dot)
+            defers = process.node.protocol.agreed >= DEFERRING_PROTOCOL
+            with checking("merging"):
+                self._merges.evicted(version.dot, before, defers=defers)
 
     def check_no_loss(self, siblings: Antichain) -> None:
         """Check that evictions hide no value that has replaced all they removed."""

@@ -93,6 +93,10 @@ class ModelVersion:
     sources: set[ModelVersion] = field(default_factory=set, repr=False)
     """The versions that it was made from, directly or not."""
     is_eviction: bool = False
+    evicted: set[ModelVersion] = field(default_factory=set, repr=False)
+    """The evicted versions that the next SET or DEL removes, too (R45)."""
+    left_out: set[ModelVersion] = field(default_factory=set, repr=False)
+    """The versions that it has replaced when they had lost against an eviction."""
     has_strict_ttl: bool = False
     """Whether it is a CRDT string."""
     missed: set[ModelVersion] = field(default_factory=set)
@@ -114,6 +118,13 @@ class ModelVersion:
         self.undone |= other.undone
         self.uncounted |= other.uncounted
         self.sources |= {other, *other.sources}
+        self.evicted |= other.evicted
+
+    def take_evicted(self) -> None:
+        """Add what the evicted versions had seen, for a command that removes it."""
+        for one in list(self.evicted):
+            self.take(one)
+        self.evicted = set()
 
     def remove(self, cell: str | None = None) -> None:
         """Remove the certainly seen effects of one cell; with None, of all."""
@@ -123,6 +134,8 @@ class ModelVersion:
         name, cell = words[0], cell_of(words)
         if name == "PEXPIRE":
             return
+        if name in _WHOLE:
+            self.take_evicted()
         if name not in _COUNTS:
             self.remove(None if name in _WHOLE else cell)
         if name not in _REMOVES:
@@ -140,6 +153,35 @@ def not_evicted(
     value, and no value is ever torn.
     """
     return [v for v in versions if not any(after(e.write, v.write) for e in evictions)]
+
+
+def demand_overtaken(
+    siblings: Sequence[ModelVersion], lost: Sequence[ModelVersion]
+) -> None:
+    """
+    Check which siblings a join leaves out (R45): only those that add nothing to an
+    evicted value whose side has written later, and certainly a lone renewal of it.
+    """
+    for one in siblings:
+        later = [v for v in siblings if v.evicted and v.write.ts > one.write.ts]
+        evicted = {old for other in later for old in other.evicted}
+        had = {effect for old in evicted for effect in old.added}
+        if one in lost:
+            # Plain values compete by their timestamps (R5).
+            last = max([v.write.ts for v in evicted], default=0)
+            new = one.live - one.unsure - had
+            new = {e for e in new if not is_plain(e.origin) or e.origin.ts > last}
+            assert later and not new, f"an eviction hides {one.write}: {_spell(new)}"
+        elif len(siblings) == 2 and later and not later[0].added:
+            before = {v for old in evicted - one.evicted for v in (old, *old.sources)}
+            is_renewal = any(
+                (v.write.ts, v.added, v.removed)
+                == (one.write.ts, one.added, one.removed)
+                for v in before
+            )
+            assert not (is_renewal and one.live and not one.unsure), (
+                f"the renewal {one.write} undoes what came before {later[0].write}"
+            )
 
 
 class Bounds(NamedTuple):

@@ -1,7 +1,7 @@
 """
 Scenarios in which values outgrow their keys and pages on several sides (R47).
 
-Rule: R47, pages.
+Rules: R34, garbage collection in CRDTs; R45, eviction; R47, pages.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from attrs import define
 from twisted_kvs.simulation.faults.injector import FaultInjector
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.workloads.clients import Clients
-from twisted_kvs.simulation.workloads.crdt_clients import NAMES, CrdtClients
+from twisted_kvs.simulation.workloads.crdt_clients import FORMS, NAMES, CrdtClients
 
 from .evictions import EvictionScenarios
-from .replication import HEARD_S
+from .replication import HEARD_S, REPORTED_S
 
 
 @define(eq=False, repr=False, slots=False)
@@ -59,6 +59,52 @@ class PageScenarios:
             for offset in rng.choices((0, 1), k=rng.randint(2, 4)):
                 self._act(first + offset, rng)
             self._injector.heal()
+
+    @operation
+    def delete_beside_eviction(self, node: int, draw: int) -> None:
+        """
+        One side of a partition reads, renews or changes a CRDT.  The other side evicts
+        it, and deletes or changes it before or afterwards (R45).
+        """
+        rng, testbed, crdts = Random(draw), self._testbed, self._crdts
+        key = crdts.key(0)
+        crdts.add_all(node, key, NAMES[: rng.choice((2, 6))])
+        crdts.ask(node, f"PEXPIRE key {10**8 + draw}", key)
+        testbed.cluster.advance(HEARD_S)
+        self._injector.partition(1 << node % len(testbed.names))
+        testbed.cluster.advance(REPORTED_S)
+        uses = "TOUCH key", f"PEXPIRE key {10**9 + draw}", FORMS[key][0]
+        crdts.ask(node + 1, rng.choice(uses), key, "x")
+        for evicts in True, rng.random() < 0.3:
+            for form in "DEL key", FORMS[key][0], FORMS[key][-1]:
+                if rng.random() < 0.4:
+                    crdts.ask(node, form, key, rng.choice("xy"))
+            if evicts and testbed.cluster.settings.evicts:
+                self._evictions.evict_crdts(node)
+        testbed.cluster.advance(1)
+        self._injector.heal()
+        testbed.cluster.advance(REPORTED_S)
+
+    @operation
+    def delete_while_folding(self, node: int) -> None:
+        """
+        One side of a partition adds to a CRDT, and folds its old writers.  The other
+        side has restarted and so folds none; it deletes the CRDT (R34).
+        """
+        testbed, crdts, key = self._testbed, self._crdts, self._crdts.key(0)
+        for names in NAMES, "y":
+            crdts.add_all(node, key, names)
+            crdts.add(node, 0, "y")
+            for at in range(len(testbed.names)):
+                self._injector.restart(at)
+            testbed.cluster.advance(REPORTED_S)
+        self._injector.partition(1 << node % len(testbed.names))
+        self._injector.restart(node)
+        for _ in range(2):
+            crdts.add(node + 1, 0)
+        crdts.ask(node, "DEL key", key)
+        self._injector.heal()
+        testbed.cluster.advance(REPORTED_S)
 
     @operation
     def change_before_pages_arrive(self, node: int, draw: int) -> None:
