@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.selection import slow
 from twisted_kvs.eviction import evictor
-from twisted_kvs.eviction.victims import OUTLINES_MAX
+from twisted_kvs.storage.api import OUTLINES_MAX
 
 from .capped import CAP, VALUE, CappedCase
 

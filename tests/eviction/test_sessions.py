@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from tests.selection import slow
 
 from .capped import VALUE, CappedCase
@@ -11,7 +13,7 @@ from .capped import VALUE, CappedCase
 class SessionTests(CappedCase):
     """The second node is cut off, and reads; the cache of the first turns over."""
 
-    def begin(self, policy: str = "allkeys-lru", **tuned: object) -> None:
+    def begin(self, policy: str = "allkeys-lru", **tuned: Any) -> None:
         self.start_capped(policy, 2, **tuned)
         self.far = self.connect(1)
         for name in "used", "idle", "ended", "changed":

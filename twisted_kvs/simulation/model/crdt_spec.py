@@ -10,7 +10,7 @@ A *cell* is a field of a hash, a member of a set or sorted set, or a whole strin
 increment of a cell is another power of two, and each written number a multiple of
 ``WRITTEN``. So a number says which commands are in it.
 
-Rules: R32, join; R45, eviction; R47, pages.
+Rules: R5, winner; R32, join; R45, eviction; R47, pages.
 """
 
 from __future__ import annotations
