@@ -220,6 +220,8 @@ MERGING = Mode(
         form("grow_on_both_sides", NODE, DRAW, needs="partition", weight=5),
         form("change_before_pages_arrive", NODE, DRAW, needs="partition", weight=5),
         form("count_during_delete", NODE, KEY, needs="partition", weight=5),
+        form("delete_beside_eviction", NODE, DRAW, needs="partition", weight=5),
+        form("delete_while_folding", NODE, needs="partition restart", weight=2),
         form("fold_in_partition", NODE, KEY, needs="partition restart", weight=5),
         form("count_at_isolated_proxy", NODE, KEY, needs="isolated-proxy", weight=5),
         form("restart_and_count", KEY, (1, 3), needs="restart", weight=5),
