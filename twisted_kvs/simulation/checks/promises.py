@@ -31,6 +31,7 @@ from twisted_kvs.core.causality import (
     covers,
     leq,
 )
+from twisted_kvs.core.messages.forwards import Forward
 from twisted_kvs.core.messages.peer import AskVote, Push, PushAnswer, Vote
 from twisted_kvs.core.replica.state import NO_WATERMARK, Commit, ReplicaState
 from twisted_kvs.node import Node
@@ -168,6 +169,8 @@ class PromiseChecks:
             self._demand_on("votes", process, request.upto, _watermark_on(disk))
             if not request.witness:
                 self._demand_on("votes", process, request.upto, has)
+        if isinstance(request, Forward) and request.options.tried:
+            return  # The node may only pass on the result of the primary.
         for result in getattr(message, "results", [message]) if request else ():
             if early := getattr(result, "early", None):
                 kept = joined(has, self._after_crash(disk))
