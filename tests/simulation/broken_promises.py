@@ -53,4 +53,58 @@ PROMISES = (
         "a node reports writes before their commit",
         (("    vv=dict(durable.vv),", "    vv=dict(replica.applied.vv),"),),
     ),
+    Mutation(
+        "R53",
+        "a witness votes without raising its watermark",
+        (
+            (
+                "if not leq(asked.upto, mark.vv):",
+                "if not (asked.witness or leq(asked.upto, mark.vv)):",
+            ),
+        ),
+        majority=True,
+    ),
+    Mutation(
+        "R53",
+        "a round names the present state as what its requests have seen",
+        (
+            (
+                "base=dict(next(iter(self.open)).base if self.open else durable.vv),",
+                "base=dict(durable.vv),",
+            ),
+        ),
+        test="tests.resp.test_majority_keys.PrimaryTests"
+        ".test_read_from_before_the_heal",
+    ),
+    Mutation(
+        "R55",
+        "a node forgets the early answers that came while it settled others",
+        (("if leq(self.vector, seen):", "if leq(seen, self.vector):"),),
+        early=True,
+    ),
+    Mutation(
+        "R52",
+        "a long step does not lock a missing key",
+        (
+            (
+                "if self.locks and key[0] != ROWS:",
+                "if self.locks and found and key[0] != ROWS:",
+            ),
+        ),
+    ),
+    Mutation(
+        "R52",
+        "a second change of a key shows the first one to a long step",
+        (("if not self.is_void and key not in self._former:", "if not self.is_void:"),),
+    ),
+    Mutation(
+        "R38",
+        "a primary consents to a takeover before its last write is on disk",
+        (
+            (
+                "self.last_decision = self._replica_set.replica.last_commit",
+                "self.last_decision = self._replica_set.replica.durable_commit",
+            ),
+        ),
+    ),
 )

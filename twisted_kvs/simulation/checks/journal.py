@@ -18,6 +18,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterator
+from functools import partial
 from typing import NamedTuple
 
 from twisted_kvs.core.causality import Dot, Name, VersionVector, covers, leq
@@ -64,6 +65,7 @@ class JournalChecks:
         it, with the state after them."""
         self._closed_at: dict[Process, float] = {}
         self._settled_at: dict[Process, float] = {}
+        self._unsettled: dict[Process, VersionVector] = {}
 
     def watch(self, process: Process) -> None:
         """Observe the promises of a new process, and the closing of its connections."""
@@ -77,8 +79,15 @@ class JournalChecks:
 
         vars(early)["promise"] = observed
         process.node.unsettled.on_lost.append(lambda: self._closes(process))
-        process.node.unsettled.on_settled.append(
-            lambda _: self._settled_at.update({process: self._timeline.now})
+        process.node.unsettled.on_settled.append(partial(self._settles, process))
+
+    def _settles(self, process: Process, settled: VersionVector) -> None:
+        """Check that a node forgets only those early answers that are durable now."""
+        self._settled_at[process] = self._timeline.now
+        seen = self._unsettled.pop(process, {})
+        holds = leq(seen, joined(settled, process.node.unsettled.vector))
+        self._demand(
+            "kept", holds, f"{process.name} forgets {seen} without settling it"
         )
 
     def _demand(
@@ -117,6 +126,7 @@ class JournalChecks:
         """Check the state of each process; call this after every step."""
         for process in self._cluster.processes if self.window_s else ():
             name, vv = process.name, process.node.replica.applied.vv
+            self._unsettled[process] = process.node.unsettled.vector
             if "redis" in vars(process.ports):
                 self.check_payloads(process.ports.redis.shared.session.past)
             if self.has_lost(vv):
@@ -182,7 +192,7 @@ class JournalChecks:
 
     def _closes(self, process: Process) -> None:
         timeline, name = self._timeline, process.name
-        self._closed_at[process] = timeline.now
+        self._closed_at[process], self._unsettled[process] = timeline.now, {}
         self._events["connections closed"] += 1
         since = timeline.awake_since(name, timeline.now - SETTLED_S)
         if not timeline.find(FAILOVER, since=since):

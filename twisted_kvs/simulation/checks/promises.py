@@ -30,9 +30,17 @@ from twisted_kvs.core.causality import (
     both_actors,
     covers,
     leq,
+    meet,
 )
 from twisted_kvs.core.messages.forwards import Forward
-from twisted_kvs.core.messages.peer import AskVote, Push, PushAnswer, Vote
+from twisted_kvs.core.messages.peer import (
+    AskVote,
+    Hello,
+    HelloAnswer,
+    Push,
+    PushAnswer,
+    Vote,
+)
 from twisted_kvs.core.replica.state import NO_WATERMARK, Commit, ReplicaState
 from twisted_kvs.node import Node
 from twisted_kvs.requests.write.batch import OpenBatch
@@ -169,12 +177,26 @@ class PromiseChecks:
             self._demand_on("votes", process, request.upto, _watermark_on(disk))
             if not request.witness:
                 self._demand_on("votes", process, request.upto, has)
+        if isinstance(message, HelloAnswer) and not message.objects:
+            assert isinstance(request, Hello)
+            name, made, _ = self._decided.get(request.site, (None, {}, 0.0))
+            if request.takes_over and name == process.name:
+                self._check_consent(process, made, has)
         if isinstance(request, Forward) and request.options.tried:
             return  # The node may only pass on the result of the primary.
         for result in getattr(message, "results", [message]) if request else ():
             if early := getattr(result, "early", None):
                 kept = joined(has, self._after_crash(disk))
                 self._demand_on("early answers", process, early, kept)
+
+    def _check_consent(
+        self, process: Process, decided: VersionVector, has: VersionVector
+    ) -> None:
+        """Check that a primary lets another take over only with its writes on disk."""
+        since = self._timeline.now - SETTLED_S
+        if not self._timeline.find([Cause.FULL_DISK], since=since, node=process.name):
+            kept = meet(decided, process.node.replica.applied.vv)
+            self._demand_on("handovers", process, kept, has)
 
     # Clients.
 

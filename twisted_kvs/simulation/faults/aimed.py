@@ -68,6 +68,7 @@ class AimedFaults:
 
         if moment == "handover":
             node = self._successor(primary)
+            steps.write_at_commits(primary)
             self._injector.stop_during(primary, hit, drains=rng.random() < 0.3)
             self._testbed.events["aimed at: handover"] += 1
         else:

@@ -18,8 +18,10 @@ from random import Random
 
 from twisted.internet.defer import maybeDeferred
 
+from twisted_kvs.core.causality import covers
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.replica.snapshot_view import SnapshotView
 from twisted_kvs.simulation.checks.refusals import ErrorKind, Requires, kind_of
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import NO_ORDER, SETTLED_S
@@ -59,6 +61,7 @@ class OverlappingSteps(ScriptedClients):
         super().__init__(testbed, clients)
         self._rng, self._began, self._is_majority = Random(0), 0.0, False
         self._keys: list[str] = []
+        self._lock = ""
         self._nodes: list[int] = []
         self._race: list[RaceCall] = []
         self._primary, self._writes = 0, 0
@@ -91,30 +94,51 @@ class OverlappingSteps(ScriptedClients):
             if testbed.monitor.sites.are_together(name, testbed.at(primary))
             if not testbed.timeline.find(outside, since=now, node=name)
         ]
-        self.send_long(0, rng.choice((0.25, 0.5)), reads_all=rng.random() < 0.7)
+        # Only the first long step and one short step race for this new key.
+        self._lock = f"{self._keys[0]}.lock"
+        self.send_long(0, rng.choice((0.25, 0.5)), is_first=True)
+        self._send([("SET", self._lock, "short", "NX")], 0.1, None)
         for _ in range(rng.randint(1, 3)):
             self.send_long(rng.uniform(0.02, 0.25), rng.choice((0, 0, 0.25)))
         for _ in range(rng.randint(0, 3)):
             self.send_short(rng.uniform(0, 0.6))
         if primary in self._nodes:
             self.connect(primary, self._write_bait(primary, rng.uniform(0.01, 0.04)))
-            self._primary, self._writes = primary, _WRITES
+            self.write_at_commits(primary)
+
+    def write_at_commits(self, primary: int) -> None:
+        """Keep a write under way at a node during its next commits."""
+        self._primary, self._writes = primary, _WRITES
 
     def look(self) -> None:
         """Also write if the primary has begun a commit, and let the next one linger."""
         super().look()
+        for process in self._cluster.processes:
+            for view in process.node.replica.antichains.views:
+                assert isinstance(view, SnapshotView)
+                self._check_view(view)
         disk = self._cluster.disks.get(self._testbed.at(self._primary))
         if self._writes and disk and not disk.lingers:
             self._writes -= 1
             disk.lingers = bool(self._writes)
             self._send([("SET", _BESIDE, str(self._serial()))], 0, self._primary)
 
+    def _check_view(self, view: SnapshotView) -> None:
+        """Check that a step would see no later write, whichever key it read next."""
+        # A view that moves on is up to date only during a slice.
+        if not view.is_void and (view.is_behind or not view.locks):
+            for key in *self._keys, _BESIDE:
+                for one in view.siblings(key):
+                    with checking("order"):
+                        is_old = one.is_seal or covers(view.frontier.vv, one.dot)
+                        assert is_old, f"a long step sees the later write {one}"
+
     def send_short(self, after_s: float = 0.0, *, near: int | None = None) -> None:
         """:param near: the node to use, if it takes part in the race."""
         self._send(self._draw(_COMMANDS, 1), after_s, near)
 
     def send_long(
-        self, after_s: float, computes_s: float, *, reads_all: bool = False
+        self, after_s: float, computes_s: float, *, is_first: bool = False
     ) -> None:
         """Let a client send a long step; some only read."""
         rng = self._rng
@@ -122,9 +146,10 @@ class OverlappingSteps(ScriptedClients):
             ("EVAL_RO", _READS) if rng.random() < 0.15 else ("EVAL", _COMMANDS)
         )
         commands = self._draw(forms, rng.choice((0, 0, 1)))
+        commands += [("SET", self._lock, "long", "NX")] * (is_first and name == "EVAL")
         commands += [("EXISTS", _BAIT)] * (rng.random() < 0.8)
         commands.append((name, LUA["slow"], "0", str(computes_s)))
-        commands += self._draw(["MGET keys"], reads_all)
+        commands += self._draw(["MGET keys"], is_first and rng.random() < 0.7)
         self._send(commands + self._draw(forms, rng.randint(1, 2)), after_s, None)
 
     def send_decision(self) -> None:
@@ -159,7 +184,8 @@ class OverlappingSteps(ScriptedClients):
         if after_s:
             yield after_s
         is_long, timeline = len(commands) > 1, self._testbed.timeline
-        raced = [at for at, words in enumerate(commands) if words[1] in self._keys]
+        keys = *self._keys, self._lock
+        raced = [at for at, words in enumerate(commands) if words[1] in keys]
         step = RaceCall(tuple(commands[at] for at in raced), is_long, sent=timeline.now)
         self._race += [step] * bool(raced)
         framed = [("MULTI",), *commands, ("EXEC",)] if is_long else commands
@@ -209,7 +235,9 @@ class OverlappingSteps(ScriptedClients):
         self._send(self._draw(["MGET keys"], 1), 0, None)
         self.wait()
         testbed = self._testbed
-        is_evicted = testbed.monitor.evictions.any_since(self._began, self._keys)
+        is_evicted = testbed.monitor.evictions.any_since(
+            self._began, [*self._keys, self._lock]
+        )
         if is_evicted or (self._cluster.settings.redis_local and not self._is_majority):
             return
         if testbed.verdicts.judges("order: long steps", self._excuse()):
