@@ -173,13 +173,13 @@ EVICTIONS = (
     ),
     _tested(
         "a renewal undoes what an eviction has forgotten",
-        "siblings[at].ts < later.ts and",
-        "False and",
+        "siblings[at].ts < later.ts or _is_replaced(state, evicting)",
+        "False",
         "histories.DeleteTests.test_beside_evictions",
     ),
     _tested(
         "an eviction beats a concurrent addition",
-        " and not _after(state, deferred).items",
+        "if not _after(state, deferred).items",
         "",
         "histories.DeleteTests.test_beside_evictions",
     ),
@@ -191,7 +191,7 @@ EVICTIONS = (
     ),
     _tested(
         "HDEL of an evicted hash writes nothing",
-        " or (history.deferred and not history.seen)",
+        ".overtake()",
         "",
         "deletes.DeleteTests.test_removed_items",
     ),

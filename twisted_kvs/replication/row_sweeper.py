@@ -55,7 +55,7 @@ from twisted_kvs.core.replica.eviction import empty_head, seal
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.rows import ROWS, head_of, rows_of
 from twisted_kvs.core.values import CRDT, DAMAGED, merges
-from twisted_kvs.core.versions import Version, has_any_value, visible
+from twisted_kvs.core.versions import Version, has_any_value, lost_to_eviction, visible
 
 from .orphans import Orphan, Orphans
 from .outage_compaction import Absence
@@ -437,7 +437,8 @@ class RowSweeper:
         """Read a list's key, and adopt the lanes that it shows; None if unreadable."""
         antichains = self._replica_set.replica.antichains
         siblings = antichains.applied(head_of(prefix))
-        values = [one.value for one in siblings]
+        lost = lost_to_eviction(siblings)
+        values = [one.value for one in siblings if one.dot not in lost]
         try:
             states = [State.of(value) for value in values if merges(value)]
         except ValueDamaged:

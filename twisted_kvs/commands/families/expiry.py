@@ -94,7 +94,7 @@ def expire(keyspace: Keyspace, args: Args, *, unit: TimeUnit) -> Reply:
     if before is None:
         # The value may have been evicted.  Only LT holds whatever its TTL was.
         if expires <= keyspace.wall_us and options.keys() <= {b"LT"}:
-            keyspace.delete(key)
+            keyspace.delete(key, is_blind=False)
         return 0
     holds = {
         b"NX": not before,

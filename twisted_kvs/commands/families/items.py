@@ -66,6 +66,8 @@ def remove(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
     args.meter.charge(ITEM_US * len(args))
     names = [name for name in dict.fromkeys(args.rest()) if name in items]
     keyspace.remove(key, kind, names)
+    if not names:
+        keyspace.draft(key, kind).overtake()  # An evicted value may have had them.
     return len(names)
 
 

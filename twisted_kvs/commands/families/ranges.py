@@ -177,7 +177,7 @@ def zremrange(keyspace: Keyspace, args: Args, *, by: By) -> Reply:
     keyspace.editing(key, ZSET)
     ranks = choose(args, ranking := keyspace.ranking(key))
     if len(ranks) == len(ranking) > PART_ITEMS:
-        keyspace.delete(key)
+        keyspace.clear(key, deletes=False)
     else:
         keyspace.remove(key, ZSET, names_in(_entries(args, ranking, ranks)))
     return len(ranks)

@@ -85,7 +85,7 @@ def getdel(keyspace: Keyspace, args: Args) -> Reply:
     """GETDEL: delete a key, and return its string value."""
     key = args.key()
     held = keyspace.get(key)
-    keyspace.delete(key)
+    keyspace.delete(key, is_blind=False)
     return _shown(args, held)
 
 
@@ -101,7 +101,7 @@ def getex(keyspace: Keyspace, args: Args) -> Reply:
         # As in Redis, a bad time is no error without a value.
         with suppress(RedisError):
             if 0 < due_of(keyspace, args, options) <= keyspace.wall_us:
-                keyspace.delete(key)  # The value may have been evicted.
+                keyspace.delete(key, is_blind=False)
     return _shown(args, held)
 
 

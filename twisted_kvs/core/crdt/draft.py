@@ -126,10 +126,13 @@ class Draft:
 
     def remove(self, names: list[bytes]) -> None:
         """Remove fields or members; ``names`` must be distinct and present."""
-        history = self.state.history
-        # An evicted value may have had the names, so its renewals must lose (R45).
-        if names or (history.deferred and not history.seen):
+        if names:
             self.state.remove(names, self._change())
+
+    def overtake(self) -> None:
+        """Write a key if it is evicted, so that renewals of its value lose (R45)."""
+        if self.state.history.deferred and not self.state.history.seen:
+            self.empty()
 
     def expire(self, expires: int) -> None:
         """Change when the value expires; 0: never."""

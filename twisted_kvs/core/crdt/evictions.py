@@ -13,27 +13,34 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from .join import Dated, join_states
+from .lanes import writer_of_lane
 from .state import History, State
 
 DEFERRING_PROTOCOL = 9
 """From this agreed protocol version on, evictions carry a deferred delete."""
-DEFERRED_BYTES_MAX = 64 * 1024
-"""A deferred delete of this size takes in no further eviction.  It grows with each one
-while a member is away, and that member has the oldest value."""
+WRITERS_MAX = 64
+"""A deferred delete keeps so many writers, the oldest.  Each eviction adds one while a
+member is away, and that member has the oldest value."""
 
 
 def defer_delete(state: State, stamp: int) -> list[bytes]:
     """Empty the state of a value; return the deferred delete for its eviction."""
     old = state.history
-    if sum(map(len, old.deferred)) >= DEFERRED_BYTES_MAX:
-        return old.deferred
     state.clear(stamp)
     apply_deferred(state)
-    bare = History(seen=old.seen, horizon=old.horizon, lanes=old.lanes)
+    newest = set(sorted(old.seen, key=old.seen.__getitem__)[WRITERS_MAX:])
+    bare = History(
+        seen={w: n for w, n in old.seen.items() if w not in newest},
+        horizon=old.horizon,
+        lanes={a: n for a, n in old.lanes.items() if writer_of_lane(a) not in newest},
+        born=old.born,
+    )
     delete = State(state.kind, {}, {}, bare)
     # This keeps the totals of increments, but no content.
     for name in state.records():
-        delete.store(name, state.cell(name))
+        cell = state.cell(name)
+        cell.shares = {w: one for w, one in cell.shares.items() if w not in newest}
+        delete.store(name, cell)
     return [delete.pack()]
 
 
@@ -50,8 +57,8 @@ def apply_deferred(emptied: State) -> None:
 def overtaken(siblings: Sequence[Dated]) -> set[int]:
     """
     Return the indexes of the siblings that a join leaves out: they add nothing to an
-    evicted value, and the evicting side has written the key later.  So a renewal undoes
-    no write or removal that the eviction has forgotten.
+    evicted value, and the evicting side has written the key later, or created it anew.
+    So a renewal undoes no write or removal that the eviction has forgotten.
 
     :raises ValueDamaged: if one cannot be decoded.
     """
@@ -62,11 +69,27 @@ def overtaken(siblings: Sequence[Dated]) -> set[int]:
         for later, evicting in zip(siblings, states, strict=True)
         if (deferred := evicting.history.deferred)
         for at, state in alive.items()
-        if siblings[at].ts < later.ts and not _after(state, deferred).items
+        if siblings[at].ts < later.ts or _is_replaced(state, evicting)
+        if not _after(state, deferred).items
     }
-    # If another sibling keeps the value, their TTLs and removals still count.
-    kept = {writer for at in alive.keys() - found for writer in alive[at].history.seen}
-    return {at for at in found if kept.isdisjoint(alive[at].history.seen)}
+    kept = [alive[at].history.seen for at in alive.keys() - found]
+    return {at for at in found if not _is_needed(alive[at].history.seen, kept)}
+
+
+def _is_replaced(state: State, evicting: State) -> bool:
+    if evicting.items and state.history.deferred:
+        return False  # Else two siblings could leave each other out.
+    deletes = map(State.of, evicting.history.deferred)
+    return any(one.history.born != state.history.born for one in deletes)
+
+
+def _is_needed(seen: dict[bytes, int], kept: list[dict[bytes, int]]) -> bool:
+    """Whether other siblings keep the same value, and lack a TTL or removal of this."""
+    same = [other for other in kept if not other.keys().isdisjoint(seen)]
+    return bool(same) and all(
+        any(stamp > other.get(writer, 0) for writer, stamp in seen.items())
+        for other in same
+    )
 
 
 def _after(state: State, deferred: list[bytes]) -> State:

@@ -90,8 +90,9 @@ def empty_head(replica: Replica, key: str) -> list[Version]:
     """Delete a collection whose pages are all gone; a concurrent addition stays."""
     siblings = replica.antichains.applied(key)
     if won := visible(siblings):
-        emptied = replica.editor.replacing(siblings, None, 0, won.ts)
-        return _remove(replica, [((key, *emptied), won.ts, ())])
+        (draft := replica.editor.begin(siblings, won.ts)).empty()
+        emptied = key, draft.close(), draft.state.expires
+        return _remove(replica, [(emptied, won.ts, ())])
     return []
 
 

@@ -164,6 +164,11 @@ def demand_overtaken(
     """
     for one in siblings:
         later = [v for v in siblings if v.evicted and v.write.ts > one.write.ts]
+        if one in lost:
+            # Whatever the clocks say, a side that has added something has written.
+            later += [
+                v for v in siblings if any(e.added - one.added for e in v.evicted)
+            ]
         evicted = {old for other in later for old in other.evicted}
         had = {effect for old in evicted for effect in old.added}
         if one in lost:
