@@ -76,8 +76,6 @@ class EarlyAnswerTests(SynchronousTestCase):
     def test_full_disk(self) -> None:
         """An export warns if the writes cannot be committed."""
         self.begin(1)
-        self.line.ask("DEL", "q")  # A stale page of it would end the export.
-        self.world.cluster.advance(1)
         self.line.ask("SET", "k", "v")
         self.primary.disk.full = True
         text, said = self.export(self.primary.name)
@@ -96,7 +94,7 @@ class EarlyAnswerTests(SynchronousTestCase):
     def test_full_disk_and_long_list(self) -> None:
         """The error names the cause."""
         self.begin(1)
-        self.line.ask("SET", "k", "v")
+        self.line.ask("RPUSH", "q", "last")
         self.primary.disk.full = True
         error = self.assertRaises(Unanswered, self.export, self.primary.name)
         self.assertIn("cannot commit", str(error))

@@ -6,7 +6,7 @@ import math
 from typing import Any
 
 from tests.selection import slow
-from twisted_kvs.commands.families.ranges import PART_ITEMS
+from twisted_kvs.commands.families.items import PART_ITEMS
 from twisted_kvs.core.crdt import evictions
 
 from .capped import VALUE, CappedCase

@@ -111,6 +111,15 @@ class HandoverTests(LongStepCase):
         injector.end(0)
         self.assertEqual(self.lines[2].ask("GET", "lock", limit_s=3), b"first")
 
+    def test_others_have_ended(self) -> None:
+        """Neither the node nor its client waits for replicas whose ports are closed."""
+        stopped = self.stop_after_transaction()
+        send_together(line := self.own_client(0), "INCR n", "SLEEP 8")
+        for at in 1, 2, 3:
+            self.cluster.network.close_port(self.cluster.processes[at].boot_id)
+        self.cluster.wait(stopped, limit_s=4)
+        self.assert_refused(outcome(line), "TRYAGAIN")
+
     def test_full_successors(self) -> None:
         """The primary does not wait for them, and logs a node failure."""
         stopped = self.stop_after_transaction()

@@ -81,6 +81,8 @@ class Peer:
     """Whether the peer, as the primary, has left a request unanswered for too long, and
     has answered nothing since.  Unconditional commands then do not wait for it
     (R58)."""
+    refused: bool = False
+    """Whether the last message that failed has found the peer's port closed."""
     unreachable: bool = False
     """Whether, since its last answer, the peer has refused a connection, or messages to
     it have failed for ``dead_after_s``.  This node then leaves it out of the failover
@@ -452,6 +454,7 @@ class Members:
         peer, now = self.peer(name), self._runtime.now()
         if peer.answered_at > asked_at:
             return
+        peer.refused = refused
         if peer.failed_since is None:
             peer.failed_since = now
         if refused or now - peer.failed_since >= self._runtime.settings.dead_after_s:

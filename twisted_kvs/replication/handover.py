@@ -151,7 +151,9 @@ class Handover:
                 return f"{cause} has made no progress for {STALLED_S:.0f} s"
             pause_s = min(_LOOK_S[0] + (now - began) / 10, _LOOK_S[1])
             await deferLater(runtime.clock, pause_s)
-        return "no other replica takes its writes" if progress[0] else None
+        # Nodes that are stopped together resign within moments.
+        is_deserted = runtime.now() - began > self.takeover.probe_s()
+        return "no other replica takes its writes" if is_deserted else None
 
     def _find_successors(self, orders: list[PrimaryOrder]) -> list[Name]:
         """List the next primaries.  The last one stays even if it is out of reach."""
@@ -160,4 +162,10 @@ class Handover:
             others = [name for name in order.queue() if name != me]
             known[order] = others[0] if others else known.get(order, me)
         names = sorted({known[order] for order in orders} - {me})
-        return [name for name in names if self.replica_set.of(name).place]
+        return [name for name in names if not self._has_stopped(name)]
+
+    def _has_stopped(self, name: Name) -> bool:
+        peer = self.members.peer(name)
+        return not self.replica_set.of(name).place or (
+            peer.unreachable and peer.refused
+        )

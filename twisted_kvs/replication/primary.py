@@ -225,6 +225,11 @@ class PrimaryOrder:
         """Whether this node has resigned, and another replica takes its requests."""
         return self._resigned and self.answers
 
+    @property
+    def is_deserted(self) -> bool:
+        """Whether this node is about to end, and knows no replica that goes on."""
+        return self._resigned and not (self._may_return or self.queue())
+
     def go_last(self) -> None:
         """Stop being the primary, and take the last place."""
         self._place = 0

@@ -307,7 +307,8 @@ class RoutingPolicy:
                 return False
         elif self.replica_set.committer.full and not self.primary_order.queue():
             return False
-        if now >= route.ends_at or self.in_flight.stopping:
+        is_ending = self.in_flight.stopping or self.primary_order.is_deserted
+        if now >= route.ends_at or is_ending:
             return False
         vacant_s = self.takeover.of(request.options.site).vacant_s
         if request.conditional:

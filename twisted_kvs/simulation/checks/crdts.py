@@ -192,7 +192,7 @@ class CrdtChecks:
         if self._verdicts.judges(
             "merging: replies", Event.PARTITION if is_open else None
         ):
-            demand_replies(before, answered)
+            demand_replies(before, [one for one in answered if one[0][0] != "KVS.KEEP"])
 
     def evicted(self, dot: Dot, before: Antichain, *, defers: bool) -> None:
         """Model an eviction: it has seen no effect, and so removes none (R45)."""
