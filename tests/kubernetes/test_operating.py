@@ -47,8 +47,9 @@ class OperatingTests(KubernetesCase):
         self.assertIn("such as data-kvs-0", str(refused))
 
     def test_from_the_released_chart(self) -> None:
-        """An upgrade restarts no pod, refuses mistakes, and lets tokens be rotated."""
+        """Then growing restarts no pod, mistakes are refused, and tokens rotate."""
         self.install(chart=RELEASED)
+        self.upgrade("nodes=3")  # The pods restart, to get more time for their stop.
         pods = self.pods()
         self.upgrade("nodes=4")
         self.assertLessEqual(pods.items(), self.pods().items())

@@ -256,6 +256,9 @@ class PromiseChecks:
         """Check that a decision comes after the last one, whatever their keys (R38)."""
         name, vv = process.name, process.node.replica.applied.vv
         requests = [one.request for one in batch.accepted if one.request.needs_primary]
+        # A node that is not added yet is a cluster of its own.
+        if self._timeline.find([Cause.NOT_ADDED], since=self._timeline.now, node=name):
+            return
         for site in sorted({one.options.site for one in requests}):
             other, made, at = self._decided.get(site, (name, {}, 0.0))
             actor = batch.long.last[0] if batch.long else process.node.replica.actor

@@ -114,9 +114,10 @@ class OverlappingSteps(ScriptedClients):
         """Also write if the primary has begun a commit, and let the next one linger."""
         super().look()
         for process in self._cluster.processes:
-            for view in process.node.replica.antichains.views:
-                assert isinstance(view, SnapshotView)
-                self._check_view(view)
+            readers = process.node.reads._queries._long_steps.running
+            for step in *readers, *process.node.long_steps.running:
+                if step._has_begun and not step.view.is_fixed:
+                    self._check_view(step.view)
         disk = self._cluster.disks.get(self._testbed.at(self._primary))
         if self._writes and disk and not disk.lingers:
             self._writes -= 1
