@@ -301,3 +301,20 @@ class ClusterTests(TrackingCase):
         self.assert_dropped(line)
         self.injector.heal()
         self.assert_dropped(line, "s", seconds=5)
+
+
+class PastTests(TrackingCase):
+    """A replica has a write, but lacks an earlier one of a node that is cut off."""
+
+    def test_later_writes_name_the_whole_past(self) -> None:
+        """The position of the feed is no causal payload."""
+        self.start(3, 3)
+        self.cluster.advance(2)
+        line, client = self.track(0), self.client()
+        self.simulation.injector.partition(0b100)
+        client.put(self.names[2], "first", 1)
+        client.put(self.names[0], "second", 2)
+        self.cluster.advance(1)
+        line.ask("GET", "k", limit_s=5)
+        past = self.port_of(0).shared.session.past
+        self.assertEqual(past.vector, self.node(0).replica.durable.clock)

@@ -15,6 +15,13 @@ def _undone(rule: str, says: str, old: str, new: str, *, test: str) -> Mutation:
 
 REPAIRS = (
     _undone(
+        "R51",
+        "a tracked read takes the position of the feed for a payload",
+        "self._seen, turn = watched.payload.vector,",
+        "self._seen, turn = checkpoint.seen,",
+        test="resp.test_tracking.PastTests",
+    ),
+    _undone(
         "R38",
         "a primary resigns while its successor is far behind",
         "await self._close_gap([one for one in orders if one.is_primary])",

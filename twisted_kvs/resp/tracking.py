@@ -236,7 +236,8 @@ class Tracking:
 
     async def _tell(self, watched: Watched) -> None:
         checkpoint = self._node.tokens.read_checkpoint(watched.checkpoint, prefix="")
-        self._seen, turn = checkpoint.seen, self._node.runtime.turn
+        # Not the checkpoint, which may cover a write without its past.
+        self._seen, turn = watched.payload.vector, self._node.runtime.turn
         if watched.reset:
             self._drop_all()
         expired = [_name(one.key) for one in watched.events if one.name == "expired"]

@@ -243,12 +243,16 @@ class CountTests(ExcuseCase):
             ]
         )
         settings = Settings(
-            page_size=PageSize(items=1), id_keys=ID_KEYS, redis_commit_ms=50
+            page_size=PageSize(items=1),
+            id_keys=ID_KEYS,
+            redis_commit_ms=50,
+            majority_keys=("major.*",),
         )
         far = Simulation(settings, nodes=2, sites=Sites("ab", 80))
         far.step(("renew", 0))
         far.step(("take_ids", 0))
         far.step(("empty_from_both_sides", 0))
+        far.step(("use_majority_keys", 0))
         counts = simulation.testbed.verdicts.counts + far.testbed.verdicts.counts
         counted = {name.partition(":")[0] for name, _ in counts}
         # A logged error fails the run, whatever has happened.

@@ -64,6 +64,8 @@ class CheckerTests(MajorityCase):
         self.injector.replace(1)
         self.majority.use_majority_keys(0)
         self.patch(Rounds, "is_majority", lambda *_: True)
+        # That checker would notice it first.
+        self.patch(self.simulation.monitor.promises, "answered", lambda *_: None)
         with self.caught("majority", ""):
             self.injector.partition(0b001)
             self.after(5)

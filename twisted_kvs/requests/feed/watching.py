@@ -231,6 +231,9 @@ class Watches:
         # Not the vector of all writes heard of: Redis clients would wait for writes
         # that no node has.
         vector = join(replica.durable.closed, page.upto)
+        if all_changes:
+            # A tracked read must show all that the feed has passed, or it stays cached.
+            vector = replica.durable.clock
         return Watched(
             reset=all_changes and has_gap,
             entries=[
