@@ -315,6 +315,7 @@ class PastTests(TrackingCase):
         client.put(self.names[2], "first", 1)
         client.put(self.names[0], "second", 2)
         self.cluster.advance(1)
-        line.ask("GET", "k", limit_s=5)
+        line.send("GET", "k")
+        self.cluster.advance(2)
         past = self.port_of(0).shared.session.past
         self.assertEqual(past.vector, self.node(0).replica.durable.clock)

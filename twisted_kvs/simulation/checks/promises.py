@@ -27,10 +27,11 @@ from twisted_kvs.core.causality import (
     Name,
     VersionVector,
     actor_name,
+    all_actors,
     both_actors,
     covers,
     leq,
-    meet,
+    restrict,
 )
 from twisted_kvs.core.messages.forwards import Forward
 from twisted_kvs.core.messages.peer import (
@@ -195,7 +196,8 @@ class PromiseChecks:
         """Check that a primary lets another take over only with its writes on disk."""
         since = self._timeline.now - SETTLED_S
         if not self._timeline.find([Cause.FULL_DISK], since=since, node=process.name):
-            kept = meet(decided, process.node.replica.applied.vv)
+            # An earlier incarnation may have dropped its writes, or rolled them back.
+            kept = restrict(decided, all_actors(process.node.replica.actor))
             self._demand_on("handovers", process, kept, has)
 
     # Clients.

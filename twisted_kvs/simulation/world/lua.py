@@ -79,8 +79,11 @@ class SimulatedLua(LuaProcess):
         if source == _SLOW and isinstance(arguments, list):
             if not isinstance(self.pause, MethodType):
                 raise NeedsMore("this takes too long")
-            for _ in range(round(float(arguments[0]) / _REST_S)):
-                cast(Slices, self.pause.__self__).rest(_REST_S)
+            # A real script pauses often enough to notice a forwarded read's limit.
+            seconds = float(arguments[0])
+            rest_s = _REST_S if seconds >= 1 else _REST_S / 5
+            for _ in range(round(seconds / rest_s)):
+                cast(Slices, self.pause.__self__).rest(rest_s)
         return self._converse(msgpack.encode(["run", *script]), call)
 
     def _converse(
