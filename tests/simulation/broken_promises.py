@@ -106,5 +106,7 @@ PROMISES = (
                 "self.last_decision = self._replica_set.replica.durable_commit",
             ),
         ),
+        test="tests.requests.routing.test_policy.RaceTests"
+        ".test_resignation_during_a_commit",
     ),
 )

@@ -76,6 +76,16 @@ class RaceTests(ChangeCase):
         statuses = [self.cluster.wait(each).status for each in (first, second)]
         self.assertEqual(statuses, [201, 412])
 
+    def test_resignation_during_a_commit(self) -> None:
+        """The successor waits for a decision that was made just before."""
+        self.cluster.disks[self.names[0]].delay_s = 0.4, 0.4
+        first = self.send(0, PUT, Write("k", b"1", NO_VALUE))
+        self.cluster.advance(0.01)
+        self.node(0).primary_order.resign()
+        second = self.send(1, PUT, Write("k", b"2", NO_VALUE))
+        statuses = [self.cluster.wait(each).status for each in (first, second)]
+        self.assertEqual(statuses, [201, 412])
+
     def test_stand_in_steps_down(self) -> None:
         """A write that it took as a serving replica gets no stale mark."""
         self.simulation.injector.partition(0b0010)

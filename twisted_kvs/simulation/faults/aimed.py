@@ -153,6 +153,7 @@ class AimedFaults:
         """A process is killed, and its journal is shortened or torn."""
         name, rng = self._testbed.at(node), Random(draw)
         self._monitor.note()
+        self._monitor.promises.look()  # While the journal is whole.
         self._injector.end(node)
         if (disk := self._cluster.disks.get(name)) and disk.journal.size:
             kept_bytes = rng.randrange(disk.journal.size)

@@ -276,7 +276,11 @@ class FaultInjector:
         self.cluster.wait(stopped, limit_s=BUSY_S + STOPPED_S)
         # The node stays for its successor and its clients, which faults may hold up.
         excuse = timeline.find((*NO_ORDER, *DELAYS), since=began - SETTLED_S)
-        if timeline.now - began > STOPPED_S and not (excuse or timeline.destroyed_by):
+        limit_s, view = STOPPED_S, process.node.members.view.members
+        staying = view.intersection(self.cluster.nodes) - {process.name}
+        if self.cluster.settings.majority_keys and 2 * len(staying) <= len(view):
+            limit_s += self.cluster.settings.failover_s  # Its clients wait for votes.
+        if timeline.now - began > limit_s and not (excuse or timeline.destroyed_by):
             late = f"{process.name} took {timeline.now - began:.3f} s to stop"
             raise Violation("answers", late)
         assert not self.clients.is_asked(process), (
