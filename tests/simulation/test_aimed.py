@@ -7,8 +7,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.selection import slow
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.simulation.fault_kinds import MOMENTS
+from twisted_kvs.simulation.scenarios.majority_clients import PATTERNS
 from twisted_kvs.simulation.simulation import Simulation
-from twisted_kvs.simulation.workloads.majority_clients import PATTERNS
 
 
 @slow

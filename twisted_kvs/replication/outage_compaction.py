@@ -18,7 +18,6 @@ from twisted.logger import Logger
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.commands.key_patterns import compiled
 from twisted_kvs.core.causality import EMPTY, Name, VersionVector, actor_name, join, leq
 from twisted_kvs.core.freed import FREED_BYTES_MIN
 from twisted_kvs.core.gc.key_filter import add_key
@@ -178,8 +177,8 @@ class AbsenceCompaction:
     def free(self, keys: list[str], passed_us: int) -> list[Version]:
         """Free the space of the expired values among ``keys``; return the writes."""
         # With a clock that is ahead, this would evict them without a vote.
-        spared = compiled(self._runtime.settings.majority_keys) or ()
-        keys = [key for key in keys if key not in spared]
+        if majority := self._replica_set.replica.majority_writes:
+            keys = [key for key in keys if key not in majority.keys]
         made = free_expired(self._replica_set.replica, keys, passed_us)
         self._replica_set.committer.expect(made)
         return made

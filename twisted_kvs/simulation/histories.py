@@ -21,10 +21,10 @@ from .knobs import Knobs, turned
 from .model.jobs import ID_KEYS
 from .modes import GROUPS, MAJORITY, MERGING, PLAIN
 from .scenarios.evictions import CAP_BYTES
+from .scenarios.majority_clients import PATTERNS
 from .simulation import Simulation
 from .testbed import spell
 from .violation import Violation
-from .workloads.majority_clients import PATTERNS
 from .world.sites import Sites
 
 _CLIENTS = {one.name for mode in (PLAIN, MERGING, GROUPS) for one in mode.workloads}

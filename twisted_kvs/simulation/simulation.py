@@ -46,6 +46,7 @@ from .scenarios.crdt_compaction import CrdtScenarios
 from .scenarios.evictions import CACHE_KEYS, EvictionScenarios
 from .scenarios.ids_and_trims import IdsAndTrims
 from .scenarios.long_steps import LongStepScenarios
+from .scenarios.majority_clients import MajorityClients
 from .scenarios.pages import PageScenarios
 from .scenarios.releases import ReleaseScenarios
 from .scenarios.replication import Scenarios
@@ -57,7 +58,6 @@ from .workloads.caching_clients import CachingClients
 from .workloads.clients import PATIENCE_S, Clients
 from .workloads.crdt_clients import CrdtClients
 from .workloads.feed_streams import FeedStreams
-from .workloads.majority_clients import MajorityClients
 from .workloads.overlapping_steps import OverlappingSteps
 from .workloads.overload import Overload
 from .workloads.pubsub import PubSubClients

@@ -6,7 +6,7 @@ from tests.selection import slow
 from tests.simulation.excuses.test_excuses import ExcuseCase
 from twisted_kvs.requests.majority.rounds import Rounds
 from twisted_kvs.simulation.excuses.events import Cause
-from twisted_kvs.simulation.workloads.majority_clients import PATTERNS
+from twisted_kvs.simulation.scenarios.majority_clients import PATTERNS
 
 
 class MajorityCase(ExcuseCase):

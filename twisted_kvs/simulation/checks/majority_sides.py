@@ -21,8 +21,9 @@ from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import NO_VOTE, SETTLED_S
 from twisted_kvs.simulation.model.jobs import QueueCall
 from twisted_kvs.simulation.model.oracle import Write, covered, joined
-from twisted_kvs.simulation.testbed import Testbed
 from twisted_kvs.simulation.violation import Violation
+
+from .facts import Facts
 
 PREFIX, CHECKER = "major.", "majority"
 
@@ -30,9 +31,9 @@ PREFIX, CHECKER = "major.", "majority"
 class MajoritySides:
     """Follows the sides, and sees each write of a majority key."""
 
-    def __init__(self, testbed: Testbed) -> None:
-        self._cluster, self._oracle = testbed.cluster, testbed.monitor.oracle
-        self._timeline, self._verdicts = testbed.timeline, testbed.verdicts
+    def __init__(self, facts: Facts) -> None:
+        self._cluster, self._oracle = facts.cluster, facts.oracle
+        self._timeline, self._verdicts = facts.timeline, facts.verdicts
         self.written_at: dict[Write, float] = {}
         self._seen = 0
         self._shape: object = None

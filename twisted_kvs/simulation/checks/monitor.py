@@ -124,7 +124,7 @@ class Monitor:
         self.oracle.latest_us = lambda: max(cluster.latest_us.values(), default=0)
         self.invariants = Invariants(self.oracle)
         self.refusals = RefusalChecks(self.timeline, self.verdicts)
-        facts = Facts(
+        self.facts = facts = Facts(
             cluster=cluster,
             oracle=self.oracle,
             timeline=self.timeline,

@@ -26,9 +26,12 @@ from twisted_kvs.simulation.model.jobs import Act, QueueCall
 from twisted_kvs.simulation.model.linearizability import LIFE_S
 from twisted_kvs.simulation.testbed import Testbed, operation
 from twisted_kvs.simulation.violation import Violation
-
-from .clients import Clients
-from .queue_clients import Script, ScriptedClients, call_of
+from twisted_kvs.simulation.workloads.clients import Clients
+from twisted_kvs.simulation.workloads.queue_clients import (
+    Script,
+    ScriptedClients,
+    call_of,
+)
 
 PATTERNS = (f"{PREFIX}*",)
 _COUNTER, _LIST = f"{PREFIX}counter", f"{PREFIX}list"
@@ -49,7 +52,7 @@ class MajorityClients(ScriptedClients):
         super().__init__(testbed, clients)
         self._injector, self._timeline = injector, testbed.timeline
         self._gaps = VoteGaps(self._cluster, self._timeline)
-        self._sides = MajoritySides(testbed)
+        self._sides = MajoritySides(testbed.monitor.facts)
         self._rng: Random | None = None
         self._looked, self._only_reads = 0.0, False
         self._counts: dict[QueueCall, int] = {}
