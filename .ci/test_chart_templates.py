@@ -122,7 +122,7 @@ class ReleasedTests(ChartCase):
     """What worked with the chart of the last release keeps working."""
 
     def test_same_objects(self) -> None:
-        """An upgrade changes no name, selector or volume, and restarts no pod."""
+        """An upgrade changes no name, selector, volume or container."""
 
         def lasting(objects: list[Object]) -> list[object]:
             # Secrets are random, and a job is replaced at each change.

@@ -221,7 +221,7 @@ EVICTIONS = (
     ),
     _tested(
         "a majority key is freed",
-        " if key not in spared]",
+        " if key not in majority.keys]",
         "]",
         "majority_keys.MajorityKeyTests.test_not_freed",
     ),

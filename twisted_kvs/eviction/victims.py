@@ -14,7 +14,6 @@ import math
 from collections.abc import Iterator
 
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.commands.key_patterns import compiled
 from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.replica.recent_reads import RecentReads
 from twisted_kvs.core.rows import is_internal, outside
@@ -45,7 +44,8 @@ class Victims:
         self._policy, self._rng = runtime.settings.eviction_policy, runtime.rng
         self._wall_us = runtime.wall_us
         self._volatile = self._policy.startswith("volatile")
-        self._majority_keys = compiled(runtime.settings.majority_keys) or ()
+        majority = self._replica.majority_writes
+        self._majority_keys = majority.keys if majority else ()
         self.laps = 0
         """How often the scan of all candidates has reached its end."""
         self._restart()
