@@ -293,6 +293,7 @@ STEPS = (
         "R38",
         "the old primary hands over before its last decision is on disk",
         (("return replica.durable_commit < min(", "return False and min("),),
-        test="tests.requests.routing.test_policy.RaceTests.test_a_slow_disk",
+        test="tests.requests.routing.test_policy.RaceTests"
+        ".test_resignation_during_a_commit",
     ),
 )
