@@ -31,7 +31,7 @@ from .replica_set import TIER, ReplicaSet
 from .takeover import Takeover
 
 STALLED_S = 20.0
-"""A handover fails if neither the own disk nor the successor gets on for so long."""
+"""A handover fails if it makes no progress for this long."""
 QUICK_S = 0.1
 """A successor that catches up within this time and two round trips is close enough."""
 _LOOK_S = 0.005, 0.1

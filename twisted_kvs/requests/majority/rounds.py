@@ -169,7 +169,7 @@ class Rounds:
         self._runs = False
 
     async def _round(self) -> str | None:
-        """Return why there is no majority for the majority keys on this disk."""
+        """Ask the members for their votes; return why there is no majority, if so."""
         order, durable = self.primary_order, self.replica_set.replica.durable
         reached, began = self.reached(), self.runtime.now()
         term = order.term if order.is_primary else None

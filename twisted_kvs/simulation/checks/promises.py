@@ -80,7 +80,8 @@ class PromiseChecks:
         self._safe: VersionVector = {}
         """All that was ever on a disk or in a journal."""
         self._decided: dict[str, tuple[Name, VersionVector, float]] = {}
-        """By site: who has decided last, its own writes then, and the time."""
+        """For each site: the primary that made the last write, a vector that covers
+        this write, and its time."""
         self._missed: list[str] = []
 
     def _demand(self, part: str, holds: bool, *what: object) -> None:
