@@ -61,7 +61,7 @@ EARLY_ANSWERS = (
     ),
     _broken(
         "a journaled write is refused as not written",
-        "StillJournaled(SLOW_DISK) if stays else ",
+        "MayBeStored(SLOW_DISK) if stays else ",
         "",
         "FaultTests.test_http_write_in_the_journal",
     ),

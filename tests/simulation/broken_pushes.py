@@ -1,4 +1,4 @@
-"""Ways to break the pacing of pushes (R8), and their frames (R56)."""
+"""Ways to break paced and speculative pushes (R8), and their frames (R56)."""
 
 from __future__ import annotations
 
@@ -24,6 +24,64 @@ PACING = (
         "a node stops without its paced pushes",
         (("await self.pushes.finish()", "pass"),),
         test=f"{_TESTS}.OneCopyTests.test_stop",
+    ),
+)
+
+_SPECULATION = "tests.protocol.test_speculation"
+
+SPECULATION = (
+    Mutation(
+        "R8",
+        "a write leaves before its past is durable",
+        (("and leq(last.past, including(had, last.dot))", ""),),
+    ),
+    Mutation(
+        "R8",
+        "a replica takes a speculative push although it has later writes",
+        (("leq(has, upto)\n", "True\n"),),
+        test=f"{_SPECULATION}.CrashTests.test_a_late_push",
+    ),
+    Mutation(
+        "R8",
+        "ids leave before their commit",
+        (("one.has_ids or ", ""),),
+        test=f"{_SPECULATION}.HealthyTests.test_ids_and_majority_keys",
+    ),
+    Mutation(
+        "R8",
+        "majority keys leave before their commit",
+        ((" or one.request.options.majority", ""),),
+        test=f"{_SPECULATION}.HealthyTests.test_ids_and_majority_keys",
+    ),
+    Mutation(
+        "R8",
+        "the last release gets speculative pushes",
+        (("SPECULATING_PROTOCOL = 9", "SPECULATING_PROTOCOL = 0"),),
+        test=f"{_SPECULATION}.OlderTests.test_none",
+    ),
+    Mutation(
+        "R8",
+        "a write that may have reached a peer runs again",
+        (("self._failed.may_have_spread(dot)", "False"),),
+        test=f"{_SPECULATION}.FullDiskTests.test_no_answer",
+    ),
+    Mutation(
+        "R8",
+        "a write that no disk has is acknowledged",
+        (("if made and made.is_stored:", "if made:"),),
+        test=f"{_SPECULATION}.FullDiskTests.test_no_disk_has_room",
+    ),
+    Mutation(
+        "R8",
+        "a rollback does not wait for the answers of peers",
+        (("if made.due or made.unanswered:", "if False:"),),
+        test=f"{_SPECULATION}.FullDiskTests.test_one_holder_of_a_lock",
+    ),
+    Mutation(
+        "R8",
+        "a write has one copy after its failed commit",
+        (("self._offer(made, self._peers())", "pass"),),
+        test=f"{_SPECULATION}.FullDiskTests.test_the_write_counts_once",
     ),
 )
 

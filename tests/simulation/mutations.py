@@ -39,7 +39,7 @@ from tests.simulation.broken_majority import MAJORITY
 from tests.simulation.broken_pages import PAGES
 from tests.simulation.broken_preloads import PRELOADS
 from tests.simulation.broken_promises import PROMISES
-from tests.simulation.broken_pushes import FRAMES, PACING
+from tests.simulation.broken_pushes import FRAMES, PACING, SPECULATION
 from tests.simulation.broken_queues import QUEUES
 from tests.simulation.broken_reads import READS
 from tests.simulation.broken_repairs import REPAIRS
@@ -77,6 +77,7 @@ MUTATIONS = (
     *PRELOADS,
     *FRAMES,
     *PACING,
+    *SPECULATION,
     *QUEUES,
     *CONSUMER_GROUPS,
     *EVICTIONS,

@@ -8,7 +8,7 @@ The caller starts exchanges and does not wait for them.
 
 Rules: R8, eager push; R12, stable; R15, roles; R16, view; R19, gossip;
 R28, lost writes; R34, garbage collection in CRDTs; R39, sites;
-R41, links between sites.
+R41, links between sites; R55, early answers.
 """
 
 from __future__ import annotations
@@ -24,7 +24,15 @@ from twisted.python.failure import Failure
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.view_changes import ViewChanges
-from twisted_kvs.core.causality import EMPTY, Name, VersionVector, join, leq, restrict
+from twisted_kvs.core.causality import (
+    EMPTY,
+    Name,
+    VersionVector,
+    covers,
+    join,
+    leq,
+    restrict,
+)
 from twisted_kvs.core.cluster.gossip import PeerShuffle
 from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.errors import (
@@ -50,6 +58,7 @@ from twisted_kvs.core.messages.peer import (
     Push,
     PushAnswer,
     Refused,
+    SpeculativePush,
     Standing,
     Vectors,
 )
@@ -65,6 +74,7 @@ from .lost_writes import LostWrites
 from .messenger import Messenger
 from .replica_set import ReplicaSet
 from .site_links import PART_SCALE, IdleLinks, crosses_sites, detours, is_small
+from .speculation import may_take
 
 
 @dataclass(eq=False, repr=False)
@@ -410,7 +420,17 @@ class Exchanges:
         are durable.  Pull from the peer if earlier writes are missing (R8).
         """
         replica = self.replica_set.replica
-        if replica.holds_all and self.members.sites.is_remote(peer):
+        if isinstance(request, SpeculativePush):
+            # A journal would keep the writes although the answer is a refusal (R55).
+            has_journal = self.runtime.settings.redis_commit_ms
+            if not has_journal and may_take(replica, request.versions):
+                self._apply_pushed(peer, request, request.versions)
+            if not any(
+                covers(replica.applied_vv, v.dot) for v in request.versions[-1:]
+            ):
+                return PushAnswer({})  # They come again when they are durable.
+            is_taken = True
+        elif replica.holds_all and self.members.sites.is_remote(peer):
             is_taken = await self._apply_in_causal_order(peer, request)
         else:
             is_taken = self._apply_pushed(peer, request, request.versions)

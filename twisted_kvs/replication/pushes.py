@@ -3,7 +3,8 @@ Eager push: sends fresh writes to the other replicas at once, in batches (R8).
 
 One batch is under way per peer; writes that are made meanwhile go into the next one, so
 that under load many share one request.  A push is never repeated or relayed: if it is
-lost, a pull repairs the gap.  Only durable writes are pushed.
+lost, a pull repairs the gap.  Writes are queued when they are durable.  Before that,
+they may leave in a speculative push; see ``speculation.py``.
 
 Pushes that no client waits for are *paced*: they leave ``push_interval_s`` apart, so
 that the writes of a single client share messages and commits, too.
@@ -15,7 +16,7 @@ R40, round trips.
 from __future__ import annotations
 
 import math
-from collections import deque
+from collections import defaultdict, deque
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -27,16 +28,22 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import Actor, Dot, Name, VersionVector, join
+from twisted_kvs.core.causality import Actor, Dot, Name, VersionVector, covers, join
 from twisted_kvs.core.errors import PeerError
-from twisted_kvs.core.messages.peer import PeerAnswer, Push, PushAnswer
+from twisted_kvs.core.messages.peer import PeerAnswer, Push, PushAnswer, SpeculativePush
 from twisted_kvs.core.replica.lost_ranges import cuts_id
+from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.settings import LARGE_BYTES, Settings
 from twisted_kvs.core.versions import Version
 
 from .large_values import LargeValues
 from .messenger import Messenger
 from .replica_set import ReplicaSet
+from .speculation import Speculation, may_send
+
+DECLINED_S = 0.25
+"""How long a replica gets no speculative push after it has declined one.  Other nodes
+write then, and most would be sent in vain."""
 
 
 @dataclass(slots=True)
@@ -53,6 +60,9 @@ class _Queue:
     sent_at: float = -math.inf
     pause: IDelayedCall | None = None
     """The timer of the next paced push."""
+    stored: VersionVector = field(default_factory=dict)
+    """What the peer has acknowledged with its last answer."""
+    declined_at: float = -math.inf
 
 
 @dataclass(slots=True, eq=False)
@@ -79,7 +89,7 @@ class Pushes:
     _large_values: LargeValues
 
     def __attrs_post_init__(self) -> None:
-        self._queues: dict[Name, _Queue] = {}
+        self._queues: defaultdict[Name, _Queue] = defaultdict(_Queue)
         self._waiters: dict[Actor, list[_Waiter]] = {}
         """The writes that wait for a replica's acknowledgement, by actor; each list is
         ordered by deadline."""
@@ -94,20 +104,65 @@ class Pushes:
         not paced, so that clients are answered soon."""
         self._last: Dot | None = None
         self._paces = True
+        self._speculation: Speculation | None = None
+        """That of the commit in progress."""
+
+    def speculate(self, commit: Commit) -> None:
+        """Send the writes of a commit that has just begun, if that is safe."""
+        settings, versions = self._runtime.settings, commit.minted
+        if (
+            settings.redis_commit_ms
+            or self._replica_set.committer.refuses_data
+            or len(versions) > settings.push_batch_versions_max
+            or not may_send(self._replica_set.replica, commit)
+            or sum(map(_size, versions))
+            > min(settings.push_batch_bytes_max, LARGE_BYTES)
+        ):
+            return
+        since = self._runtime.now() - DECLINED_S
+        awaited = self._awaited(self._peers(), versions)
+        self._speculation = made = Speculation(commit, set())
+        self._offer(made, [p for p in awaited if self._queues[p].declined_at < since])
+
+    def _offer(self, speculation: Speculation, peers: list[Name]) -> None:
+        for peer in peers:
+            if peer not in speculation.sent and self._may_confirm(peer):
+                speculation.due.add(peer)
+                queue = self._queues[peer]
+                queue.urgent = bool(queue.versions)
+                self._kick(peer, queue)
+
+    async def end_speculation(self) -> Speculation | None:
+        """
+        After a failed commit, find out whether its writes have reached other replicas.
+
+        If they may have, all near replicas get them, so that they have two copies.
+        """
+        made, runtime = self._speculation, self._runtime
+        if made is not None and made.sent != made.lacking:
+            self._offer(made, self._peers())
+            if made.due or made.unanswered:
+                made.ended = Deferred()
+                limit_s = runtime.settings.write_try_s[0]
+                await made.ended.addTimeout(limit_s, runtime.clock, lambda *_: None)
+        self._speculation = None
+        return made
+
+    def _peers(self) -> list[Name]:
+        return [name for name in self._members.replicas() if name != self._members.me]
 
     def push(self, versions: tuple[Version, ...]) -> None:
         """Send fresh, durable writes of this node to every other replica."""
+        self._speculation = None
         if self._members.alone:
             return
         settings = self._runtime.settings
         sized = [(version, _size(version)) for version in versions]
         size_bytes = sum([size for _, size in sized])
-        peers = [name for name in self._members.replicas() if name != self._members.me]
+        peers = self._peers()
         awaited, self._last = self._awaited(peers, versions), versions[-1].dot
         for peer in peers:
-            queue = self._queues.get(peer)
-            if queue is None:
-                queue = self._queues[peer] = _Queue()
+            queue = self._queues[peer]
             queue.versions += sized
             queue.size_bytes += size_bytes
             if (
@@ -163,6 +218,10 @@ class Pushes:
             pushes of the write have failed, or after ``push_ack_s``.  May be cancelled.
             Replicas that are far or at another site are not waited for (R39, R40).
         """
+        for peer, queue in self._queues.items():
+            if covers(queue.stored, dot):
+                self._fastest = peer
+                return succeed(True)
         outstanding = {
             peer
             for peer, queue in self._queues.items()
@@ -206,7 +265,16 @@ class Pushes:
             waiter.fired.callback(given)
 
     def _kick(self, peer: Name, queue: _Queue) -> None:
-        if queue.flying or not queue.versions:
+        if queue.flying:
+            return
+        while queue.versions and covers(queue.stored, queue.versions[0][0].dot):
+            queue.size_bytes -= queue.versions.popleft()[1]
+        if not queue.versions:
+            queue.urgent = False
+            if (made := self._speculation) and peer in made.due:
+                made.begins(peer)
+                queue.flying, queue.sent_at = True, self._runtime.now()
+                self._send(peer, queue, list(made.commit.minted), of=made.commit)
             return
         if pause_s := self._pause_s(queue):
             if queue.pause is None:
@@ -237,15 +305,22 @@ class Pushes:
         self._kick(peer, queue)
 
     def _send(
-        self, peer: Name, queue: _Queue, batch: list[Version], *, is_large: bool
+        self,
+        peer: Name,
+        queue: _Queue,
+        batch: list[Version],
+        *,
+        is_large: bool = False,
+        of: Commit | None = None,
     ) -> None:
+        """:param of: the commit in progress, if the push is speculative."""
         replica, settings = self._replica_set.replica, self._runtime.settings
         # On a thin link a batch takes seconds, and a pull would send it again.
         is_far = self._members.sites.is_far(peer)
         total_s = settings.gossip_total_s if is_far else settings.gossip_progress_s
         try:
-            push = Push(
-                lamport=replica.durable.lamport,
+            push = (SpeculativePush if of else Push)(
+                lamport=of.state.lamport if of else replica.durable.lamport,
                 versions=batch,
                 executed=replica.executed.of(batch),
                 cuts=cuts_id(replica.durable.cuts),
@@ -257,15 +332,22 @@ class Pushes:
             )
         except Exception:
             sent = fail()
-        sent.addCallback(self._answered, peer, queue)
+        sent.addCallback(self._answered, peer, queue, batch[-1].dot)
         sent.addErrback(self._unanswered, peer, queue)
 
-    def _answered(self, answer: PeerAnswer, peer: Name, queue: _Queue) -> None:
+    def _answered(
+        self, answer: PeerAnswer, peer: Name, queue: _Queue, last: Dot
+    ) -> None:
         if not isinstance(answer, PushAnswer):
             self._log.debug("{peer} refused a push", peer=peer)
-            self._failed(peer, queue)
+            self._failed(peer, queue, answer)
             return
         self._messenger.learn_vv(peer, join(self._replica_set.of(peer).vv, answer.vv))
+        queue.stored = answer.vv
+        if not covers(answer.vv, last):
+            queue.declined_at = self._runtime.now()
+        if self._speculation:
+            self._speculation.ends(peer, answer)
         self._confirm(peer, answer.vv)
         queue.flying = False
         self._kick(peer, queue)
@@ -280,7 +362,7 @@ class Pushes:
                 failure=failure,
                 peer=peer,
             )
-        self._failed(peer, queue)
+        self._failed(peer, queue, error)
 
     def _confirm(self, peer: Name, vv: VersionVector) -> None:
         for actor, counter in vv.items():
@@ -289,7 +371,9 @@ class Pushes:
                     self._fastest = peer
                     self._fire(waiter, True)
 
-    def _failed(self, peer: Name, queue: _Queue) -> None:
+    def _failed(self, peer: Name, queue: _Queue, why: object) -> None:
+        if self._speculation:
+            self._speculation.ends(peer, why)
         queue.flying = False
         _drop(queue)
         if peer == self._fastest:

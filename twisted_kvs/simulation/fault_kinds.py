@@ -33,13 +33,14 @@ MESSAGES = (
     "NextPart",
     "PartAnswer",
     "Push",
+    "SpeculativePush",
     "PushAnswer",
     "Forward",
     "ForwardGets",
     *["Forwarded"] * 2,  # Forwarded answers both Forward and ForwardGets.
 )
 """Kinds of messages during which a process can be killed."""
-MOMENTS = ("commit", "long step", "vote", "handover", "transfer")
+MOMENTS = ("commit", "long step", "vote", "handover", "transfer", "push")
 """The events in a node at which ``faults/aimed.py`` strikes."""
 _WELL: tuple[Op, ...] = (("repair_nodes",), ("heal",), ("end_noise",))
 _MEMBERS: tuple[Op, ...] = (*_WELL, ("advance", 1100), ("readd_removed",))

@@ -86,6 +86,7 @@ _AIMED = (
     _aim("stop", weight=3),
     _aim("stop", weight=2, moments=("transfer",)),
     _aim("power-cut", "crash"),
+    *[_aim(how, moments=("push",)) for how in ("crash", "full-disk")],
     *map(_aim, ("crash", "partition", "slow-disk", "full-disk", "pause")),
 )
 

@@ -2,7 +2,7 @@
 Group commit: changes made while the disk is busy go into the next commit (R6).
 
 One commit is in progress at a time, so the size of a commit follows the load.  Callers
-wait for ``durable`` before a change leaves the node.  Commits become durable in the
+wait for ``durable`` before they report a change.  Commits become durable in the
 order in which the replica applied them.
 
 Rules: R6, knowledge, applied and durable; R7, a pull is one atomic delta.
@@ -79,6 +79,10 @@ class Committer:
     fatal: Callable[[Failure], None]
     """Called when a commit fails for a reason other than ``DiskFull``, or the store is
     unusable.  The process must end: it cannot know what is on its disk."""
+    on_begin: Callable[[Commit], None] = lambda _: None
+    """Called when the store has begun a commit that takes time."""
+    before_rollback: Callable[[], Deferred[None]] = lambda: succeed(None)
+    """Called after ``DiskFull``.  The commit counts as in progress until this fires."""
 
     def __post_init__(self) -> None:
         self._waiters: dict[int, list[Deferred[None]]] = {}
@@ -320,9 +324,11 @@ class Committer:
         self._flying, self._urgent = True, False
         self.early.commit_begins(commit.number)
         self._began = self.clock.seconds()
-        self.storage.commit(commit).addCallbacks(
-            self._done, self._failed, callbackArgs=(commit,)
-        ).addErrback(self._broken)
+        stored = self.storage.commit(commit)
+        if not stored.called:
+            self.on_begin(commit)
+        stored.addCallbacks(self._done, self._failed, callbackArgs=(commit,))
+        stored.addErrback(self._broken)
 
     def fold_soon(self) -> None:
         """Schedule the folding of the next slice of a stage, if one is left (R7)."""
@@ -395,10 +401,13 @@ class Committer:
                 fault=self.storage.count_fault,
             )
 
-    def _failed(self, failure: Failure) -> None:
+    def _failed(self, failure: Failure) -> Deferred[None]:
         failure.trap(DiskFull)
         error = failure.value
         assert isinstance(error, DiskFull)
+        return self.before_rollback().addCallback(lambda _: self._roll_back(error))
+
+    def _roll_back(self, error: DiskFull) -> None:
         self._flying = False
         self._note_room()
         # A delta that does not fit fails again and again.

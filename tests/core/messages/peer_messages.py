@@ -46,6 +46,7 @@ from twisted_kvs.core.messages.peer import (
     Refused,
     Served,
     ServedAnswer,
+    SpeculativePush,
     Standing,
     SubscriberCounts,
     Vectors,
@@ -217,6 +218,7 @@ def requests() -> SearchStrategy[PeerRequest]:
             versions=VERSIONS,
             tickets=st.dictionaries(NATURALS, NATURALS, max_size=3),
         ),
+        st.builds(SpeculativePush, lamport=NATURALS, versions=VERSIONS),
         st.builds(Join, headers()),
         st.builds(
             AnnounceView,

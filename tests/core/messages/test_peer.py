@@ -49,7 +49,7 @@ class TagTests(SynchronousTestCase):
             PeerRequest,
             "AskEvicted AskReceipts AskVote CountSubscribers DirectRead Exchange "
             "Forward ForwardGets Hello Join NextPart Preload PreloadedPush Publish "
-            "Pull Push Served Tell",
+            "Pull Push Served SpeculativePush Tell",
         )
 
     def test_answers(self) -> None:

@@ -168,6 +168,7 @@ def xadd(keyspace: Keyspace, args: Args) -> Reply:
         # Run at the cluster's primary: two replicas could both accept this id.
         keyspace.pops.check_may_pop()
     elif (offset := keyspace.rows.store_view.node.entry_offset()) is not None:
+        keyspace.rows.store_view.makes_entry_ids = True
         entry_id = min(entry_id + (offset - (entry_id & PART_MAX)) % ID_STEP, ID_MAX)
     grown(stream, 1)
     Removals.of(stream).store(stream, entry_id)

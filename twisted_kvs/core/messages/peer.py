@@ -371,6 +371,10 @@ class Push(PeerMessage, frozen=True, kw_only=True, tag="Push"):
     the push could replace versions that its sender wrongly takes for lost (R28)."""
 
 
+class SpeculativePush(Push, frozen=True, kw_only=True, tag="SpeculativePush"):
+    """A push of writes that their sender still commits, and so may lose."""
+
+
 class PreloadedPush(Push, frozen=True, kw_only=True, tag="PreloadedPush"):
     """A push without the large values that the receiver has got by ``Preload``."""
 
@@ -570,6 +574,7 @@ PeerRequest: TypeAlias = (
     | NextPart
     | Push
     | PreloadedPush
+    | SpeculativePush
     | Preload
     | Forward
     | ForwardGets

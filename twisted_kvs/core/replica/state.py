@@ -164,8 +164,8 @@ class Commit(msgspec.Struct, frozen=True, kw_only=True):
     which one is shown.  For metrics; the store ignores it."""
     minted: tuple[Version, ...] = ()
     """This node's own new writes in the order of their counters, including those that
-    were overwritten within the commit.  They are pushed to peers when the commit is
-    durable; the store ignores them."""
+    were overwritten within the commit.  They are for pushes; the store ignores
+    them."""
 
     @property
     def dropped_seals(self) -> list[Dot]:

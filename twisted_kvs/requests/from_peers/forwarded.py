@@ -37,7 +37,7 @@ from twisted_kvs.requests.door import Door
 from twisted_kvs.requests.reads import ReadRequests
 from twisted_kvs.requests.request import KeyRequest
 from twisted_kvs.requests.routing.router import Router
-from twisted_kvs.requests.write.acks import StillJournaled
+from twisted_kvs.requests.write.acks import MayBeStored
 from twisted_kvs.requests.write.writes import WriteRequests
 
 
@@ -160,7 +160,7 @@ class ForwardedRequests:
         except ValueDamaged:
             # Omit the error's text, which may name a key: both nodes log refusals.
             return Refused(ValueDamaged.status, f"{self.members.me} {DAMAGED_VALUE}")
-        except StillJournaled as error:
+        except MayBeStored as error:
             if not request.waits:
                 raise
             # As a result: after an error, the sender would repeat the commands.

@@ -5,7 +5,8 @@ acknowledged to their clients (R3).
 Writes of one commit wait for the same disk and for the same replicas.  So they wait
 together: a batch costs a Deferred, and no timer or coroutine of its own.
 
-Rules: R3, write; R52, long steps; R55, early answers.
+Rules: R3, write; R8, eager push; R38, failover and handover; R52, long steps;
+R55, early answers.
 """
 
 from __future__ import annotations
@@ -22,8 +23,11 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Dot, covers
 from twisted_kvs.core.errors import DiskFull, KVSError, SlowDisk, StorageFull
 from twisted_kvs.core.replica.outcomes import Minted
+from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.pushes import Pushes
 from twisted_kvs.replication.replica_set import ReplicaSet
+from twisted_kvs.replication.speculation import Speculation
 from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.request import KeyRequest
 
@@ -39,8 +43,8 @@ LOOK_MAX_S = 0.05
 client that wants more copies than the usual two.  The pause doubles from ``LOOK_S``."""
 
 
-class StillJournaled(SlowDisk):
-    """The commit of a write has failed, but the next one will have it (R55)."""
+class MayBeStored(SlowDisk):
+    """A write's commit has failed, but the journal or a peer may have it (R8, R55)."""
 
 
 class _Waiting(Struct):
@@ -52,6 +56,10 @@ class _Waiting(Struct):
     last: Minted
     copies: Deferred[int]
     is_pushed: bool
+    speculative: int
+    requests: list[KeyRequest]
+    counts: bool = False
+    """Whether it is acknowledged although its commit has failed."""
 
 
 @dataclass(eq=False, repr=False)
@@ -63,6 +71,7 @@ class PendingAcks:
     replica_set: ReplicaSet
     _: KW_ONLY
     pushes: Pushes
+    primary_order: PrimaryOrder
     in_flight: InFlight
 
     def __post_init__(self) -> None:
@@ -70,8 +79,17 @@ class PendingAcks:
         self._expiring: IDelayedCall | None = None
         """One timeout for all writes that wait for the disk.  A timer for each would
         wake the process even after it was cancelled."""
+        self._failed: Speculation | None = None
+        """That of the last failed commit."""
 
-    def confirmed(self, last: Minted, *, waits: bool, is_pushed: bool) -> Deferred[int]:
+    def confirmed(
+        self,
+        last: Minted,
+        requests: list[KeyRequest],
+        *,
+        is_pushed: bool,
+        speculative: int,
+    ) -> Deferred[int]:
         """
         Wait until the writes of a batch are durable and another replica has them.
 
@@ -79,16 +97,17 @@ class PendingAcks:
         same.  With ``KVS_WRITE_COPIES=1`` it ends when they are durable.
 
         :param last: the last write of the batch.
-        :param waits: whether the clients wait for a slow disk, as Redis clients do.
         :param is_pushed: False for a stage, which has to be pulled (R52).
+        :param speculative: how many versions may leave before they are durable (R8).
         :returns: how many replicas are known to have the writes on disk.  Fails with
             ``StorageFull`` if the writes were rolled back, and with ``SlowDisk`` if
             they may or may not be stored.
         """
         copies: Deferred[int] = Deferred()
         settings, now = self.runtime.settings, self.runtime.now()
+        waits = requests[0].waits
         until = now + (settings.redis_wait_s if waits else settings.request_s)
-        waiting = _Waiting(until, last, copies, is_pushed)
+        waiting = _Waiting(until, last, copies, is_pushed, speculative, requests)
         if self._expiring is None:
             self._expire_at(until)
         together = self._waiting.get(last.commit)
@@ -98,6 +117,27 @@ class PendingAcks:
             self._waiting[last.commit] = [waiting]
             self.in_flight.run(self._wait(last.commit))
         return copies
+
+    def may_speculate(self, commit: Commit) -> bool:
+        """Return whether clients wait for all writes of a commit, and all may leave."""
+        waiting = self._waiting.get(commit.number, ())
+        return 0 < sum([one.speculative for one in waiting]) == len(commit.minted)
+
+    async def before_rollback(self) -> None:
+        """
+        Find the writes of a failed commit that count all the same, because another
+        replica has stored them (R8).
+
+        A primary keeps its role meanwhile, so the next one will pull them (R38).
+        """
+        self._failed = made = await self.pushes.end_speculation()
+        if made and made.is_stored:
+            for write in self._waiting.get(made.commit.number, ()):
+                write.counts = all(
+                    self.primary_order.of(one.options.site).is_primary
+                    for one in write.requests
+                    if one.needs_primary
+                )
 
     def _expire_at(self, until: float) -> None:
         # No later than the limit of a write that comes next.
@@ -128,7 +168,11 @@ class PendingAcks:
             await self.replica_set.committer.durable(commit, with_others=True)
         except DiskFull as full:
             for write in self._waiting.pop(commit):
-                write.copies.errback(self.after_rollback(write.last.version.dot, full))
+                dot = write.last.version.dot
+                if write.counts:
+                    write.copies.callback(self.replica_set.copies(dot))
+                else:
+                    write.copies.errback(self.after_rollback(dot, full))
             return
         clock, writes = self.runtime.clock, self._waiting.pop(commit)
         if not writes:
@@ -146,11 +190,14 @@ class PendingAcks:
 
     def after_rollback(self, dot: Dot | None, full: BaseException | None) -> KVSError:
         """
-        Return the error for a write whose commit has failed.  One in the journal stays
-        (R55), so it must not be sent to another node as if nothing were written.
+        Return the error for a write whose commit has failed.  One in the journal (R55)
+        or at a peer (R8) must not be sent to another node as if nothing were written.
         """
-        stays = dot and covers(self.replica_set.replica.applied_vv, dot)
-        return StillJournaled(SLOW_DISK) if stays else StorageFull(str(full))
+        stays = dot and (
+            covers(self.replica_set.replica.applied_vv, dot)
+            or (self._failed and self._failed.may_have_spread(dot))
+        )
+        return MayBeStored(SLOW_DISK) if stays else StorageFull(str(full))
 
     async def copies(self, request: KeyRequest, dot: Dot) -> int:
         """

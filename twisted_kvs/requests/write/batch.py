@@ -8,7 +8,8 @@ writes of other keys.  They also share the wait for the disk, and the causal pay
 their answers.
 
 Rules: R3, write; R20, retired actors; R21, batches; R31, renewals;
-R33, changes of CRDTs; R49, late elements; R52, long steps; R55, early answers.
+R33, changes of CRDTs; R48, ordered keys and ids; R49, late elements; R52, long steps;
+R53, majority keys; R55, early answers.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_kvs.commands.list_reads import RequestReads
-from twisted_kvs.core.causality import EMPTY, VersionVector, join, leq
+from twisted_kvs.core.causality import EMPTY, VersionVector, covers, join, leq
 from twisted_kvs.core.errors import SlowDisk
 from twisted_kvs.core.messages.requests import (
     CREATED,
@@ -71,6 +72,8 @@ class Accepted(Struct):
     list_reads: dict[str, ListRead] | None = None
     needs_commit: bool = False
     """Whether its commands rule out an early answer (R55)."""
+    has_ids: bool = False
+    """Whether they have made an id, which this node must never make again (R48)."""
 
     def keep_reads(self, reads: RequestReads | None) -> None:
         """
@@ -247,8 +250,14 @@ class BatchWriter:
             # The payload names missing writes, which the new versions must not replace.
             batch.unread = join(batch.unread, batch.vector)
         is_pushed = batch.long is None or bool(batch.long.versions)
+        requests = [one.request for one in batch.accepted]
+        # Ids and votes rest on what this node has on its own disk (R53).
+        stays = any(
+            one.has_ids or one.request.options.majority for one in batch.accepted
+        )
+        speculative = 0 if stays or batch.long else len(batch.values)
         copies = self.pending_acks.confirmed(
-            last, waits=first.waits, is_pushed=is_pushed
+            last, requests, is_pushed=is_pushed, speculative=speculative
         )
         copies.addCallbacks(
             self._answer, fail_all, (batch, done, last), errbackArgs=(batch,)
@@ -261,7 +270,11 @@ class BatchWriter:
         fresh = self.standing.is_write_fresh(was_fresh=batch.was_fresh)
         fresh = fresh and not batch.unread
         is_large = batch.size > LARGE_BYTES
+        replica = self.replica_set.replica
         for accepted, executed in zip(batch.accepted, done, strict=True):
+            if executed.digest and not covers(replica.durable.vv, executed.first):
+                # Only other replicas have it, and the rollback has dropped its id.
+                replica.executed.add_forwarded(executed, last.payload.vector)
             changed = WriteOutcome(
                 executed=executed,
                 payload=payload,

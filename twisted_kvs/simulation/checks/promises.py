@@ -4,7 +4,8 @@ Checks that each node could die at any moment, and keep what it has promised.
 So a promise that comes too early is found without a crash at the right moment.  The
 checks read the disks and the journal files, never what a node believes to be durable.
 
-* A node's disk has the writes that it sends, acknowledges or reports to a peer.
+* A node's disk has the writes that it sends, acknowledges or reports to a peer.  Of a
+  speculative push it has all that the writes come after.
 * A voter's disk has the watermark, and unless it is a witness, the writes.
 * A disk has the versions that its vector claims.  Its watermark never goes back, and
   its vector only when the node becomes a proxy.
@@ -40,6 +41,7 @@ from twisted_kvs.core.messages.peer import (
     HelloAnswer,
     Push,
     PushAnswer,
+    SpeculativePush,
     Vote,
 )
 from twisted_kvs.core.replica.state import NO_WATERMARK, Commit, ReplicaState
@@ -288,7 +290,11 @@ def _watermark_on(disk: SimulatedDisk) -> VersionVector:
 
 def _claims(message: object) -> Iterator[VersionVector]:
     """Yield the writes that a message's receiver takes for durable at the sender."""
-    if isinstance(message, Push):
+    if isinstance(message, SpeculativePush):
+        first = message.versions[0]
+        for one in message.versions:
+            yield {**one.past, first.actor: first.counter - 1}
+    elif isinstance(message, Push):
         yield dict(one.dot for one in message.versions)
     elif isinstance(message, PushAnswer):
         yield message.vv

@@ -52,12 +52,14 @@ class AimedFaults:
             moment = "commit"
         if how in _HARMLESS:
             self._quiet_periods.suspend_faults()
-        steps.begin(draw, majority=moment == "vote")
+        steps.begin(draw, majority={"vote": True, "push": False}.get(moment))
         cluster.advance(rng.choice((0, rng.uniform(0, 0.3))))
         node = primary = self._testbed.primary()
         if moment == "transfer":
             cluster.network.faults.bytes_per_s = _BYTES_PER_S
             steps.send_large(primary)
+        if moment == "push":
+            steps.write_at_commits(primary)
 
         def hit() -> None:
             steps.send_short(near=node)
@@ -96,6 +98,10 @@ class AimedFaults:
             "vote": lambda p: any(
                 kind == "Vote" and p.name in link
                 for link, kind in network.last_sent.items()
+            ),
+            # Its writes have left, and it may still lose them.
+            "push": lambda p: (
+                p.disk.waiting and (made := p.node.pushes._speculation) and made.sent
             ),
             "transfer": lambda p: network.transfers and p.name == names[primary],
         }

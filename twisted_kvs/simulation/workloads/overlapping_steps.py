@@ -73,16 +73,18 @@ class OverlappingSteps(ScriptedClients):
         self.begin(draw)
         self.conclude()
 
-    def begin(self, draw: int, *, majority: bool = False) -> None:
+    def begin(self, draw: int, *, majority: bool | None = None) -> None:
         """
         Start a race at the primary's site; it goes on until ``conclude``.
 
-        :param majority: use majority keys for certain, if the cluster has any.
+        :param majority: whether to use the cluster's majority keys; None: draw that.
         """
         testbed, now = self._testbed, self._testbed.timeline.now
         rng = self._rng = Random(f"{draw} {self._serial()}")
         patterns = self._cluster.settings.majority_keys
-        self._is_majority = bool(patterns) and (majority or rng.random() < 0.5)
+        if patterns and majority is None:
+            majority = rng.random() < 0.5
+        self._is_majority = bool(patterns and majority)
         pattern = patterns[0] if self._is_majority else "*"
         names = [f"step{next(self._jobs)}" for _ in range(rng.randint(2, 3))]
         self._keys = [pattern.replace("*", name) for name in names]

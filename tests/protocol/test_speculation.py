@@ -1,0 +1,180 @@
+"""R8: writes that are pushed while their node commits them."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from twisted.internet.defer import Deferred, ensureDeferred
+
+from tests.resp.test_failover import FailoverCase
+from twisted_kvs.core.messages.peer import Push, SpeculativePush
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.simulation.world import disk
+from twisted_kvs.web.answers import Answers
+
+
+class SpeculationCase(FailoverCase):
+    """Node 0 is the primary."""
+
+    def setUp(self) -> None:
+        self.patch(disk, "EARLY_EVERY", 2**30)  # A crash loses each commit under way.
+        self.begin(id_keys=("id",), majority_keys=("lock",))
+        self.lines[0].ask("SET", "k", "old")
+        self.cluster.advance(2)
+        self.pushes: list[Push] = []
+        self.patch(
+            self.cluster.network,
+            "sends",
+            partial(self.note, self.cluster.network.sends),
+        )
+
+    def note(self, check, boot_id, message, request) -> None:
+        check(boot_id, message, request)
+        if isinstance(message, Push):
+            self.pushes.append(message)
+
+    def speculative(self) -> list[Push]:
+        return [one for one in self.pushes if isinstance(one, SpeculativePush)]
+
+    def slow_down(self, *nodes: int, seconds: float = 0.04) -> None:
+        for at in nodes:
+            self.process(at).disk.delay_s = seconds, seconds
+
+    def hold_back(self) -> None:
+        """Let the pushes of node 0 stay on their way."""
+        send = self.node(0).messenger.send
+
+        def held(peer, request, **limits):
+            if not isinstance(request, Push):
+                return send(peer, request, **limits)
+            self.pushes.append(request)
+            return Deferred()
+
+        self.patch(self.node(0).messenger, "send", held)
+
+    def deliver(self, push: Push, at: int) -> None:
+        answering = self.node(at).exchanges.answer_push(self.names[0], push)
+        self.cluster.wait(ensureDeferred(answering))
+
+
+class HealthyTests(SpeculationCase):
+    """No commit fails."""
+
+    def test_two_disks_at_once(self) -> None:
+        """The client waits for both, and each replica gets the write once."""
+        for own_s, other_s in (0.04, 0.03), (0.02, 0.04):
+            self.slow_down(0, seconds=own_s)
+            self.slow_down(1, 2, seconds=other_s)
+            self.lines[0].send("SET", "k", own_s)
+            self.cluster.advance(0.038)
+            self.assertEqual(self.lines[0].received(), [])
+            self.assertEqual(self.lines[0].answer(limit_s=0.015), "OK")
+            self.cluster.advance(0.15)
+        self.assertEqual(len(self.pushes), 4)
+
+    def test_declined(self) -> None:
+        """A replica with other writes gets the write again, before the answer."""
+        self.hold_pushes(1)
+        self.hold_pushes(2)
+        for at in 1, 2:
+            Answers(self.node(at)).put(f"other{at}", b"1", EMPTY_PAYLOAD)
+        self.assertEqual(self.lines[0].ask("SET", "k", "new", limit_s=0.03), "OK")
+        [push] = self.speculative()
+        self.assertGreater(self.node(0).replica_set.copies(push.versions[0].dot), 1)
+
+    def test_a_past_that_is_not_durable(self) -> None:
+        """A write stays if it comes after a peer's write in the same commit."""
+        self.slow_down(0)
+        self.lines[0].send("SET", "a", 1)
+        self.cluster.advance(0.01)
+        for at in 1, 0:
+            Answers(self.node(at)).put(f"b{at}", b"1", EMPTY_PAYLOAD)
+            self.cluster.advance(0.012)
+        self.cluster.advance(0.3)
+        self.assertNotIn("b0", [one.versions[0].key for one in self.speculative()])
+
+    def test_ids_and_majority_keys(self) -> None:
+        """They leave only after their commit."""
+        for command in "INCR id", "XADD s * a 1", "SET lock 1 NX":
+            self.lines[0].ask(*command.split())
+            self.cluster.advance(0.3)
+        self.assertEqual((len(self.pushes), self.speculative()), (6, []))
+
+
+class OlderTests(SpeculationCase):
+    """The cluster speaks the protocol of the last release."""
+
+    older = True
+
+    def test_none(self) -> None:
+        """Its nodes would not understand them."""
+        self.lines[0].ask("SET", "k", "new")
+        self.assertEqual(self.speculative(), [])
+
+
+class CrashTests(SpeculationCase):
+    """The sender dies before its commit."""
+
+    def crash_during(self, *command: object) -> None:
+        self.slow_down(0)
+        self.lines[0].send(*command)
+        self.cluster.advance(0.02)
+        self.simulation.injector.restart(0)
+        self.cluster.advance(6)
+
+    def test_the_write_comes_back(self) -> None:
+        """It counts once."""
+        self.crash_during("INCR", "n")
+        self.assertEqual(self.connect(0).ask("INCR", "n"), 2)
+
+    def test_a_late_push(self) -> None:
+        """A renewal does not bring back a key whose delete was compacted meanwhile."""
+        self.hold_back()
+        self.crash_during("EXPIRE", "k", 1000)
+        push = self.pushes[0]
+        self.assertEqual(self.connect(1).ask("DEL", "k"), 1)
+        self.cluster.advance(12)
+        self.assertEqual(self.process(1).disk.rows(), [])
+        self.deliver(push, 1)
+        self.assertEqual(self.process(1).disk.rows(), [])
+
+
+class FullDiskTests(SpeculationCase):
+    """The sender's commit fails."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.simulation.injector.full(0, True)
+
+    def test_the_write_counts_once(self) -> None:
+        """It is acknowledged, and has two copies."""
+        self.assertEqual(self.lines[3].ask("INCR", "n"), 1)
+        dot = self.pushes[0].versions[0].dot
+        self.assertEqual(self.simulation.testbed.monitor.promises.copies(dot), 2)
+        self.assertEqual(self.everywhere("INCR", "n"), [2, 3, 4, 5])
+
+    def test_one_holder_of_a_lock(self) -> None:
+        """The next primary has the decision, although its disk is slow."""
+        self.slow_down(1, 2)
+        self.lines[0].send("SETNX", "mutex", "one")
+        self.cluster.advance(0.01)
+        self.assertEqual(self.lines[1].ask("SETNX", "mutex", "two"), 0)
+        self.assertEqual(self.lines[0].answer(), 1)
+
+    def test_no_disk_has_room(self) -> None:
+        """The write is refused, and exists nowhere."""
+        for at in 1, 2:
+            self.simulation.injector.full(at, True)
+        self.assert_refused(self.lines[0].ask("INCR", "n", limit_s=15), "MISCONF")
+        for at in range(3):
+            self.simulation.injector.full(at, False)
+        self.cluster.advance(5)
+        self.assertEqual(self.lines[0].ask("INCR", "n"), 1)
+
+    def test_no_answer(self) -> None:
+        """The command is not run again, since its push may yet arrive."""
+        self.hold_back()
+        self.assert_refused(self.lines[3].ask("INCR", "n"), "UNKNOWN")
+        self.deliver(self.pushes[0], 1)
+        self.cluster.advance(3)
+        self.assertEqual(self.lines[3].ask("GET", "n"), b"1")

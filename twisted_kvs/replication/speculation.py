@@ -1,0 +1,91 @@
+"""
+A *speculative* push leaves while its sender still commits the writes, so that a client
+waits for two disks at the same time (R8).
+
+The sender may yet lose these writes.  So they must come after exactly its durable
+state, and a replica takes them only if it has that state, too.
+
+Rules: R8, eager push; R29, protocol version.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from twisted.internet.defer import Deferred
+
+from twisted_kvs.core.causality import Dot, Name, covers, including, leq
+from twisted_kvs.core.errors import DiskFull
+from twisted_kvs.core.messages.peer import PushAnswer, Refused
+from twisted_kvs.core.replica.replica import Replica
+from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.core.versions import Version
+
+SPECULATING_PROTOCOL = 9
+"""The first protocol version with speculative pushes (R29)."""
+
+
+def may_send(replica: Replica, commit: Commit) -> bool:
+    """Return whether a commit's writes come after exactly the durable state."""
+    had, actor, last = replica.durable.vv, replica.actor, commit.minted[-1]
+    return (
+        replica.membership.durable.protocol >= SPECULATING_PROTOCOL
+        and replica.holds_all
+        and last.dot == (actor, had.get(actor, 0) + len(commit.minted))
+        and leq(had, commit.minted[0].past)
+        and leq(last.past, including(had, last.dot))
+    )
+
+
+def may_take(replica: Replica, versions: list[Version]) -> bool:
+    """Return whether a replica could have made these writes itself, just now."""
+    if not versions:
+        return False
+    upto, has = versions[-1].upto, replica.applied_vv
+    return (
+        leq(has, upto)
+        and leq(upto, including(has, versions[-1].dot))
+        and replica.has_all()
+    )
+
+
+@dataclass(slots=True, eq=False)
+class Speculation:
+    """The speculative pushes of one commit, and what has become of them."""
+
+    commit: Commit
+    due: set[Name]
+    """The replicas that get the writes as soon as their earlier pushes have ended."""
+    unanswered: set[Name] = field(default_factory=set)
+    sent: set[Name] = field(default_factory=set)
+    lacking: set[Name] = field(default_factory=set)
+    """Those of ``sent`` that have certainly not stored the writes."""
+    is_stored: bool = False
+    """Whether another replica has the writes on disk."""
+    ended: Deferred[None] | None = None
+    """Set after a failed commit; fires when no push is due or unanswered."""
+
+    def begins(self, peer: Name) -> None:
+        self.due.remove(peer)
+        self.sent.add(peer)
+        self.unanswered.add(peer)
+
+    def ends(self, peer: Name, outcome: object) -> None:
+        """Record the answer to any push to a peer, or its error."""
+        if peer in self.unanswered:
+            self.unanswered.remove(peer)
+            match outcome:
+                case PushAnswer(vv=vv) if covers(vv, self.commit.minted[-1].dot):
+                    self.is_stored = True
+                # Other errors prove nothing: the transport may have tried twice.
+                case PushAnswer() | Refused(status=DiskFull.status):
+                    self.lacking.add(peer)
+        elif not isinstance(outcome, PushAnswer):
+            self.due.discard(peer)
+        if self.ended and not (self.due or self.unanswered or self.ended.called):
+            self.ended.callback(None)
+
+    def may_have_spread(self, dot: Dot) -> bool:
+        """Return whether another replica has a write of this commit, or may get it."""
+        actor, last = self.commit.minted[-1].dot
+        return dot[0] == actor and dot[1] <= last and self.sent != self.lacking
