@@ -27,6 +27,7 @@ from . import (
     cluster,
     commits,
     compaction,
+    costs,
     eviction,
     groups,
     growth,
@@ -64,6 +65,7 @@ MEASUREMENTS = {
     "waiting": waiting,
     "throughput": throughput,
     "writes": writes,
+    "costs": costs,
     "growth": growth,
     "keyspace": keyspace,
     "commits": commits,
@@ -137,6 +139,13 @@ def parse(arguments: list[str]) -> argparse.Namespace:
         metavar="JOBS",
         help="how many jobs of 1 kB wait in 'queues' [a million; --quick: 1000]",
     )
+    parser.add_argument(
+        "--parts",
+        nargs="+",
+        choices=list(costs.PARTS),
+        metavar="NAME",
+        help="only these parts of 'costs': %(choices)s",
+    )
     parser.add_argument("--json", type=Path, metavar="FILE", help="all samples, too")
     parser.add_argument(
         "--directory",
@@ -176,6 +185,8 @@ def _chosen(options: argparse.Namespace) -> Iterator[tuple[str, ModuleType, obje
                 plan = getattr(module, "PUBLISHED", plan)
             if module is queues and options.backlog:
                 plan = replace(plan, backlog=options.backlog)
+            if module is costs and options.parts:
+                plan = replace(plan, parts=tuple(options.parts))
             yield (
                 name,
                 module,

@@ -52,7 +52,7 @@ def _counts(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     nodes = {keys: start_node(sandbox) for keys in (plan.counted, FEW_KEYS)}
     for keys, node in nodes.items():
         bulk_load(node, map(key_name, range(keys)))
-        _until_compacted(node, keys)
+        until_compacted(node, keys)
     for command in "DBSIZE", "INFO":
         turns = [
             [_count_us(node, command, keys, plan.calls) for keys, node in nodes.items()]
@@ -94,7 +94,7 @@ def _removals(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     took_s = time.monotonic() - began
     with closing(RedisLine(node.redis, WAIT_S)) as line:
         replied_s = _cpu_s(node, lambda: line.succeed(pipeline(["FLUSHDB"]), 1))
-    removed_s = replied_s + _cpu_s(node, lambda: _until_compacted(node, 0))
+    removed_s = replied_s + _cpu_s(node, lambda: until_compacted(node, 0))
     more = f"; {shown(replied_s / keys * 1e6)} us until the reply"
     yield _removal("flush", "FLUSHDB", (removed_s, written_s), plan, more)
     node.kill()
@@ -102,7 +102,7 @@ def _removals(sandbox: Sandbox, plan: Plan) -> Iterator[Row]:
     node, expires = start_node(sandbox), time.time() + 2 * took_s + 2
     written_s = _write(node, keys, expires)
     time.sleep(max(expires - time.time(), 0))
-    removed_s = _cpu_s(node, lambda: _until_compacted(node, 0))
+    removed_s = _cpu_s(node, lambda: until_compacted(node, 0))
     yield _removal("expiry", "the expiry", (removed_s, written_s), plan)
     node.kill()
 
@@ -136,7 +136,7 @@ def _write(node: Node, keys: int, expires: float = 0) -> float:
                 options = f"PX {life_ms:.0f}" if expires else ""
                 some = [f"SET {k} {VALUE} {options}" for k in names[at : at + PIPELINE]]
                 line.succeed(pipeline(some), len(some))
-        _until_compacted(node, keys, expires - time.time() if expires else WAIT_S)
+        until_compacted(node, keys, expires - time.time() if expires else WAIT_S)
 
     return _cpu_s(node, write)
 
@@ -147,7 +147,7 @@ def _cpu_s(node: Node, work: Callable[[], object]) -> float:
     return node.cpu_s() - before
 
 
-def _until_compacted(node: Node, versions: int, within_s: float = WAIT_S) -> None:
+def until_compacted(node: Node, versions: int, within_s: float = WAIT_S) -> None:
     """Wait until the node stores so many versions, and none of them has a past."""
     with node.client() as client:
 

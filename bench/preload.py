@@ -26,6 +26,7 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import CommitResult
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.core.versions import Version
+from twisted_kvs.core.wire import WireVector
 from twisted_kvs.storage.api import START
 from twisted_kvs.storage.sqlite.store import SqliteStorage
 from twisted_kvs.storage.sqlite.thread import CallersThread
@@ -194,6 +195,25 @@ def make_stores(
     return directories
 
 
+def make_aged_stores(parent: Path, nodes: Sequence[Address], *, writers: int) -> None:
+    """Write stores with one key, which so many retired writers have written."""
+    stores = [
+        Store(parent / str(one.port), one.name, view=nodes, replicas=len(nodes))
+        for one in nodes
+    ]
+    origin, rng = stores[0].replica, random.Random(writers)
+    for number in range(1, writers + 1):
+        origin.take_incarnation(rng)
+        last = origin.put(key_name(0), b"0", Payload({}, 0), wall_us=number).version
+        if number % 10 == 0 or number == writers:
+            origin.retire(origin.applied.retired.retire(origin.applied.vv))
+    for store in stores[1:]:
+        store.replica.retire(origin.applied.retired)
+    _replicate(stores, {}, [last])
+    for store in stores:
+        store.close()
+
+
 def _write(stores: Sequence[Store], keys: list[str], rng: random.Random) -> None:
     origin = stores[0].replica
     base = dict(origin.applied.vv)
@@ -202,6 +222,13 @@ def _write(stores: Sequence[Store], keys: list[str], rng: random.Random) -> None
         value = f'"{value_text(rng, 100)}"'.encode()
         written = origin.put(key, value, Payload({}, 0), wall_us=time.time_ns() // 1000)
         versions.append(written.version)
+    _replicate(stores, base, versions)
+
+
+def _replicate(
+    stores: Sequence[Store], base: WireVector, versions: list[Version]
+) -> None:
+    origin = stores[0].replica
     delta = Delta(
         base=base,
         claim=dict(origin.applied.vv),

@@ -324,9 +324,14 @@ def start_replicas(
     *,
     redis: bool = False,
     settings: Mapping[str, str] | None = None,
+    prepare: Callable[[list[Address]], None] = lambda view: None,
 ) -> list[Node]:
-    """Start nodes that all hold every key, and wait until they serve."""
-    view = sandbox.addresses(count)
+    """
+    Start nodes that all hold every key, and wait until they serve.
+
+    :param prepare: may write their stores first.
+    """
+    prepare(view := sandbox.addresses(count))
     nodes = [
         Node(
             sandbox,
