@@ -53,7 +53,9 @@ class SpeculationCase(FailoverCase):
         self.patch(self.node(0).messenger, "send", held)
 
     def deliver(self, push: Push, at: int) -> None:
-        answering = self.node(at).exchanges.answer_push(self.names[0], push)
+        assert isinstance(push, SpeculativePush)
+        exchanges = self.node(at).exchanges
+        answering = exchanges.answer_speculative(self.names[0], push, is_welcome=True)
         self.cluster.wait(ensureDeferred(answering))
 
 
@@ -99,6 +101,41 @@ class HealthyTests(SpeculationCase):
             self.lines[0].ask(*command.split())
             self.cluster.advance(0.3)
         self.assertEqual((len(self.pushes), self.speculative()), (6, []))
+
+
+class ReadTests(SpeculationCase):
+    """Node 1 could store a write long before the primary."""
+
+    def write_slowly(self) -> None:
+        writer = self.connect(1)
+        writer.ask("GET", "k")
+        self.slow_down(0, seconds=0.6)
+        writer.send("SET", "k", "new")
+        self.cluster.advance(0.02)
+
+    def test_no_wait(self) -> None:
+        """Reads that have not seen the write do not wait for the primary's disk."""
+        self.write_slowly()
+        self.assertEqual(self.lines[1].ask("GET", "k", limit_s=0.05), b"old")
+        self.assertEqual(self.lines[1].ask("MGET", "a", "b", limit_s=0.05), [None] * 2)
+
+    def test_a_session_does_not_go_back(self) -> None:
+        """The clients of a node share what one of them has read there."""
+        local = self.connect(1)
+        local.ask("READONLY")
+        local.ask("GET", "k")
+        self.write_slowly()
+        self.assertEqual(local.ask("GET", "k"), b"new")
+        self.assertEqual(self.lines[1].ask("GET", "k"), b"new")
+
+    def test_a_notification(self) -> None:
+        """Its subscriber finds the change at any node."""
+        listener = self.connect(1)
+        listener.ask("SUBSCRIBE", "__keyspace@0__:k")
+        self.cluster.advance(1)
+        self.write_slowly()
+        listener.answer()
+        self.assertEqual(self.lines[0].ask("GET", "k"), b"new")
 
 
 class OlderTests(SpeculationCase):
@@ -174,7 +211,24 @@ class FullDiskTests(SpeculationCase):
     def test_no_answer(self) -> None:
         """The command is not run again, since its push may yet arrive."""
         self.hold_back()
-        self.assert_refused(self.lines[3].ask("INCR", "n"), "UNKNOWN")
+        self.assert_refused(self.lines[3].ask("INCR", "n", limit_s=3), "UNKNOWN")
         self.deliver(self.pushes[0], 1)
         self.cluster.advance(3)
         self.assertEqual(self.lines[3].ask("GET", "n"), b"1")
+
+    def test_one_slow_replica(self) -> None:
+        """It holds up neither the client nor the rollback."""
+        self.slow_down(2, seconds=2)
+        self.assertEqual(self.lines[1].ask("INCR", "n", limit_s=0.1), 1)
+
+    def test_an_unanswered_trim(self) -> None:
+        """The next primary shows it, or the next trim would remove unread jobs."""
+        line, injector = self.lines[3], self.simulation.injector
+        injector.full(0, False)
+        line.ask("RPUSH", "q", *"abcd")
+        self.cluster.advance(1)
+        injector.full(0, True)
+        self.slow_down(1, 2, seconds=2.3)
+        self.assertEqual(line.ask("LRANGE", "q", 0, 1), [b"a", b"b"])
+        self.assert_refused(line.ask("LTRIM", "q", 2, -1, limit_s=3), "UNKNOWN")
+        self.assertEqual(line.ask("LRANGE", "q", 0, 1, limit_s=9), [b"c", b"d"])

@@ -19,7 +19,7 @@ DIRECT_READS = (
     ),
     _broken(
         "a direct read does not name the writes that its node has",
-        "dict(join(past.vector, self._replica.durable.closed))",
+        "dict(join(past.vector, self.replica_set.to_read_at(primary)))",
         "dict(past.vector)",
         "DeclineTests.test_primary_lacks_a_write",
     ),

@@ -74,7 +74,7 @@ SPECULATION = (
     Mutation(
         "R8",
         "a rollback does not wait for the answers of peers",
-        (("if made.due or made.unanswered:", "if False:"),),
+        (("while made.is_under_way and", "while False and"),),
         test=f"{_SPECULATION}.FullDiskTests.test_one_holder_of_a_lock",
     ),
     Mutation(
@@ -82,6 +82,24 @@ SPECULATION = (
         "a write has one copy after its failed commit",
         (("self._offer(made, self._peers())", "pass"),),
         test=f"{_SPECULATION}.FullDiskTests.test_the_write_counts_once",
+    ),
+    Mutation(
+        "R8",
+        "a takeover misses a speculative push that is not durable",
+        (("return not self.of(taken.sender).place", "return False"),),
+        test=f"{_SPECULATION}.FullDiskTests.test_an_unanswered_trim",
+    ),
+    Mutation(
+        "R8",
+        "a read does not wait for its node's own commit",
+        (("if missing and request.waits and", "if False and"),),
+        test=f"{_SPECULATION}.ReadTests.test_a_session_does_not_go_back",
+    ),
+    Mutation(
+        "R8",
+        "a client is notified of a write that the primary does not show",
+        ((" or self.events.has_readers", ""),),
+        test=f"{_SPECULATION}.ReadTests.test_a_notification",
     ),
 )
 

@@ -8,13 +8,14 @@ The caller starts exchanges and does not wait for them.
 
 Rules: R8, eager push; R12, stable; R15, roles; R16, view; R19, gossip;
 R28, lost writes; R34, garbage collection in CRDTs; R39, sites;
-R41, links between sites; R55, early answers.
+R41, links between sites.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 
 from twisted.internet.defer import Deferred, ensureDeferred, gatherResults
@@ -74,7 +75,7 @@ from .lost_writes import LostWrites
 from .messenger import Messenger
 from .replica_set import ReplicaSet
 from .site_links import PART_SCALE, IdleLinks, crosses_sites, detours, is_small
-from .speculation import may_take
+from .speculation import Taken, may_take
 
 
 @dataclass(eq=False, repr=False)
@@ -420,17 +421,7 @@ class Exchanges:
         are durable.  Pull from the peer if earlier writes are missing (R8).
         """
         replica = self.replica_set.replica
-        if isinstance(request, SpeculativePush):
-            # A journal would keep the writes although the answer is a refusal (R55).
-            has_journal = self.runtime.settings.redis_commit_ms
-            if not has_journal and may_take(replica, request.versions):
-                self._apply_pushed(peer, request, request.versions)
-            if not any(
-                covers(replica.applied_vv, v.dot) for v in request.versions[-1:]
-            ):
-                return PushAnswer({})  # They come again when they are durable.
-            is_taken = True
-        elif replica.holds_all and self.members.sites.is_remote(peer):
+        if replica.holds_all and self.members.sites.is_remote(peer):
             is_taken = await self._apply_in_causal_order(peer, request)
         else:
             is_taken = self._apply_pushed(peer, request, request.versions)
@@ -445,6 +436,26 @@ class Exchanges:
             return Refused(error.status, str(error))
         actors = {version.actor for version in request.versions}
         return PushAnswer(dict(restrict(replica.durable.vv, sorted(actors))))
+
+    async def answer_speculative(
+        self, peer: Name, request: SpeculativePush, *, is_welcome: bool
+    ) -> PushAnswer:
+        """
+        Apply a speculative push, or decline it: it then comes again after its commit.
+
+        The answer names its writes unless this node certainly lacks them.
+        """
+        replica_set, versions = self.replica_set, request.versions
+        replica, before = replica_set.replica, replica_set.replica.applied_vv
+        if is_welcome and may_take(replica, versions):
+            self._apply_pushed(peer, request, versions)
+            commit = replica.last_commit
+            replica_set.taken = Taken(peer, commit, before, replica.applied_vv)
+        if not (versions and covers(replica.applied_vv, dot := versions[-1].dot)):
+            return PushAnswer({})
+        with suppress(DiskFull):
+            await replica_set.committer.durable(replica.last_commit)
+        return PushAnswer(dict(restrict(replica.durable.vv, dot[:1])))
 
     async def answer_preloaded(
         self, peer: Name, request: PreloadedPush

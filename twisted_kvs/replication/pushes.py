@@ -2,8 +2,8 @@
 Eager push: sends fresh writes to the other replicas at once, in batches (R8).
 
 One batch is under way per peer; writes that are made meanwhile go into the next one, so
-that under load many share one request.  A push is never repeated or relayed: if it is
-lost, a pull repairs the gap.  Writes are queued when they are durable.  Before that,
+that under load many share one request.  A lost push is not repeated or relayed: a pull
+repairs the gap.  Writes are queued when they are durable.  Before that,
 they may leave in a speculative push; see ``speculation.py``.
 
 Pushes that no client waits for are *paced*: they leave ``push_interval_s`` apart, so
@@ -23,6 +23,7 @@ from functools import partial
 from attrs import define
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -41,9 +42,11 @@ from .messenger import Messenger
 from .replica_set import ReplicaSet
 from .speculation import Speculation, may_send
 
+LOOK_S = 0.005
+"""How often a node looks for the answers of peers after a failed commit."""
 DECLINED_S = 0.25
-"""How long a replica gets no speculative push after it has declined one.  Other nodes
-write then, and most would be sent in vain."""
+"""How long a replica gets no speculative push after it has declined one.  It would most
+likely decline those, too."""
 
 
 @dataclass(slots=True)
@@ -120,9 +123,9 @@ class Pushes:
         ):
             return
         since = self._runtime.now() - DECLINED_S
-        awaited = self._awaited(self._peers(), versions)
-        self._speculation = made = Speculation(commit, set())
-        self._offer(made, [p for p in awaited if self._queues[p].declined_at < since])
+        willing = [p for p in self._peers() if self._queues[p].declined_at < since]
+        self._speculation = Speculation(commit, set())
+        self._offer(self._speculation, self._awaited(willing, versions))
 
     def _offer(self, speculation: Speculation, peers: list[Name]) -> None:
         for peer in peers:
@@ -136,15 +139,16 @@ class Pushes:
         """
         After a failed commit, find out whether its writes have reached other replicas.
 
-        If they may have, all near replicas get them, so that they have two copies.
+        If they may have, all near replicas are offered them, for a second copy.
         """
         made, runtime = self._speculation, self._runtime
         if made is not None and made.sent != made.lacking:
             self._offer(made, self._peers())
-            if made.due or made.unanswered:
-                made.ended = Deferred()
-                limit_s = runtime.settings.write_try_s[0]
-                await made.ended.addTimeout(limit_s, runtime.clock, lambda *_: None)
+            until = runtime.now() + runtime.settings.gossip_progress_s
+            while made.is_under_way and runtime.now() < until:
+                if made.is_stored:
+                    until = min(until, runtime.now() + runtime.settings.push_ack_s)
+                await deferLater(runtime.clock, LOOK_S)
         self._speculation = None
         return made
 

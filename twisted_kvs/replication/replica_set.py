@@ -5,7 +5,7 @@ peer has.
 A peer's *report* is the vector of the writes that it has confirmed for compaction
 (R12).
 
-Rules: R1, identity; R12, stable; R17, self-check; R20, retired actors;
+Rules: R1, identity; R8, eager push; R12, stable; R17, self-check; R20, retired actors;
 R23, the primary; R25, staleness; R28, lost writes; R34, garbage collection in CRDTs;
 R38, failover and handover; R40, round trips; R45, eviction; R46, absent members.
 """
@@ -44,6 +44,8 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.metrics import WriteAges
 from twisted_kvs.storage.committer import Committer
 from twisted_kvs.storage.sqlite.store import SqliteStorage
+
+from .speculation import Taken
 
 TIER = 2**30
 """The places in the failover order come in tiers of this size: replicas with room,
@@ -170,6 +172,7 @@ class ReplicaSet:
     def __attrs_post_init__(self) -> None:
         self._states: dict[Name, PeerState] = {}
         self._digest: tuple[object, bytes] | None = None
+        self.taken: Taken | None = None
         self.clashed = False
         """Whether this node has found foreign writes under its own identity, as after
         cloning a machine, and has not yet repaired that and told its peers (R28)."""
@@ -273,6 +276,27 @@ class ReplicaSet:
     def vv_of(self, name: Name) -> VersionVector:
         """Return the writes that a node, maybe this one, is known to have on disk."""
         return self.replica.durable.vv if name == self._members.me else self.of(name).vv
+
+    @property
+    def commits_speculation(self) -> bool:
+        """
+        Whether this node still commits a speculative push that its sender may have
+        lost, since that has left the failover order.  The next primary needs it (R38).
+        """
+        taken = self.taken
+        if taken is None or taken.commit <= self.replica.durable_commit:
+            return False
+        return not self.of(taken.sender).place
+
+    def to_read_at(self, primary: Name | None) -> VersionVector:
+        """
+        Return the writes of this node's store that a read at the primary must see.
+
+        Its own speculative push is left out, or all reads would wait for its disk.
+        """
+        has, taken = self.replica.durable.closed, self.taken
+        is_last = taken and taken.sender == primary and has == taken.after
+        return taken.before if taken and is_last else has
 
     def told(
         self,

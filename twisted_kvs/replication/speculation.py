@@ -11,12 +11,10 @@ Rules: R8, eager push; R29, protocol version.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
-from twisted.internet.defer import Deferred
-
-from twisted_kvs.core.causality import Dot, Name, covers, including, leq
-from twisted_kvs.core.errors import DiskFull
-from twisted_kvs.core.messages.peer import PushAnswer, Refused
+from twisted_kvs.core.causality import Dot, Name, VersionVector, covers, including, leq
+from twisted_kvs.core.messages.peer import PushAnswer
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.versions import Version
@@ -49,6 +47,17 @@ def may_take(replica: Replica, versions: list[Version]) -> bool:
     )
 
 
+class Taken(NamedTuple):
+    """The last speculative push that a replica has applied."""
+
+    sender: Name
+    commit: int
+    """The replica's commit that stores it."""
+    before: VersionVector
+    """The sender's durable state, which is closed."""
+    after: VersionVector
+
+
 @dataclass(slots=True, eq=False)
 class Speculation:
     """The speculative pushes of one commit, and what has become of them."""
@@ -62,8 +71,10 @@ class Speculation:
     """Those of ``sent`` that have certainly not stored the writes."""
     is_stored: bool = False
     """Whether another replica has the writes on disk."""
-    ended: Deferred[None] | None = None
-    """Set after a failed commit; fires when no push is due or unanswered."""
+
+    @property
+    def is_under_way(self) -> bool:
+        return bool(self.due or self.unanswered)
 
     def begins(self, peer: Name) -> None:
         self.due.remove(peer)
@@ -74,16 +85,14 @@ class Speculation:
         """Record the answer to any push to a peer, or its error."""
         if peer in self.unanswered:
             self.unanswered.remove(peer)
-            match outcome:
-                case PushAnswer(vv=vv) if covers(vv, self.commit.minted[-1].dot):
+            # An error proves nothing: the transport may have tried twice.
+            if isinstance(outcome, PushAnswer):
+                if covers(outcome.vv, self.commit.minted[-1].dot):
                     self.is_stored = True
-                # Other errors prove nothing: the transport may have tried twice.
-                case PushAnswer() | Refused(status=DiskFull.status):
+                else:
                     self.lacking.add(peer)
         elif not isinstance(outcome, PushAnswer):
             self.due.discard(peer)
-        if self.ended and not (self.due or self.unanswered or self.ended.called):
-            self.ended.callback(None)
 
     def may_have_spread(self, dot: Dot) -> bool:
         """Return whether another replica has a write of this commit, or may get it."""

@@ -162,7 +162,7 @@ class Takeover:
             self._next_at = self.runtime.now() + settings.busy_wait_s
         objectors = [n for n, one in zip(names, consents, strict=True) if not one]
         self.objector = objectors[0] if objectors else None
-        if not objectors:
+        if not (objectors or self.replica_set.commits_speculation):
             self.primary_order.take_over(term)
         if self.primary_order.is_primary:
             self._vacant_since = None
@@ -231,6 +231,8 @@ class Takeover:
         if primary_order.is_first() or before is not None:
             return True
         if primary_order.has_unconfirmed():
+            return True
+        if self.replica_set.commits_speculation:
             return True
         replica, committer = self.replica_set.replica, self.replica_set.committer
         if committer.early.owed:

@@ -253,6 +253,8 @@ class Door:
         replica, vector = self._replica, request.payload.vector
         if leq(vector, replica.durable.vv):
             return False
+        if request.options.steps and replica.is_committing(vector):
+            return False  # Steps that write see these, too.
         if request.judges:
             return bool(replica.lacks(request.key, vector))
         return replica.applied_lacks(request.key, vector)

@@ -5,7 +5,8 @@ R24).
 If this node serves, it answers a client's request itself, else it forwards the request
 to a replica that serves.  Only early answers show what is not durable (R55).
 
-Rules: R14, read; R24, lists; R39, sites; R55, early answers; R57, steps.
+Rules: R8, eager push; R14, read; R24, lists; R39, sites; R55, early answers;
+R57, steps.
 """
 
 from __future__ import annotations
@@ -250,7 +251,11 @@ class ReadRequests:
         counts = request.options.selection == COUNTS
         if request.operation is Operation.KEYS and not counts:
             await self._throttle.turn()
-        if replica.lacks(key, payload.vector):
+        missing = replica.lacks(key, payload.vector)
+        if missing and request.waits and replica.is_committing(missing):
+            # Another replica has shown them first (R8), and no reply has a stale mark.
+            await self._early.commit(request.starts_by - self._runtime.now())
+        if missing and replica.lacks(key, payload.vector):
             await self._fetch.for_read(key, payload.vector, request.deadline)
             payload = replica.durable.expand(payload)
             request = msgspec.structs.replace(request, payload=payload)

@@ -427,7 +427,7 @@ class Committer:
         self.on_rollback(durable)
         for waiter in waiters:
             waiter.errback(type(error)(error.means))
-        if self._retry is None or not self._retry.active():
+        if not (self._dead or (self._retry is not None and self._retry.active())):
             self._retry = self.clock.callLater(
                 self.settings.full_disk_retry_s, self._try_space
             )

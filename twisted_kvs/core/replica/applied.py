@@ -27,7 +27,9 @@ from twisted_kvs.core.causality import (
     Name,
     VersionVector,
     covers,
+    including,
     join,
+    leq,
     own_writes,
 )
 from twisted_kvs.core.gc.retired_actors import NOTHING, Retired
@@ -171,6 +173,11 @@ class AppliedState:
     def last_commit(self) -> int:
         """The number of the commit after which all changes made so far are durable."""
         return self._commits.number if self._commits.dirty else self._commits.number - 1
+
+    def is_committing(self, vector: VersionVector) -> bool:
+        """Return whether a vector names only durable writes and this node's latest."""
+        own = self.actor, self._vv.get(self.actor, 0)
+        return leq(vector, including(self.durable.vv, own))
 
     def uncommitted(self) -> list[Version]:
         """Return own writes not yet handed to the storage; for invariant checks."""

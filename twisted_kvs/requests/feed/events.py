@@ -106,9 +106,13 @@ class KeyEvents:
         self._size_bytes = 0
         self._wanted_until = -1.0
 
+    @property
+    def has_readers(self) -> bool:
+        return self._runtime.now() <= self._wanted_until
+
     def committed(self, commit: Commit) -> None:
         """Record the changes of a durable commit, if there are readers."""
-        if self._runtime.now() > self._wanted_until:
+        if not self.has_readers:
             self._commits.clear()
             self._size_bytes = 0
         elif commit.insert:

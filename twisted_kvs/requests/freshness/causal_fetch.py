@@ -222,7 +222,7 @@ class _Fetch:
             self._await_push()
         for name in sorted(origins & alive):
             self._ask(name)
-        if not self._waiting:
+        if not (self._waiting or self._replica_set.replica.is_committing(missing)):
             self._ask_all()
         await self._done
 

@@ -42,6 +42,7 @@ from twisted_kvs.core.messages.peer import (
     Push,
     Refused,
     Served,
+    SpeculativePush,
     ViewAnswer,
 )
 from twisted_kvs.core.replica.replica import Replica
@@ -52,6 +53,7 @@ from twisted_kvs.replication.exchange import Exchanges
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.takeover import Takeover
 from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
+from twisted_kvs.requests.feed.events import KeyEvents
 from twisted_kvs.requests.in_flight import InFlight
 from twisted_kvs.requests.majority.voter import Voter
 from twisted_kvs.requests.pubsub import PubSub
@@ -94,6 +96,7 @@ class PeerAnswers:
     steps: StepRequests
     view_requests: ViewRequests
     voter: Voter
+    events: KeyEvents
     resent: ResentSteps
 
     def answer(
@@ -168,6 +171,8 @@ class PeerAnswers:
         match request:
             case PreloadedPush():
                 return await self.exchanges.answer_preloaded(sender, request)
+            case SpeculativePush():
+                return await self._answer_speculative(sender, request)
             case Push():
                 keep_pace = self.compactor.keep_pace
                 return await self.exchanges.answer_push(sender, request, keep_pace)
@@ -206,6 +211,19 @@ class PeerAnswers:
             case Join():
                 await self.in_flight.run(self.view_requests.admit(sender))
                 return JoinAnswer(self.messenger.header())
+
+    async def _answer_speculative(
+        self, peer: Name, push: SpeculativePush
+    ) -> PeerAnswer:
+        # A journal would keep writes whose commit fails.  A client that is notified of
+        # a write may read its key at the sender, which does not show it yet.
+        declines = self.runtime.settings.redis_commit_ms or self.events.has_readers
+        answering = self.exchanges.answer_speculative(
+            peer, push, is_welcome=not declines
+        )
+        answered = ensureDeferred(answering)
+        self.compactor.keep_pace()
+        return await answered
 
     async def _answer_pull(self, sender: Name, pull: Pull) -> PullAnswer:
         # The asker may want all that this node has acknowledged (R25).

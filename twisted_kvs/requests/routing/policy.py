@@ -249,7 +249,10 @@ class RoutingPolicy:
         replica = self.replica_set.replica
         here = replica.durable.closed
         is_redis = request.options.steps or (request.waits and not request.once)
-        if not request.operation.reads and not (here and is_redis):
+        if request.operation.reads:
+            order = self.takeover.of(request.options.site).primary_order
+            here = self.replica_set.to_read_at(order.first)
+        elif not (here and is_redis):
             # This loads the values, so Redis commands do without it if they can.
             here = replica.has(request.keys)
         vector, lamport = request.payload

@@ -102,7 +102,7 @@ class DirectReads:
                 self._paused_until = self.runtime.now() + PAUSE_S
                 done(DECLINED)
 
-        vector = dict(join(past.vector, self._replica.durable.closed))
+        vector = dict(join(past.vector, self.replica_set.to_read_at(primary)))
         seen = self.unsettled.option()
         read = DirectRead(self._order.site, vector, past.lamport, keys, steps, seen)
         self.messenger.try_once(primary, read, LIMIT_S).addBoth(answered)

@@ -121,7 +121,9 @@ class PendingAcks:
     def may_speculate(self, commit: Commit) -> bool:
         """Return whether clients wait for all writes of a commit, and all may leave."""
         waiting = self._waiting.get(commit.number, ())
-        return 0 < sum([one.speculative for one in waiting]) == len(commit.minted)
+        may_leave = sum([one.speculative for one in waiting])
+        # The pushes of a replica without a place would hold up a takeover.
+        return 0 < may_leave == len(commit.minted) and self.primary_order.place > 0
 
     async def before_rollback(self) -> None:
         """

@@ -55,7 +55,7 @@ async def wait_aof(client: RedisClient, args: Args) -> Reply:
     """
     WAITAOF: wait until the writes of this node's clients are on disk at replicas.
 
-    Reply whether the primary has them on disk, and how many other replicas do.  No
+    Reply whether a replica has them on disk, and how many other replicas do.  No
     extra sync is needed, since a replica has a write only when it is on its disk.
     """
     if args.integer() not in {0, 1}:
