@@ -40,12 +40,13 @@ FoundRow: TypeAlias = tuple[int, bytes | int, int, bytes | None, int, int | None
 _COLUMNS = "dot, value, ts, past, expires, hash, stage"
 OF_KEY = select_stored(_COLUMNS, f"{ANY_LIVENESS} AND key = ?1")
 SMALL_VALUE_BYTES = 8192
+_IS_LISTED = "key IN (SELECT atom FROM json_each(?1))"
 OF_KEYS = (
-    select_stored(f"{_COLUMNS}, key", f"{ANY_LIVENESS} AND key IN (%s)")
+    select_stored(f"{_COLUMNS}, key", f"{ANY_LIVENESS} AND {_IS_LISTED}")
     + " ORDER BY key"
 ).replace(" value,", f" CASE WHEN {LENGTH} <= {SMALL_VALUE_BYTES} THEN value END,")
 KEYS_AT_ONCE = 500
-"""Keys per query of a multi-key read, each a parameter."""
+"""Keys per query of a multi-key read."""
 LIVE_FROM_KEY = f"{IS_LIVE} AND key >= ?1"
 KEYS = (
     f"SELECT key FROM version WHERE {LIVE_FROM_KEY}"  # noqa: S608  # constant

@@ -64,6 +64,7 @@ from .queries import (
     OF_KEYS,
     FoundRow,
     from_key,
+    json_list,
 )
 from .reserve import Reserve
 from .resting import RestTimer
@@ -379,9 +380,7 @@ class SqliteStorage(VersionReader):
         found: dict[str, Antichain] = dict.fromkeys(keys, ())
         for start in range(0, len(keys), KEYS_AT_ONCE):
             some = keys[start : start + KEYS_AT_ONCE]
-            places = ",".join([f"?{n}" for n in range(1, len(some) + 1)])
-            query = OF_KEYS % (places, places)
-            rows = list(self._reader.execute(query, some))
+            rows = list(self._reader.execute(OF_KEYS, (json_list(some),)))
             for key, of_key in groupby(rows, itemgetter(7)):
                 small = list(of_key)
                 if None in [row[1] for row in small]:
