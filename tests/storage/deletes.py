@@ -198,6 +198,23 @@ class DeletesContract(StorageCase):
         self.restart()
         self.assertCountEqual([one.key for one in self.visible()], ["k1", "deleted"])
 
+    def test_seals_of_unusual_keys(self) -> None:
+        """They are read together, and no byte of them stays in the store's size."""
+        keys = ["a", "a\0b", "\0", "1", "01", '"\\', "é😀"]
+        seals = [tombstone(A, n, key, seal=True) for n, key in enumerate(keys, 1)]
+        # Only the second commit can use the write buffer.
+        self.put(*seals[:3])
+        self.put(*seals[3:])
+        read = self.storage.versions_of(keys)
+        self.assertEqual([one.key for key in keys for one in read[key]], keys)
+        found = self.storage.pasts({A: len(keys)}, START, versions_max=9)
+        assert found and found[0]
+        self.put(remove=[seals[0].dot, seals[3].dot])
+        commit = self.commits.of(forget_ranges=[found[0]])
+        self.finish(msgspec.structs.replace(commit, lone=True))
+        self.assertEqual(self.storage.versions_of(keys), dict.fromkeys(keys, ()))
+        self.assertEqual((self.storage.count(), self.storage.usage), (0, usage_of([])))
+
     def test_eviction(self) -> None:
         """An eviction keeps what it names, and a range leaves its siblings' pasts."""
         named = (C, 1, 70), (B, 1, 0)

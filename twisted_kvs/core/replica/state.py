@@ -167,10 +167,6 @@ class Commit(msgspec.Struct, frozen=True, kw_only=True):
     were overwritten within the commit.  They are pushed to peers when the commit is
     durable; the store ignores them."""
 
-    @property
-    def dropped_seals(self) -> list[Dot]:
-        return [dot for pasts in self.forget_ranges for dot, _ in pasts.seals]
-
 
 class CommitResult(msgspec.Struct, frozen=True, gc=False):
     """What the store reports after a commit, read in the same transaction."""

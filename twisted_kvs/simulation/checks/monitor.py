@@ -400,6 +400,7 @@ class Monitor:
                     self._counted_at[process] = serial
                     with checking("invariants"):
                         check_key_counts(process.node)
+                        process.disk.check_count()
                         if self.events["evicted"] or self.events["freed"]:
                             self.invariants.check_rows(process.disk.rows())
 

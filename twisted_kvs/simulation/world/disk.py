@@ -256,6 +256,12 @@ class SimulatedDisk(SqliteStorage):
         found = list(self._reader.execute(_ROWS))
         return [self._actors.unpack(row[0], row[1:]) for row in found]
 
+    def check_count(self) -> None:
+        """Raise ``AssertionError`` unless the store has counted its versions right."""
+        if self.waiting is None and not self.result.unfolded:
+            rows = len(list(self._reader.execute(select_stored("1", "stage = 0"))))
+            assert rows == self.count(), f"{rows} versions count as {self.count()}"
+
     def stored_keys(self) -> set[str]:
         """Return the keys of all stored versions and graves."""
         query = f"{select_stored('key', '1')} UNION SELECT key FROM gone"  # noqa: S608  # constants

@@ -14,6 +14,7 @@ import msgspec
 
 from twisted_kvs.core.causality import VersionVector
 from twisted_kvs.core.gc.compaction import RANGE_VALUE_BYTES_MAX
+from twisted_kvs.core.gc.usage import TOMBSTONE_BYTES, Usage
 from twisted_kvs.core.replica.state import Pasts
 from twisted_kvs.core.values import CRDT, FREED
 from twisted_kvs.core.versions import SEAL_TS
@@ -64,6 +65,12 @@ _LAST = (
 )
 _decode_seals = msgspec.json.Decoder(list[tuple[int, str]]).decode
 _FORGET_RANGE = f"UPDATE %s SET past = NULL WHERE {_LOSES_BY_RANGE} AND {_NO_EVICTION}"  # noqa: S608  # constant
+_ARE_SEALS = f"{_IS_WANTED} AND {_IS_SEAL}"
+_MEASURE_SEALS = (
+    "SELECT count(*), ifnull(sum(size), 0)"  # noqa: S608  # constant
+    f" FROM ({_select('octet_length(key) AS size', _ARE_SEALS)})"
+)
+_DELETE_SEALS = f"DELETE FROM %s WHERE {_ARE_SEALS} AND dot NOT IN replaced"  # noqa: S608  # constant
 _FORGET_DOTS = (
     "UPDATE %s SET past = NULL"
     " WHERE dot IN (SELECT value FROM json_each(?)) AND past IS NOT NULL"
@@ -120,11 +127,28 @@ class UncompactedRows:
 
     def forget_range(self, pasts: Pasts) -> int:
         """Drop the pasts of a range of versions; return how many had one."""
-        span = [self._actors.dot((pasts.actor, n)) for n in (pasts.above, pasts.last)]
+        if pasts.count == len(pasts.seals):
+            return 0
+        span = self._span(pasts)
         return sum(
             self._execute(_FORGET_RANGE % table, (0, *span)).connection.changes()
             for table in ("version AS own INDEXED BY version_unsettled", "fresh AS own")
         )
+
+    def drop_seals(self, pasts: Pasts) -> tuple[int, Usage]:
+        """
+        Remove the seals that are left in a range; return their number and size.
+
+        All are in ``pasts.seals``: VV covered the range, so no version came later.
+        """
+        wanted = 0, *self._span(pasts)
+        [(count, key_bytes)] = self._execute(_MEASURE_SEALS, wanted)
+        for table in _INDEXED, "fresh":
+            self._execute(_DELETE_SEALS % table, wanted)
+        return count, Usage(tombstones=key_bytes + count * TOMBSTONE_BYTES)
+
+    def _span(self, pasts: Pasts) -> list[int | None]:
+        return [self._actors.dot((pasts.actor, n)) for n in (pasts.above, pasts.last)]
 
     def forget(self, dots: str) -> int:
         """

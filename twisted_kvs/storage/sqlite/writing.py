@@ -291,7 +291,6 @@ class CommitWriter:
             self._fold(commit.fold_versions)
         if commit.insert or commit.remove:
             self._change(commit)
-        self._delete(self._stored_dots(commit.dropped_seals))
         self._forget_pasts(commit)
         if commit.burials is not None:
             self._bury(commit.burials)
@@ -312,12 +311,7 @@ class CommitWriter:
         dots = self._stored_dots(commit.remove)
         self._count_readable(commit, dots, rows)
         removed = self._count_removed(commit, dots)
-        if commit.dropped_seals:
-            seals = self._stored_dots(commit.dropped_seals)
-            removed += [row[0] for row in self._count_gone(seals)]
         self._count_added(rows, 0)
-        tally.serial += 1
-        record = make_record(state, tally)
         if (
             commit.forget_pasts
             or commit.forget_ranges
@@ -331,6 +325,8 @@ class CommitWriter:
                 self._bury(commit.burials)
             self._actors.store_new()
             self._store_rest(state)
+        tally.serial += 1
+        record = make_record(state, tally)
         encoded = msgspec.msgpack.encode(record)
         self._fresh += store_small(self._connection, rows, removed, record=encoded)
         scattered = min(len(rows) + len(removed), _FRESH_PAGES)
@@ -385,9 +381,8 @@ class CommitWriter:
 
     def _can_wait(self, commit: Commit) -> bool:
         """Whether a commit can use the write buffer: it is small and ordinary."""
-        removed = len(commit.remove) + len(commit.dropped_seals)
         return (
-            max(len(commit.insert), removed) <= SMALL_ROWS
+            max(len(commit.insert), len(commit.remove)) <= SMALL_ROWS
             and sum([len(v.value or b"") for v in commit.insert]) <= SMALL_BYTES
             and self._is_ordinary(commit)
             and not self.space.is_sparing
@@ -479,6 +474,12 @@ class CommitWriter:
             self.fences[stage] = validate.fence
 
     def _forget_pasts(self, commit: Commit) -> None:
+        """Drop the pasts that a commit names, and the seals in its ranges."""
+        for pasts in [one for one in commit.forget_ranges if one.seals]:
+            count, usage = self._uncompacted.drop_seals(pasts)
+            # Seals are in neither the checksum nor the count of keys.
+            self._tally.count_added(0, versions=-count, joined_hash=0, usage=-usage)
+            self.space.count(2 * self._scattered(count), removed=count)
         smaller = sum(map(self._uncompacted.forget_range, commit.forget_ranges))
         if rows := self._stored_dots(commit.forget_pasts):
             encoded = sql.json_list(rows)
