@@ -43,6 +43,15 @@ class LruCacheTests(SynchronousTestCase):
             self.assertEqual(self.cache.get(0), "kept")
         self.assertIsNone(self.cache.get(1))
 
+    def test_discard(self) -> None:
+        """Old, young and large entries go, and the others stay."""
+        large = LruCache[str, int](100, size=lambda _, size: size)
+        cache = LruCache[str, int](10, size=lambda _, size: size, large=large)
+        for key, size in ("a", 4), ("b", 2), ("c", 2), ("d", 50):
+            cache.put(key, size)
+        cache.discard([*"abde"])
+        self.assertEqual(cache.missing("abcde"), [*"abde"])
+
     def test_clear(self) -> None:
         """Nothing is left."""
         self.cache.put(0, "a")

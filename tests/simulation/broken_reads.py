@@ -92,6 +92,19 @@ READS = (
         (("recent=not self.used, site", "recent=False, site"),),
     ),
     Mutation(
+        "R9",
+        "the cache keeps the seals that a range has dropped",
+        (("self._recent.discard(dropped.values())", "pass"),),
+        test="tests.simulation.test_deletes.CompactionTests"
+        ".test_seals_are_dropped_without_reading_their_keys",
+    ),
+    Mutation(
+        "R9",
+        "a range leaves its seals in the write buffer",
+        (('for table in _INDEXED, "fresh":', "for table in [_INDEXED]:"),),
+        test="tests.storage.sqlite.test_store.SqliteTests.test_seals_of_unusual_keys",
+    ),
+    Mutation(
         "R26",
         "a dropped seal leaves no grave",
         (("for seal in seals if not is_internal(seal[1])", "for seal in ()"),),

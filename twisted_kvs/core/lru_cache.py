@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterable
 from typing import Generic, TypeVar
 
 K = TypeVar("K")
@@ -60,6 +60,19 @@ class LruCache(Generic[K, V]):
             self._bytes -= found[1]
         return None if found is None else found[0]
 
+    def discard(self, keys: Collection[K]) -> None:
+        """Remove many keys, in less time than ``pop`` takes for each."""
+        if self._large is not None:
+            self._large.discard(keys)
+        for key in self._old.keys() & keys:
+            del self._old[key]
+        for key in self._young.keys() & keys:
+            self._bytes -= self._young.pop(key)[1]
+
+    def missing(self, keys: Iterable[K]) -> list[K]:
+        """Return the keys that have no value; the others count as used."""
+        return [k for k in keys if k not in self._young and self.get(k) is None]
+
     def put(self, key: K, value: V) -> None:
         """Cache a value; one of more than half the limit only in ``large``, if any."""
         size = self._size(key, value)
@@ -69,11 +82,11 @@ class LruCache(Generic[K, V]):
             if self._large is not None:
                 self._large.put(key, value)
             return
-        if self._large is not None:
-            self._large.pop(key)
         replaced = self._young.get(key)
         if replaced is not None:
             self._bytes -= replaced[1]
+        elif self._large is not None:
+            self._large.pop(key)
         self._bytes += size
         if self._bytes > self._half:
             self._old, self._young, self._bytes = self._young, {}, size
