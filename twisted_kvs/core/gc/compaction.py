@@ -108,6 +108,11 @@ def is_in_doubt(siblings: Antichain) -> bool:
     return has_eviction(siblings) and not all(version.past for version in siblings)
 
 
+def is_sealed_soon(lone: Version) -> bool:
+    """Return whether a version without siblings gets its seal once it is stable."""
+    return lone.value is None and not lone.expires
+
+
 def _is_emptied(won: Version | None) -> bool:
     return won is not None and won.expires == EMPTIED and merges(won.value)
 

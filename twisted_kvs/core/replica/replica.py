@@ -406,6 +406,9 @@ class Replica(AppliedState):
             return None
         before = self._vv
         self.hear_lamport(delta.lamport)
+        self.antichains.prepare(
+            [one.key for one in delta.versions if not covers(before, one.dot)]
+        )
         for version in delta.versions:
             if not covers(before, version.dot):
                 self._accept(version)
@@ -509,8 +512,9 @@ class Replica(AppliedState):
             )
             if is_due:
                 sealed.append(key)
-                if len(before) == 1:
-                    continue
+            # A seal takes the past with it, so the row need not be written twice.
+            if len(before) == 1 and (is_due or compaction.is_sealed_soon(before[0])):
+                continue
             siblings, floor = compaction.forget_stable(before, stable)
             if siblings is not before:
                 self.editor.inspect(before)
