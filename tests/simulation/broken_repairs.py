@@ -441,4 +441,18 @@ REPAIRS = (
         "if self._members.peers else None",
         test="protocol.test_stream_ids.RemovalTests.test_two_nodes_remove_each_other",
     ),
+    _undone(
+        "R9",
+        "seals do not wait for a slower replica",
+        "while self._replica_set.outruns_pushes():",
+        "while False:",
+        test="protocol.test_seals.ManySealsTests.test_slow_replica",
+    ),
+    _undone(
+        "R11",
+        "a tombstone is rewritten just before its seal",
+        "is_due or compaction.is_sealed_soon(before[0])",
+        "is_due",
+        test="protocol.test_seals.ManySealsTests.test_tombstones_are_not_rewritten",
+    ),
 )

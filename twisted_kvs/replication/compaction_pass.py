@@ -43,6 +43,8 @@ a batch of 500 writes on a slow machine."""
 SLICE_S_MAX = 0.5
 """The most that one slice adds to the measured duration of a pass.  A longer time means
 that the machine was suspended."""
+PEERS_WAIT_S = 0.5
+"""How long a slice of seals waits for slower replicas at most."""
 
 
 class CompactionGoal(NamedTuple):
@@ -159,6 +161,8 @@ class CompactionPasses:
             commit = compacted.commit if compacted.changed else commit
             if not self._hurries(len(keys)):
                 await self._rest(commit)
+                if compacted.seals:
+                    await self._wait_for_peers()
         await self._replica_set.committer.durable(commit, with_others=True)
         # A moment in which this node may not seal must not cost a scan of all keys.
         self.done = before if before and not goal.seal else goal._replace(absence=None)
@@ -296,6 +300,14 @@ class CompactionPasses:
         self._replica_set.committer.durable(commit, with_others=True).addBoth(stored)
         await resting
         self._go_on()
+
+    async def _wait_for_peers(self) -> None:
+        """Let other replicas store the last seals, unless the pass falls behind."""
+        until = self._runtime.now() + PEERS_WAIT_S
+        while self._replica_set.outruns_pushes():
+            if self._is_behind or self._runtime.now() >= until:
+                return
+            await self._rest(0)
 
     def _go_on(self) -> None:
         if not (self.able and self._valid()):

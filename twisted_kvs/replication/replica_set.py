@@ -232,6 +232,25 @@ class ReplicaSet:
                 waits |= now - state.awaited[1] < STALLED_S
         return waits
 
+    def outruns_pushes(self) -> bool:
+        """
+        Whether a near replica will soon lack more of this node's writes than fit into
+        one part of a delta.
+
+        Gossip would then stage the writes that are being pushed, so that the replica
+        stores them twice.  One that lacks more than a queue of pushes pulls anyway.
+        """
+        members, settings = self._members, self._runtime.settings
+        own = self.replica.writers.first
+        return any(
+            settings.delta_part_versions_max // 2
+            < own.counter - self.of(name).vv.get(own.actor, 0)
+            <= settings.push_queue_versions_max
+            for name in members.replicas()
+            if name != members.me
+            and not (members.skipped(name) or members.sites.is_distant(name))
+        )
+
     def bypassed_by(self) -> Name | None:
         """
         Return a live peer that may have dropped evictions which hide values of this

@@ -1,0 +1,52 @@
+"""Many keys are sealed together, and no replica does the work twice (R9)."""
+
+from __future__ import annotations
+
+from tests.simulation.cluster_case import ClusterCase
+from twisted_kvs.core.payload import Payload
+
+KEYS = [f"k{number}" for number in range(60)]
+
+
+class ManySealsTests(ClusterCase):
+    """Three replicas have the tombstones of ``KEYS``; the first one seals them."""
+
+    def setUp(self) -> None:
+        self.start(
+            3, compact_versions=2, push_batch_versions_max=2, delta_part_versions_max=6
+        )
+        self.cluster.advance(1)
+        self.sealer, self.events = self.node(0).compactor, self.simulation.events
+        node, wall_us = self.node(0), self.cluster.wall_us(self.names[0])
+        deletes = [(key, None, 0) for key in KEYS]
+        made = node.replica.put_together(deletes, Payload({}, 0), wall_us=wall_us)
+        node.replica_set.committer.expect([one.version for one in made])
+        node.replica_set.committer.kick()
+        self.cluster.advance(20, until=lambda: self.sealer.seals > 0)
+
+    def assert_only_graves_are_left(self) -> None:
+        self.cluster.advance(20)
+        for node in self.nodes():
+            storage = node.replica_set.storage
+            self.assertEqual((storage.count(), storage.count_graves()), (0, len(KEYS)))
+
+    def test_slow_replica(self) -> None:
+        """It keeps up by pushes, and so does not stage the same seals."""
+        staged = self.events["delta in parts"]
+        self.cluster.disks[self.names[2]].delay_s = 0.1, 0.1
+        self.assert_only_graves_are_left()
+        self.assertEqual(self.events["delta in parts"], staged)
+
+    def test_replica_that_ends(self) -> None:
+        """The others seal all keys without it, and it catches up later."""
+        self.simulation.injector.kill(2, True)
+        self.cluster.advance(5)
+        self.assertEqual(self.sealer.seals, len(KEYS))
+        self.simulation.injector.start(2)
+        self.assert_only_graves_are_left()
+
+    def test_tombstones_are_not_rewritten(self) -> None:
+        """A replica leaves their pasts to the seals, also if these take long."""
+        self.cluster.disks[self.names[0]].delay_s = 0.2, 0.2
+        self.assert_only_graves_are_left()
+        self.assertEqual(self.node(1).compactor.compacted, len(KEYS))
