@@ -157,6 +157,9 @@ class WaitingRoom:
         # The queued copy of a command runs only when it is that command's turn.
         return self._serving if known and known.step.wait is wait else None
 
+    def is_awaited(self, key: str) -> bool:
+        return key in self._queues
+
     def waiting_for(self, key: str) -> list[Waiter]:
         """
         Return the blocked commands of a key, in the order in which they are served.
