@@ -165,13 +165,13 @@ class RedisCall(Struct, frozen=True):
     value_bytes_max: int
     database: int
 
-    def args(self) -> Args:
-        """Return a new parser for the arguments, with a meter of its own."""
+    def args(self, meter: Meter | None = None) -> Args:
+        """Return a new parser for the arguments, by default with a meter of its own."""
         return Args(
             self.command.name,
             self.words,
             self.value_bytes_max,
-            Meter(),
+            meter or Meter(),
             database=self.database,
         )
 

@@ -16,12 +16,14 @@ from twisted.internet.defer import Deferred
 from twisted_kvs.clock import Stalls
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import Sites
+from twisted_kvs.commands.command import RedisCall
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.cluster.view import View
 from twisted_kvs.core.messages.peer import PeerAnswer, PeerRequest
 from twisted_kvs.core.messages.requests import WatchOptions
 from twisted_kvs.core.payload import Payload, PayloadCodec
 from twisted_kvs.core.settings import Settings
+from twisted_kvs.core.wire import WireVector
 from twisted_kvs.lua.process import LuaProcess
 
 from .feed.watching import Watch
@@ -110,6 +112,11 @@ class DoorApi(Protocol):
 
     def may_set(self, session: SessionPast) -> bool:
         """Whether a session's SETs may be written here, without becoming steps."""
+
+    def state_for_call(
+        self, call: RedisCall, session: SessionPast, *, readonly: bool
+    ) -> WireVector | None:
+        """Return the state that a lone read may show; None if it needs a step."""
 
     def show(self, key: str, wall_us: int, applied: bool = False) -> bytes:
         """Return a stored value; empty if there is none, ``DAMAGED`` for a refusal."""

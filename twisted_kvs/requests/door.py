@@ -20,13 +20,13 @@ import msgspec
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.commands.command import Trait
-from twisted_kvs.commands.table import traits_of
+from twisted_kvs.commands.command import RedisCall, Trait
+from twisted_kvs.commands.table import is_simple, traits_of
 from twisted_kvs.core.causality import VersionVector, leq
 from twisted_kvs.core.crdt.contents import has_rows
 from twisted_kvs.core.databases import in_words
 from twisted_kvs.core.errors import BadRequest, Removed
-from twisted_kvs.core.keys import RESERVED
+from twisted_kvs.core.keys import RESERVED, stored_key
 from twisted_kvs.core.messages.peer import NOT_SERVING, Refused, Standing
 from twisted_kvs.core.messages.requests import Operation, RequestOptions, meets
 from twisted_kvs.core.messages.results import (
@@ -177,11 +177,26 @@ class Door:
 
     # Steps that only read.
 
+    def state_for_call(
+        self, call: RedisCall, session: SessionPast, *, readonly: bool
+    ) -> WireVector | None:
+        """Return the state that a lone read may show as a GET does; None: plan it."""
+        if (
+            not call.command.writes
+            and is_simple(call.command)
+            and self.is_plain(stored_key(call.database, call.words[0]))
+            and self.may_get(session, readonly=readonly)
+        ):
+            return self._state(self.unsettled.vector, self._settings.site)
+        return None
+
     def state_for_query(self, request: KeyRequest) -> WireVector | None:
         """Return the state on which a client's steps may run now; None: route them."""
         options = request.options
         if options.ordered or options.max_staleness_s is not None or not self.serves:
             return None
+        if options.patient:
+            return None  # The step has been too long for one turn already (R52).
         return self._state_after(request.payload, options.early, options.site)
 
     def state_for_peer(

@@ -85,6 +85,7 @@ class ReadRequests:
     _early: EarlyAnswers
 
     def __attrs_post_init__(self) -> None:
+        self.reply = self._queries.reply
         self._shared = BatchedGets(
             self._runtime,
             self._replica_set.replica,

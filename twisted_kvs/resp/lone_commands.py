@@ -68,7 +68,17 @@ class ShortcutConnection(RedisConnection):
         short = self._reader.short(data, 0)
         if short is None or short[1] != len(data):
             return False
-        if (batch := PipelineBatch(client)).add(short[0]):
+        return self._run_parsed(short[0], data, began)
+
+    def _run_parsed(self, args: list[bytes], data: bytes, began: float) -> bool:
+        if (read := self._interpreter.read_alone(args)) is not None:
+            if isinstance(read, Answered):
+                self._say_at_once(data, read.replies, read.results[0][1], began)
+            else:
+                self._begin(began, data)
+                read.addCallback(self._finish_alone)
+            return True
+        if (batch := PipelineBatch(self.client)).add(args):
             self._begin(began, batch.commands)
             self._interpreter.run_batch(batch).addCallback(self._finish_alone)
         return bool(batch.commands)
@@ -104,13 +114,23 @@ class ShortcutConnection(RedisConnection):
         reply = reply_to_get(shared.node.door.show(key, wall_us))
         if reply is None:
             return False
-        self.outbox.send_alone(reply or NIL[self.client.protocol])
-        now = self._now()
-        state.requests.answered(Kind.GET, 200 if reply else 404, now - began)
-        if now - began >= shared.tracer.threshold_s:
-            shared.tracer.record(self.client, (began, data, None), [(Kind.GET, 0)], now)
-        state.connection_limit.idles(self, True)
+        status = 200 if reply else 404
+        self._say_at_once(data, reply or NIL[self.client.protocol], status, began)
         return True
+
+    def _say_at_once(
+        self, data: bytes, reply: bytes, status: int, began: float
+    ) -> None:
+        """Send and record the reply to a read that has not waited."""
+        state, shared, self._greets = self._state, self._shared, False
+        self.outbox.send_alone(reply)
+        now = self._now()
+        state.requests.answered(Kind.GET, status, now - began)
+        if now - began >= shared.tracer.threshold_s:
+            shared.tracer.record(
+                self.client, (began, data, None), [(Kind.GET, status)], now
+            )
+        state.connection_limit.idles(self, not self.outbox.full)
 
     def _has_got(self, data: bytes, value: bytes) -> None:
         reply = reply_to_get(value) if value else NIL[self.client.protocol]

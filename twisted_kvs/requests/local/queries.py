@@ -22,10 +22,12 @@ from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.turn_budget import TURN_BUDGET_S
 from twisted_kvs.commands.collection_chunks import read_portion
-from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.command import RedisCall
+from twisted_kvs.commands.keyspace import Keyspace, run_command
 from twisted_kvs.commands.list_chunks import Excerpt, is_sequence, read_first
 from twisted_kvs.commands.list_reads import made_by
 from twisted_kvs.commands.meter import BYTE_US, REQUEST_US, RunLater
+from twisted_kvs.commands.replies import Reply
 from twisted_kvs.commands.steps import run_steps
 from twisted_kvs.commands.store_view import (
     NO_POPS,
@@ -213,6 +215,17 @@ class LocalQueries:
         made = made_by(store_view.list_reads)
         return Replied(replies=replies, payload=seen, fresh=fresh, list_reads=made)
 
+    def reply(self, call: RedisCall, *, applied: bool) -> Reply:
+        """
+        Run a simple read that the door has allowed, without a request.
+
+        :raises RunLong: if it must become a long step.
+        """
+        state = self._applied if applied else self._durable
+        view = _plain_view(self._parts, state, self._wall_us())
+        keyspace = Keyspace(view, {}, None, may_be_long=True)
+        return run_command(call.command, keyspace, call.args(keyspace.meter))
+
     async def query_long(self, request: KeyRequest) -> Replied | Rejected:
         """
         Run the first read-only step of a request as a long step, and return its reply
@@ -278,17 +291,9 @@ class LocalQueries:
         return Keyspace(view, {}, None)
 
     def _durable_view(self) -> StoreView:
-        return StoreView(
-            node=replace(self._parts, holds=None, reads=None),
-            state=self._durable,
-            writes=READ_ONLY,
-            pops=NO_POPS,
-            wall_us=0,  # The read has found that the value has not expired.
-            may_block=lambda: True,
-            majority_keys=None,
-            long=None,
-            list_reads=None,
-        )
+        # Without a time: the read has found that the value has not expired.
+        parts = replace(self._parts, holds=None, reads=None)
+        return _plain_view(parts, self._durable, 0)
 
     def _with_items(self, shown: Version, *, begins: bool = False) -> bytes | None:
         """
@@ -508,6 +513,21 @@ class LocalQueries:
     def _number(self, name: Name) -> int:
         # A node that was started without a view has the number 0.
         return self._members.view.numbers.get(name, 0)
+
+
+def _plain_view(parts: NodeParts, state: StateReader, wall_us: int) -> StoreView:
+    """Return the view of a read that has no request."""
+    return StoreView(
+        node=parts,
+        state=state,
+        writes=READ_ONLY,
+        pops=NO_POPS,
+        wall_us=wall_us,
+        may_block=lambda: True,
+        majority_keys=None,
+        long=None,
+        list_reads=None,
+    )
 
 
 def _counted(siblings: list[Version], won: Version) -> list[Version]:
