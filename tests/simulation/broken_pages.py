@@ -12,6 +12,11 @@ def _broken(says: str, old: str, new: str, test: str = "") -> Mutation:
 
 PAGES = (
     _broken(
+        "a lookup in open values takes the deepest of several pages",
+        "on_path[0] if len(on_path) == 1 else None",
+        "on_path[-1] if on_path else None",
+    ),
+    _broken(
         "a page folds writers before every member has its folded head",
         "history.sweep = Sweep(heads[0].dot, heads[0].ts, writers)",
         "_fold(page, set(writers))",

@@ -187,7 +187,7 @@ class Door:
             and self.is_plain(stored_key(call.database, call.words[0]))
             and self.may_get(session, readonly=readonly)
         ):
-            return self._state(self.unsettled.vector, self._settings.site)
+            return self._replica.applied_vv if self._owed else DURABLE
         return None
 
     def state_for_query(self, request: KeyRequest) -> WireVector | None:

@@ -37,6 +37,8 @@ _NESTED_MAX, _ITEMS_MAX = 5, 5000
 
 def is_large(reply: Reply) -> bool:
     """Return whether a reply has so many items that it should be encoded in slices."""
+    if type(reply) is bytes:
+        return False  # The most common reply; the checks below take a microsecond.
     items = reply.items if type(reply) is Shaped else reply
     if isinstance(items, list) and len(items) < _NESTED_MAX:
         return any(map(is_large, items))

@@ -51,6 +51,7 @@ KNOBS: Mapping[str, tuple[float, ...]] = {
     "compact_held_s": (1.0, 3.0),
     LOOK: (30, 600),
     SHORT: (1, 110, 250),
+    "commands.open_values.BYTES_MAX": (1, 3000),
     "core.freed.FREED_BYTES_MIN": (1,),
     "core.messages.codec.COMPRESS_ABOVE_BYTES": (300,),
     "core.messages.forwards.GETS_BYTES_MAX": (1, 100),

@@ -38,7 +38,7 @@ def hsetnx(keyspace: Keyspace, args: Args) -> Reply:
 
 def hget(keyspace: Keyspace, args: Args) -> Reply:
     """HGET: return the value of a hash field."""
-    content = keyspace.items(args.key(), HASH).get(args.take())
+    content = keyspace.item(args.key(), HASH, args.take())
     args.meter.charge_bytes(len(content or b""))
     return content
 
@@ -54,7 +54,7 @@ def hmget(keyspace: Keyspace, args: Args) -> Reply:
 
 def hstrlen(keyspace: Keyspace, args: Args) -> Reply:
     """HSTRLEN: return the length of a hash field's value."""
-    return len(keyspace.items(args.key(), HASH).get(args.take(), b""))
+    return len(keyspace.item(args.key(), HASH, args.take()) or b"")
 
 
 def hgetall(keyspace: Keyspace, args: Args) -> Reply:

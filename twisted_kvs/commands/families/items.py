@@ -56,8 +56,7 @@ def size(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
 
 def contains(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
     """HEXISTS, SISMEMBER: return whether a field or member exists."""
-    items = keyspace.items(args.key(), kind)
-    return int(args.take() in items)
+    return int(keyspace.item(args.key(), kind, args.take()) is not None)
 
 
 def remove(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:

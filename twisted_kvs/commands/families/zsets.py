@@ -123,7 +123,8 @@ def zmscore(keyspace: Keyspace, args: Args) -> list[Reply]:
 
 def zscore(keyspace: Keyspace, args: Args) -> Reply:
     """ZSCORE: return the score of a member of a sorted set."""
-    return zmscore(keyspace, args)[0]
+    text = keyspace.item(args.key(), ZSET, args.take())
+    return text and float(text)
 
 
 def zrank(keyspace: Keyspace, args: Args, *, reverse: bool) -> Reply:

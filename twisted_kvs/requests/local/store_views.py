@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.commands.meter import RunLater
+from twisted_kvs.commands.open_values import OpenValues
 from twisted_kvs.commands.store_view import Lua, NodeParts, StateReader
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.rows import head_of
@@ -25,12 +26,14 @@ def node_parts(
     lua: Lua,
     site_rules: SiteRules,
     may_use: Callable[[str], bool],
+    has_shortcuts: bool,
 ) -> NodeParts:
     """Return the parts that reads and writes have in common."""
     return NodeParts(
         rng=runtime.rng,
         lua=lua,
         summaries=replica.antichains.summaries,
+        open_values=OpenValues() if has_shortcuts else None,
         page_size=runtime.settings.page_size,
         holds=may_use,
         is_stable=replica.is_stable,

@@ -2,7 +2,7 @@
 Checks what needs no model about collections in pages (R47); ``crdts.py`` judges their
 items.
 
-* A lookup of a name finds what a walk through all pages finds.
+* A lookup of a name finds what a walk through all pages finds, also in open values.
 * A summary has the size and the order of its pages, in the applied and durable state.
 * A healed cluster sweeps the pages that show nothing, and the heads without items.
 
@@ -16,6 +16,7 @@ from copy import deepcopy
 from math import inf
 from typing import TypeAlias
 
+from twisted_kvs.commands.open_values import OpenValues
 from twisted_kvs.core.causality import VersionVector
 from twisted_kvs.core.crdt.contents import Content, Items, is_paged, pack_content
 from twisted_kvs.core.crdt.heads import trees_of
@@ -80,6 +81,7 @@ class PageChecks:
         self._names: dict[str, set[bytes]] = {}
         """For each checked key, all names that its pages have had."""
         self._checked: dict[tuple[object, ...], object] = {}
+        self._opened = OpenValues()
 
     def minted(self, version: Version) -> None:
         """Note a new version, if it is a page."""
@@ -154,6 +156,11 @@ class PageChecks:
             assert found == items.get(name), (
                 f"{process.name} finds {found!r} for {name!r} of {key}, among {items}"
             )
+            if page := self._opened.only_page(key, shown.value or b"", name, read):
+                self._verdicts.count("pages: open values")
+                assert self._opened.items(page).get(name) == found, (
+                    f"{process.name} reads {name!r} of {key} from one page of several"
+                )
         kept = process.node.replica.antichains.summaries.find(key)
         if kept and set(kept.shape[0]).intersection(pages.trees):
             # A copy, and through the node's own index, as its next command would.

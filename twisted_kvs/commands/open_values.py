@@ -1,0 +1,88 @@
+"""
+A node's cache of decoded collections, heads and pages: its *open values*.
+
+Invariant: an entry is found by its stored bytes, and depends on nothing else.  Each
+command still asks its own state which bytes a key or page has.  So no write, expiry or
+rollback can make an entry wrong, and nothing needs to invalidate one.
+
+Rule: R47, pages.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from sys import getsizeof
+
+from msgspec import Struct
+
+from twisted_kvs.core.crdt.contents import Items, is_paged, unpack_content
+from twisted_kvs.core.crdt.heads import trees_of
+from twisted_kvs.core.crdt.state import State
+from twisted_kvs.core.lru_cache import LruCache
+from twisted_kvs.core.pages.paths import pages_of, path_of
+from twisted_kvs.core.values import merges
+from twisted_kvs.core.versions import Antichain
+
+BYTES_MAX = 8 * 2**20
+"""Limit for the memory of all entries, with the stored bytes that they keep alive."""
+_STORED_BYTES_MAX = 64 * 1024
+"""A larger value is not kept: to hash it takes longer than to decode it."""
+_ENTRY_BYTES, _ITEM_BYTES = 400, 96
+"""The most that CPython adds to an entry, and to the two byte strings of an item."""
+
+
+class _Open(Struct, frozen=True, gc=False):
+    items: Items
+    tree: bytes = b""
+    """Set for a head that has only this tree, and no root."""
+    depth: int = 0
+
+
+class OpenValues:
+    """Decodes collections for commands that only read them."""
+
+    def __init__(self) -> None:
+        self._kept = LruCache[bytes, _Open](BYTES_MAX, size=_size)
+
+    def items(self, value: bytes) -> Items:
+        """Return the items of a stored collection or page; do not modify them."""
+        return self._open(value).items
+
+    def only_page(
+        self, key: str, head: bytes, name: bytes, siblings: Callable[[str], Antichain]
+    ) -> bytes | None:
+        """Return the stored page that alone shows a name; None if that takes a join."""
+        opened = self._open(head)
+        if not opened.tree:
+            return None
+        prefix, path = pages_of(key, opened.tree), path_of(name)
+        on_path = [
+            one.value
+            for digits in range(opened.depth + 1)
+            for one in siblings(prefix + path[:digits])
+            if one.value
+        ]
+        return on_path[0] if len(on_path) == 1 else None
+
+    def _open(self, value: bytes) -> _Open:
+        if len(value) > _STORED_BYTES_MAX:
+            return _decode(value)
+        if (opened := self._kept.get(value)) is None:
+            self._kept.put(value, opened := _decode(value))
+        return opened
+
+
+def _decode(value: bytes) -> _Open:
+    if not is_paged(value):
+        # A page has one more byte in front.  A damaged one raises ``ValueDamaged``.
+        return _Open(unpack_content(value if merges(value) else value[1:])[0].items)
+    head = State.of(value)
+    trees, paging = trees_of(head.items), head.history.paging
+    assert paging is not None
+    is_one_tree = len(trees) == 1 and not paging.root
+    return _Open(head.items, trees[0] if is_one_tree else b"", paging.depth)
+
+
+def _size(value: bytes, opened: _Open) -> int:
+    items = opened.items
+    return _ENTRY_BYTES + 2 * len(value) + getsizeof(items) + _ITEM_BYTES * len(items)
