@@ -23,6 +23,7 @@ from twisted_kvs.simulation.world.redis_client import (
 PRIMARY, REPLICA, PROXY = 0, 1, 3
 WAYS = (
     ("lone GET", PRIMARY, "GET {}"),
+    ("lone read", PRIMARY, "STRLEN {}"),
     ("lone SET", PRIMARY, "SET {} v"),
     ("fast path", PRIMARY, "GET a; GET {}"),
     ("fast path", PRIMARY, "GET a; SET {} v"),
@@ -30,7 +31,7 @@ WAYS = (
     ("direct read", REPLICA, "GET {}"),
     ("direct read", PROXY, "STRLEN {}"),
     ("forwarded SET", REPLICA, "SET {} v"),
-    ("local query", PRIMARY, "STRLEN {}"),
+    ("local query", PRIMARY, "MGET a {}"),
     ("local write", PRIMARY, "SET {} v XX"),
     ("local write", REPLICA, "PUT /kv-store/{}"),
     ("local GET", REPLICA, "GET /kv-store/{}"),

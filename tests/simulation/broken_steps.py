@@ -13,8 +13,51 @@ _STAYS = "stays = self.readonly and needs is StepKind.READS"
 _HANDOVER = "tests.resp.test_failover.HandoverTests"
 _RESTS = "tests.resp.test_rests.RestTests"
 _PEER = "an at-most-once request would stay unknown.\n"
+_OPEN = "tests.resp.test_open_values"
 
 STEPS = (
+    Mutation(
+        "R59",
+        "steps run together past a blocked client",
+        (("room and room.is_awaited(", "False and room.is_awaited("),),
+        test=f"{_OPEN}.TogetherTests.test_blocked_client",
+    ),
+    Mutation(
+        "R59",
+        "steps with different tokens run together",
+        ((" or step.token != token", ""),),
+        test=f"{_OPEN}.TogetherTests.test_tokens",
+    ),
+    Mutation(
+        "R59",
+        "steps run together at the cap",
+        (("or writes.refusal  #", "#"),),
+        test=f"{_OPEN}.CapTests.test_each_step",
+    ),
+    Mutation(
+        "R59",
+        "a summary keeps the changes of steps that have failed together",
+        ((" view.forget_changes()", " pass"),),
+        test=f"{_OPEN}.TogetherTests.test_failure",
+    ),
+    Mutation(
+        "R57",
+        "a summary keeps the changes of a failed step",
+        (("self.store_view.forget_changes()", "pass"),),
+        test=f"{_OPEN}.TogetherTests.test_failed_script",
+    ),
+    Mutation(
+        "R59",
+        "the first step waits for a summary that later steps need",
+        (("alone_until: int = 1", "alone_until: int = 0"),),
+        test=f"{_OPEN}.TogetherTests.test_random_pipelines",
+    ),
+    Mutation(
+        "R55",
+        "a lone read misses an early answer",
+        (("applied=bool(state)", "applied=False"),),
+        test=f"{_OPEN}.EarlyTests.test_uncommitted",
+    ),
     Mutation(
         "R30",
         "reads stay at their node",
