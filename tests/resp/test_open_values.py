@@ -153,6 +153,18 @@ class TogetherTests(PagesCase):
         self.assert_refused(replies.pop(4), "the limit is 100")
         self.assertEqual(replies, [1, 20, 1, 19, 19])
 
+    def test_progress(self) -> None:
+        """Later steps that spoil a summary and then fail do not hold up the first."""
+        self.start(1, 1, page_size=TINY, value_bytes_max=100)
+        self.line = self.connect()
+        adding = "ZADD", "z", *FIELDS[::-1]
+        self.ask(*adding)
+        self.assertEqual(self.ask("ZRANK", "z", "f0"), 0)
+        commands = ("ZPOPMIN", "z"), adding, ("SADD", "s", VALUE)
+        self.line.write(b"".join([encode_command(*one) for one in commands]))
+        self.cluster.advance(2)
+        self.assertEqual(self.line.received()[:2], [[b"f0", b"0"], 1])
+
     def test_failed_script(self) -> None:
         """The next step does not count what a failed script has removed."""
         self.start(1, 1, page_size=TINY, value_bytes_max=500)

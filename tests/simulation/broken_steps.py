@@ -50,7 +50,7 @@ STEPS = (
         "R59",
         "the first step waits for a summary that later steps need",
         (("alone_until: int = 1", "alone_until: int = 0"),),
-        test=f"{_OPEN}.TogetherTests.test_random_pipelines",
+        test=f"{_OPEN}.TogetherTests.test_progress",
     ),
     Mutation(
         "R55",
