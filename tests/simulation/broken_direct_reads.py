@@ -19,8 +19,8 @@ DIRECT_READS = (
     ),
     _broken(
         "a direct read does not name the writes that its node has",
-        "dict(join(past.vector, self._replica.durable.closed))",
-        "dict(past.vector)",
+        "join(past.vector, self._replica.durable.closed)",
+        "past.vector",
         "DeclineTests.test_primary_lacks_a_write",
     ),
     _broken(

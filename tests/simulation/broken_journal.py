@@ -13,7 +13,7 @@ def _broken(says: str, old: str, new: str, test: str = "") -> Mutation:
 JOURNAL = (
     _broken(
         "a start ignores the journal",
-        "self._replay(self._journal.left.versions)",
+        "self._replay(_expanded(self._journal.left, self._replica))",
         "pass",
     ),
     _broken(

@@ -51,7 +51,7 @@ PROMISES = (
     Mutation(
         "R12",
         "a node reports writes before their commit",
-        (("    vv=dict(durable.vv),", "    vv=dict(replica.applied.vv),"),),
+        (("    vv=durable.vv,", "    vv=dict(replica.applied.vv),"),),
     ),
     Mutation(
         "R53",
@@ -69,8 +69,8 @@ PROMISES = (
         "a round names the present state as what its requests have seen",
         (
             (
-                "base=dict(next(iter(self.open)).base if self.open else durable.vv),",
-                "base=dict(durable.vv),",
+                "base=next(iter(self.open)).base if self.open else durable.vv,",
+                "base=durable.vv,",
             ),
         ),
         test="tests.resp.test_majority_keys.PrimaryTests"

@@ -58,7 +58,7 @@ REQUESTS = (
     Mutation(
         "R13",
         "a forwarded write does not replace what the forwarder has",
-        (("upto={} if covered else dict(replica.has(request.keys)),", _NONE),),
+        (("upto={} if covered else replica.has(request.keys),", _NONE),),
     ),
     Mutation(
         "R13",
@@ -224,8 +224,58 @@ REQUESTS = (
         "an actor is retired while it still writes",
         (
             ("        and actor not in writing\n", ""),
-            ("if entries.get(a) != n}", "if a not in entries}"),
+            (
+                "dict(layered.above)",
+                "{a: n for a, n in vector.items() if a not in layered.base.entries}",
+            ),
         ),
+    ),
+    Mutation(
+        "R20",
+        "a past has a marker for the last release",
+        (("pasts = self._protocol.agreed >= MARKING_PROTOCOL", "pasts = True"),),
+        test="tests.protocol.test_retired.PushTests.test_last_release",
+    ),
+    Mutation(
+        "R20",
+        "a received past keeps its marker",
+        (("message = _with_pasts(message, convert)", "pass"),),
+        test="tests.protocol.test_retired.PushTests.test_marker",
+    ),
+    Mutation(
+        "R20",
+        "a stored past keeps its marker",
+        (("self.vectors.unpack(past)", "past"),),
+        test="tests.protocol.test_retired.PushTests.test_marker",
+    ),
+    Mutation(
+        "R20",
+        "the markers of a journal are not expanded",
+        (
+            (
+                "convert_pasts(left.versions, replica.durable.retired.unpack)",
+                "left.versions",
+            ),
+        ),
+        test="tests.protocol.test_retired.JournalTests.test_kill",
+    ),
+    Mutation(
+        "R20",
+        "a store of the last release gets markers",
+        (("MARKING_FORMAT = 9", "MARKING_FORMAT = 8"),),
+        test="tests.storage.sqlite.test_vectors.VectorTests.test_last_release",
+    ),
+    Mutation(
+        "R20",
+        "a stored vector of majority keys cannot fall",
+        (("if has_fallen or ", "if "),),
+        test="tests.storage.sqlite.test_vectors.VectorTests.test_majority_vectors_fall",
+    ),
+    Mutation(
+        "R20",
+        "vectors are compared without their bases",
+        (("EMPTY if base.name == vector.base.name else", "EMPTY if base else"),),
+        test="tests.core.gc.test_retired_actors.LayeredTests.test_like_dicts",
     ),
     Mutation(
         "R21",

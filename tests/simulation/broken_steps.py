@@ -117,7 +117,7 @@ STEPS = (
     Mutation(
         "R36",
         "a message does not carry the writes before it",
-        (("vector=dict(past.vector)", "vector={}"),),
+        (("vector=past.vector", "vector={}"),),
         test="tests.resp.test_pubsub.DeliveryTests.test_a_message_about_a_write",
     ),
     Mutation(

@@ -20,19 +20,22 @@ Invariants:
   changed.
 * No counter is 0: equal sets of writes are equal mappings.
 
-Vectors are plain mappings because they are sent and stored as they are.
+A vector is a dict, or ``Layered`` if it covers a generation of retired actors.  Both
+are mappings of all entries.  The functions here skip the entries that two vectors
+share, so use them instead of a loop or a copy.
 
 Follows Parker et al., "Detection of mutual inconsistency in distributed systems" (1983)
 for vectors, and Preguica et al., "Dotted version vectors" (arXiv 1011.5808) for dots.
 
-Rules: R1, identity; R3, write; R52, long steps.
+Rules: R1, identity; R3, write; R20, retired actors; R52, long steps.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from functools import lru_cache
-from typing import NewType, TypeAlias
+from collections.abc import ItemsView, Iterable, Iterator, Mapping, ValuesView
+from dataclasses import dataclass
+from functools import lru_cache, reduce
+from typing import Any, NewType, TypeAlias, final
 
 Name = NewType("Name", str)
 """A node's name: its address in the canonical form ``ip:port``."""
@@ -53,6 +56,106 @@ COUNTER_MAX = 2**63 - 1
 DOT_COUNTER_MAX = 2**43 - 2
 """Limit for the counter in a dot; reached after 278 years at 1000 writes a second.  The
 store packs a dot into 63 bits, 43 of them for the counter."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Base:
+    """The entries of a generation; equal names have equal entries."""
+
+    name: str
+    entries: VersionVector
+
+
+@final
+class Layered(Mapping[Actor, int]):  # noqa: PLW1641  # no hash, like a dict
+    """
+    A version vector that shares its base with others, and lists only what is above it.
+
+    It is no dict, so nothing can read one layer by mistake: msgspec refuses to encode
+    it without the hook ``as_dict``.  Test for it by ``type``; ``isinstance`` is slow.
+    """
+
+    __slots__ = ("above", "base")
+
+    def __init__(self, base: Base, above: VersionVector = EMPTY) -> None:
+        """:param above: a dict of only such entries as are greater than the base's."""
+        self.base, self.above = base, above
+
+    def get(self, actor: Actor, default: Any = None) -> Any:
+        return self.above.get(actor) or self.base.entries.get(actor, default)
+
+    def items(self) -> ItemsView[Actor, int]:
+        return as_dict(self).items()
+
+    def values(self) -> ValuesView[int]:
+        return as_dict(self).values()
+
+    def __getitem__(self, actor: Actor) -> int:
+        return self.above.get(actor) or self.base.entries[actor]
+
+    def __iter__(self) -> Iterator[Actor]:
+        return iter(as_dict(self))
+
+    def __len__(self) -> int:
+        entries = self.base.entries
+        return len(entries) + sum([actor not in entries for actor in self.above])
+
+    def __bool__(self) -> bool:
+        return bool(self.base.entries or self.above)
+
+    def __eq__(self, other: object) -> bool:
+        if type(other) is Layered and other.base.name == self.base.name:
+            return self.above == other.above
+        return isinstance(other, Mapping) and leq(self, other) and leq(other, self)
+
+    def __repr__(self) -> str:
+        return repr(as_dict(self))
+
+
+def as_dict(vector: VersionVector) -> dict[Actor, int]:
+    """Return a copy of all entries; also the ``enc_hook`` for encoders of vectors."""
+    if type(vector) is Layered:
+        return {**vector.base.entries, **vector.above}
+    return {**vector}
+
+
+def unshared(vector: VersionVector) -> VersionVector:
+    """Return the entries that take memory in this vector alone; they are not closed."""
+    return vector.above if type(vector) is Layered else vector
+
+
+def on_base(vector: VersionVector, base: Base) -> Layered | None:
+    """Return an equal vector with this base; None if it does not cover the base."""
+    if type(vector) is Layered and vector.base.name == base.name:
+        return vector
+    covered = leq(_to_compare(base, vector), vector)
+    return Layered(base, _above(vector, base)) if covered else None
+
+
+def _above(vector: VersionVector, base: Base) -> VersionVector:
+    if type(vector) is not Layered:
+        return lacking(vector, base.entries)
+    is_same = vector.base.name == base.name
+    return vector.above if is_same else lacking(vector, Layered(base))
+
+
+def _to_compare(base: Base, vector: VersionVector) -> VersionVector:
+    """Return the entries of a base that a vector does not cover by its own base."""
+    if type(vector) is not Layered:
+        return base.entries
+    return EMPTY if base.name == vector.base.name else _excess(base, vector.base)
+
+
+# Pasts and payloads keep their base when a new generation begins.
+@lru_cache(maxsize=32)
+def _excess(base: Base, other: Base) -> VersionVector:
+    return lacking(base.entries, other.entries)
+
+
+def _bases(*vectors: VersionVector) -> list[Base]:
+    """Return the bases of the layered vectors, the smallest first."""
+    bases = [one.base for one in vectors if type(one) is Layered]
+    return sorted(bases, key=lambda base: len(base.entries))
 
 
 def make_actor(name: Name, incarnation: int) -> Actor:
@@ -102,6 +205,11 @@ def leq(left: VersionVector, right: VersionVector) -> bool:
     """Return whether ``right`` includes every write that ``left`` includes."""
     if left is right:
         return True
+    if type(left) is Layered:
+        if type(right) is Layered and left.base.name == right.base.name:
+            left, right = left.above, right.above
+        else:
+            return leq(left.above, right) and leq(_to_compare(left.base, right), right)
     get = right.get
     # The hot path of the whole package.
     for actor, counter in left.items():  # noqa: SIM110  # a generator is half as fast
@@ -122,6 +230,8 @@ def join(first: VersionVector = EMPTY, /, *others: VersionVector) -> VersionVect
     for vector in others:
         if vector is first or not vector:
             continue
+        if type(vector) is Layered or type(first) is Layered:
+            return reduce(_join_two, others, first)
         for actor, counter in vector.items():
             if counter > (first if grown is None else grown).get(actor, 0):
                 if grown is None:
@@ -130,8 +240,22 @@ def join(first: VersionVector = EMPTY, /, *others: VersionVector) -> VersionVect
     return first if grown is None else grown
 
 
+def _join_two(left: VersionVector, right: VersionVector) -> VersionVector:
+    if leq(right, left):
+        return left
+    if leq(left, right) and type(right) is Layered:
+        return right
+    if not (bases := _bases(left, right)):
+        return join(left, right)
+    return Layered(base := bases[-1], join(_above(left, base), _above(right, base)))
+
+
 def meet(left: VersionVector, right: VersionVector) -> VersionVector:
     """Return the pointwise minimum of two version vectors: the writes in both."""
+    if type(left) is Layered and type(right) is Layered:
+        base = _bases(left, right)[0]
+        if (one := on_base(left, base)) and (other := on_base(right, base)):
+            return Layered(base, meet(one.above, other.above))
     return {
         actor: least
         for actor, counter in left.items()
@@ -144,12 +268,21 @@ def including(vector: VersionVector, dot: Dot) -> VersionVector:
     actor, counter = dot
     if vector.get(actor, 0) >= counter:
         return vector
+    if type(vector) is Layered:
+        return Layered(vector.base, {**vector.above, actor: counter})
     return {**vector, actor: counter}
+
+
+def lacking(wanted: VersionVector, known: VersionVector) -> dict[Actor, int]:
+    """Return the entries of ``wanted`` that ``known`` does not cover."""
+    if type(wanted) is Layered:
+        wanted = {**_to_compare(wanted.base, known), **wanted.above}
+    return {actor: n for actor, n in wanted.items() if known.get(actor, 0) < n}
 
 
 def missing_actors(wanted: VersionVector, known: VersionVector) -> list[Actor]:
     """Return the actors whose writes in ``wanted`` are not all in ``known``, sorted."""
-    return sorted(a for a, counter in wanted.items() if known.get(a, 0) < counter)
+    return sorted(lacking(wanted, known))
 
 
 def own_writes(vector: VersionVector, name: Name) -> VersionVector:
@@ -157,6 +290,6 @@ def own_writes(vector: VersionVector, name: Name) -> VersionVector:
     return {actor: n for actor, n in vector.items() if actor_name(actor) == name}
 
 
-def restrict(vector: VersionVector, actors: Iterable[Actor]) -> VersionVector:
+def restrict(vector: VersionVector, actors: Iterable[Actor]) -> dict[Actor, int]:
     """Return a version vector with only the entries of ``actors``."""
-    return {actor: vector[actor] for actor in actors if actor in vector}
+    return {actor: n for actor in actors if (n := vector.get(actor)) is not None}

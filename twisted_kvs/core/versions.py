@@ -39,6 +39,7 @@ from .causality import (
     VersionVector,
     actor_name,
     covers,
+    including,
 )
 from .crdt.cells import TAG_BYTES
 from .crdt.contents import ONLY, kind_of
@@ -132,8 +133,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True, gc=False, eq=False):
     @property
     def upto(self) -> VersionVector:
         """This write and its past: all that a reader of this version depends on."""
-        past, actor, counter = self.past, self.actor, self.counter
-        return past if past.get(actor, 0) >= counter else {**past, actor: counter}
+        return including(self.past, (self.actor, self.counter))
 
 
 Antichain: TypeAlias = tuple[Version, ...]

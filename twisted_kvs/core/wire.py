@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Annotated, TypeAlias
 
 import msgspec
 
-from .causality import COUNTER_MAX, DOT_COUNTER_MAX, Actor, VersionVector
+from .causality import COUNTER_MAX, DOT_COUNTER_MAX, Actor
 
 Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=COUNTER_MAX)]
 Counter: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=DOT_COUNTER_MAX)]
-WireVector: TypeAlias = dict[Actor, Counter]
+WireVector: TypeAlias = Mapping[Actor, Counter]
 SiteName: TypeAlias = Annotated[str, msgspec.Meta(max_length=63)]
-Cuts: TypeAlias = dict[Actor, Natural]
-
-
-def on_wire(vector: VersionVector) -> WireVector:
-    """Return a vector as messages and records take it, if possible without a copy."""
-    return vector if isinstance(vector, dict) else dict(vector)
+Cuts: TypeAlias = Mapping[Actor, Natural]
 
 
 class PeerMessage(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False):

@@ -25,6 +25,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from twisted_kvs.core.causality import as_dict
 from twisted_kvs.core.errors import (
     InternalError,
     KVSError,
@@ -48,7 +49,7 @@ UNSENT_BYTES_MAX = 64 * MIB
 _A = TypeVar("_A")
 _R = TypeVar("_R")
 _LENGTH = struct.Struct(">I")
-_encode = msgspec.msgpack.Encoder().encode
+_encode = msgspec.msgpack.Encoder(enc_hook=as_dict).encode
 
 
 class Procedure(Generic[_A, _R]):

@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Sequence
 from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import VersionVector, leq
+from twisted_kvs.core.causality import VersionVector, including, leq
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Version
 
@@ -43,11 +43,11 @@ async def in_causal_order(
 
 def _count_ready(versions: Sequence[Version], vv: VersionVector) -> int:
     """Count the leading versions of a push whose past is in ``vv`` or in the push."""
-    known = dict(vv)
+    known = vv
     for actor, counter in (version.dot for version in versions):
         # Not after a gap, which a stage leaves (R52).
         if known.get(actor, 0) == counter - 1:
-            known[actor] = counter
+            known = including(known, (actor, counter))
     # The writes of a batch have one past, so they are never divided (R21).
     waiting = (at for at, one in enumerate(versions) if not leq(one.past, known))
     return next(waiting, len(versions))

@@ -23,7 +23,15 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import EMPTY, Name, VersionVector, join, leq, restrict
+from twisted_kvs.core.causality import (
+    EMPTY,
+    Name,
+    VersionVector,
+    join,
+    lacking,
+    leq,
+    restrict,
+)
 from twisted_kvs.core.errors import BadPeerMessage, DiskFull, KVSError, PeerError
 from twisted_kvs.core.gc.fence import LiveDots
 from twisted_kvs.core.messages.peer import (
@@ -170,7 +178,9 @@ class DeltaSender:
         Else each exchange with a peer that is far behind would read a part in vain.
         """
         limit = self._runtime.settings.delta_part_versions_max
-        gaps = [max(n - known.get(a, 0), 0) for a, n in snapshot.state.vv.items()]
+        gaps = [
+            n - known.get(a, 0) for a, n in lacking(snapshot.state.vv, known).items()
+        ]
         if sum(gaps) <= limit:
             return False
         return snapshot.live(START, dots_max=limit, listed=known)[1] is not None
@@ -268,12 +278,12 @@ class DeltaSender:
         self, base: VersionVector, frontier: Frontier, versions: list[Version]
     ) -> Delta:
         return Delta(
-            base=dict(base),
-            claim=dict(frontier.vv),
+            base=base,
+            claim=frontier.vv,
             lamport=frontier.lamport,
             standing=self._standing.level,
             versions=versions,
-            floor=dict(frontier.floor),
+            floor=frontier.floor,
             executed=self._replica_set.replica.executed.between(base, frontier.vv),
             cuts=dict(frontier.cuts),
         )
@@ -440,7 +450,7 @@ class DeltaReceiver:
         :raises PeerError: if the sender does not give it.
         """
         replica_set, messenger = self.replica_set, self.messenger
-        base, staged = dict(replica_set.replica.durable.vv), dict(stage.staged)
+        base, staged = replica_set.replica.durable.vv, dict(stage.staged)
         answer = await self._ask_for(
             peer, Pull(header=messenger.header(), base=base, staged=staged)
         )
@@ -590,7 +600,7 @@ class Pulls:
                 peer,
                 Pull(
                     header=messenger.header(),
-                    base=dict(replica.durable.vv),
+                    base=replica.durable.vv,
                     one_part=one_part or self.replica_set.committer.pauses_deltas,
                 ),
                 connect_s=connect_s,

@@ -10,7 +10,7 @@ Rules: R1, identity; R20, retired actors; R23, the primary; R29, protocol versio
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from attrs import define
@@ -24,7 +24,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import CONNECT_TRIPS
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.errors import PeerError, PeerRefused
-from twisted_kvs.core.gc.retired_actors import NOTHING
+from twisted_kvs.core.gc.retired_actors import MARKING_PROTOCOL, NOTHING
 from twisted_kvs.core.messages.peer import (
     AnnounceView,
     Cap,
@@ -41,8 +41,9 @@ from twisted_kvs.core.messages.peer import (
     RedisAddress,
     Vectors,
 )
-from twisted_kvs.core.messages.retired_markers import grow, shrink
+from twisted_kvs.core.messages.retired_markers import convert_pasts, grow, shrink
 from twisted_kvs.core.release import RELEASE
+from twisted_kvs.core.versions import Version
 from twisted_kvs.peers.api import PeerTransport, Reply
 
 from .catch_up_state import OwnStanding
@@ -50,9 +51,8 @@ from .primary import PrimaryOrder
 from .replica_set import ReplicaSet
 
 _Message = TypeVar("_Message", bound=PeerRequest | PeerAnswer)
-_WITHOUT_MARKERS = Push, PushAnswer
-"""Messages whose vectors are sent without markers.  They hold only the pasts of new
-versions, and vectors of a few actors (R20)."""
+_WITHOUT_MARKERS = PushAnswer
+"""Its vector has only the actors of one push (R20)."""
 AGREED_ONLY = Hello, Exchange, Pull, NextPart, Push, AnnounceView, Join
 """Requests that are always sent in the protocol version that all members have agreed
 on, never in a newer, assumed one.  They must reach members of an older release, or this
@@ -148,8 +148,21 @@ class Messenger:
         retired = self._replica_set.replica.durable.retired
         if not retired.head or isinstance(message, _WITHOUT_MARKERS):
             return message
+        pasts = self._protocol.agreed >= MARKING_PROTOCOL
         known = self._replica_set.of(peer).retired == retired.head
-        return shrink(message, retired, retired.head if known else NOTHING)
+        generation = retired.head if known else NOTHING
+        if isinstance(message, Push):
+            # The same for all peers, so that its size is known when it is queued.
+            generation = self._replica_set.replica.shared_generation
+        return shrink(message, retired, generation, pasts=pasts)
+
+    def as_pushed(self, versions: Sequence[Version]) -> Sequence[Version]:
+        """Return versions with the markers that a push gives them, to measure them."""
+        replica = self._replica_set.replica
+        retired, shared = replica.durable.retired, replica.shared_generation
+        if not shared or self._protocol.agreed < MARKING_PROTOCOL:
+            return versions
+        return convert_pasts(versions, lambda past: retired.pack(past, shared))
 
     def close(self) -> None:
         self._transport.close()
@@ -198,8 +211,8 @@ class Messenger:
         same = self._replica_set.of(peer).log == durable.retired.log
         held_back = replica.held_back
         return Vectors(
-            vv=dict(durable.vv),
-            clock=dict(replica.reported_clock),
+            vv=durable.vv,
+            clock=replica.reported_clock,
             view=dict(entries),
             replica_count=replica.membership.replica_count if entries else None,
             retired=b"" if same else durable.retired.encode(),

@@ -223,7 +223,7 @@ class IdleLinks:
         members, replica = self._members, self._replica_set.replica
         header = replace(self._messenger.header(), lamport=0, ages_ms={}, wall_us=0)
         live = members.alive() & members.peers
-        state = header, dict(replica.reported_clock), live, members.last_loss
+        state = header, replica.reported_clock, live, members.last_loss
         known = join(replica.durable.clock, *[self._replica_set.of(n).vv for n in live])
         is_behind = members.is_replica and not (
             header.standing is Standing.SERVING and leq(known, replica.durable.vv)

@@ -40,7 +40,6 @@ from twisted_kvs.core.messages.peer import (
     SubscriberCounts,
 )
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.wire import on_wire
 from twisted_kvs.replication.messenger import Messenger
 
 from .early_answers.unsettled import UnsettledWrites
@@ -256,7 +255,7 @@ class PubSub:
         # The payloads of one node's messages only grow, so the last covers all.
         past, (seen, losses) = batch[-1].past, batch[-1].early
         sites, unsettled = self._members.sites, self._unsettled
-        early = on_wire(seen) if seen and losses == unsettled.losses else None
+        early = seen if seen and losses == unsettled.losses else None
         if early and sites.of(member) != sites.own:
             # The primary of that site will have these writes only after their commit.
             with suppress(KVSError):
@@ -265,7 +264,7 @@ class PubSub:
         publish = Publish(
             number=next(self._numbers),
             messages=[(message.channel, message.text) for message in batch],
-            vector=dict(past.vector),
+            vector=past.vector,
             lamport=past.lamport,
             early=early,
         )

@@ -19,6 +19,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
+from itertools import takewhile
 
 from attrs import define
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -26,6 +27,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.gc.retired_actors import MARKING_PROTOCOL, has_marker
+from twisted_kvs.core.messages.retired_markers import convert_pasts
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import LARGE_BYTES, MIB, Settings
 from twisted_kvs.core.versions import Version
@@ -78,7 +81,7 @@ class EarlyWrites:
         self._unjournaled = self._replica.log_versions() if self._window_ms else []
         if self._journal is not None:
             self._replica.hear_lamport(self._journal.left.lamport)
-            self._replay(self._journal.left.versions)
+            self._replay(_expanded(self._journal.left, self._replica))
         self.check_room()
 
     def promise(self) -> Fallback | None:
@@ -116,8 +119,12 @@ class EarlyWrites:
             return None
         if journal.is_full:
             return Fallback.SIZE
+        replica, versions = self._replica, self._unjournaled
+        retired = replica.durable.retired
+        if retired.head and replica.membership.durable.protocol >= MARKING_PROTOCOL:
+            versions = convert_pasts(versions, retired.shortest)
         try:
-            journal.append(JournalRecord(self._replica.lamport, self._unjournaled))
+            journal.append(JournalRecord(replica.lamport, versions))
         except OSError as error:
             if not self._has_failed:
                 self._log.warn(
@@ -182,6 +189,16 @@ class EarlyWrites:
         self._cancel()
 
 
+def _expanded(left: JournalRecord, replica: Replica) -> list[Version]:
+    """
+    Return the versions of a journal without their markers.
+
+    They end at an unknown one: the database has lost a commit that came before them.
+    """
+    versions = convert_pasts(left.versions, replica.durable.retired.unpack)
+    return list(takewhile(lambda one: not has_marker(one.past), versions))
+
+
 def commit_journal(storage: SqliteStorage, name: Name) -> None:
     """
     Commit what the last process has left in the journal, without a node.
@@ -201,7 +218,7 @@ def commit_journal(storage: SqliteStorage, name: Name) -> None:
             graves_min=Settings().graves_min,
         )
         replica.hear_lamport(journal.left.lamport)
-        replica.replay(journal.left.versions)
+        replica.replay(_expanded(journal.left, replica))
         failures: list[Failure] = []
         if commit := replica.take_commit():
             storage.commit(commit).addErrback(failures.append)

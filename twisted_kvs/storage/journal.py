@@ -22,6 +22,7 @@ from zlib import crc32
 import msgspec
 from twisted.logger import Logger
 
+from twisted_kvs.core.causality import as_dict
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.versions import Version
 
@@ -40,7 +41,7 @@ class JournalRecord(msgspec.Struct, array_like=True, gc=False):
     versions: list[Version]
 
 
-_encode = msgspec.msgpack.Encoder().encode
+_encode = msgspec.msgpack.Encoder(enc_hook=as_dict).encode
 _decode = msgspec.msgpack.Decoder(JournalRecord).decode
 
 

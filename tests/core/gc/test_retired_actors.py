@@ -2,13 +2,26 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import msgspec
 from hypothesis import assume, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests import strategies as kvs
-from twisted_kvs.core.causality import Actor, Name, VersionVector, join, leq, make_actor
+from twisted_kvs.core.causality import (
+    Actor,
+    Name,
+    VersionVector,
+    as_dict,
+    including,
+    join,
+    lacking,
+    leq,
+    make_actor,
+    meet,
+)
 from twisted_kvs.core.errors import BadPeerMessage
 from twisted_kvs.core.gc import retired_actors
 from twisted_kvs.core.gc.retired_actors import (
@@ -187,3 +200,36 @@ class MayRetireTests(SynchronousTestCase):
             writing={writing},
         )
         self.assertEqual(found, {done: 2})
+
+
+def _layered(retired: VersionVector, more: VersionVector) -> VersionVector:
+    return NOBODY.retire(retired).layered(join(retired, more))
+
+
+class LayeredTests(SynchronousTestCase):
+    """Vectors in memory share the entries of a generation."""
+
+    @given(kvs.vectors(), kvs.vectors(), kvs.vectors(), kvs.vectors())
+    def test_like_dicts(
+        self, a: VersionVector, b: VersionVector, x: VersionVector, y: VersionVector
+    ) -> None:
+        """With equal, later, unrelated and no bases, and with writes after retiring."""
+        vectors = [_layered(base, y) for base in (a, b, join(a, b), {})]
+        self.assertEqual(dict(vectors[0]), join(a, y))
+        for left, right in product([*vectors, _layered(a, x)], repeat=2):
+            one, other = dict(left), dict(right)
+            self.assertEqual((len(left), left == right), (len(one), one == other))
+            self.assertEqual(leq(left, right), leq(one, other))
+            self.assertEqual(join(left, right) is left, leq(other, one))
+            self.assertEqual(dict(join(x, left, right)), join(x, one, other))
+            for function in join, meet, lacking:
+                self.assertEqual(dict(function(left, right)), function(one, other))
+            for dot in other.items():
+                self.assertEqual(dict(including(left, dot)), including(one, dot))
+
+    def test_encoders(self) -> None:
+        """An encoder writes all entries, or fails."""
+        vector = _layered({Actor("a"): 1}, {Actor("b"): 2})
+        self.assertRaises(TypeError, msgspec.json.encode, vector)
+        encoded = msgspec.json.encode(vector, enc_hook=as_dict)
+        self.assertEqual(encoded, b'{"a":1,"b":2}')

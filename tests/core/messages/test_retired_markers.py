@@ -8,6 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests import strategies as kvs
 from tests.core.messages.peer_messages import answers, requests
+from twisted_kvs.core.causality import as_dict
 from twisted_kvs.core.errors import BadPeerMessage
 from twisted_kvs.core.gc.retired_actors import NOBODY, NOTHING
 from twisted_kvs.core.messages.forwards import (
@@ -31,7 +32,7 @@ WITH_PAYLOADS = (
 
 def _encode(message: object) -> object:
     """Return a message as plain values, which compare in any order of their entries."""
-    return msgspec.msgpack.decode(msgspec.msgpack.encode(message))
+    return msgspec.msgpack.decode(msgspec.msgpack.encode(message, enc_hook=as_dict))
 
 
 class ShrinkTests(SynchronousTestCase):

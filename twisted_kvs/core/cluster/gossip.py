@@ -24,7 +24,7 @@ from collections.abc import Collection
 
 import msgspec
 
-from twisted_kvs.core.causality import EMPTY, Name, VersionVector
+from twisted_kvs.core.causality import EMPTY, Name, VersionVector, as_dict
 
 from .view import ReplicaCount, View
 
@@ -45,7 +45,13 @@ def digest(
 
     :param retired: the hash of the known retired actors, ``Retired.log``.
     """
-    compared = [vv, view.entries, replica_count, retired, *([cuts] if cuts else [])]
+    compared = [
+        as_dict(vv),
+        view.entries,
+        replica_count,
+        retired,
+        *([cuts] if cuts else []),
+    ]
     packed = _encoder.encode(compared)
     return hashlib.blake2b(packed, digest_size=DIGEST_BYTES).digest()
 

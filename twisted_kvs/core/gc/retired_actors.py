@@ -15,6 +15,8 @@ If generation ``5f0c...`` retires ``a`` at 7 and ``b`` at 2::
 
     {a: 7, b: 2, c: 4}    is written as    {retired#5f0c...: 1, c: 4}
 
+In memory, such a vector is ``Layered``: it shares the entries of the generation.
+
 A wrong decision to retire costs a few bytes only: an actor that writes after all is
 listed in vectors again.
 
@@ -34,7 +36,18 @@ from typing import NamedTuple
 
 import msgspec
 
-from twisted_kvs.core.causality import EMPTY, Actor, VersionVector, join, leq
+from twisted_kvs.core.causality import (
+    EMPTY,
+    Actor,
+    Base,
+    Layered,
+    VersionVector,
+    as_dict,
+    join,
+    lacking,
+    leq,
+    on_base,
+)
 from twisted_kvs.core.errors import BadPeerMessage
 from twisted_kvs.core.names import is_actor
 from twisted_kvs.core.wire import WireVector
@@ -45,6 +58,8 @@ NOTHING = ""
 MARKER = "retired#"
 """The prefix of a marker; the generation's name follows.  Cannot be an actor: the name
 of a node has a port."""
+MARKING_PROTOCOL = 9
+"""From this protocol version on, pasts and the digest of gossip have markers, too."""
 _REMEMBERED_MAX = 8
 _encoder = msgspec.msgpack.Encoder(order="sorted")
 
@@ -78,7 +93,7 @@ class Retired:
         """
         self._generations = dict(generations or {})
         self.head = head
-        self._entries: dict[str, VersionVector] = {}
+        self._bases: dict[str, Base] = {}
         self._encoded: bytes | None = None
 
     @cached_property
@@ -98,19 +113,20 @@ class Retired:
 
     def entries(self, generation: str) -> VersionVector:
         """Return the retired actors of a known generation, with their last counters."""
-        if generation == NOTHING:
-            return EMPTY
-        found = self._entries.get(generation)
+        return EMPTY if generation == NOTHING else self._base(generation).entries
+
+    def _base(self, generation: str) -> Base:
+        found = self._bases.get(generation)
         if found is None:
             added = []
             at = generation
             while at != NOTHING:
                 added.append(self._generations[at].added)
                 at = self._generations[at].parent
-            found = join({}, *added)
-            if len(self._entries) >= _REMEMBERED_MAX:
-                self._entries.clear()
-            self._entries[generation] = found
+            found = Base(generation, join({}, *added))
+            if len(self._bases) >= _REMEMBERED_MAX:
+                self._bases.clear()
+            self._bases[generation] = found
         return found
 
     def retire(self, more: VersionVector) -> Retired:
@@ -151,12 +167,23 @@ class Retired:
         """
         Replace the entries of a generation by its marker, if ``vector`` covers them.
         """
-        entries = self.entries(generation)
-        if not entries or not leq(entries, vector):
+        layered = on_base(vector, self._base(generation)) if generation else None
+        if layered is None:
             return vector
-        packed = {a: n for a, n in vector.items() if entries.get(a) != n}
+        packed = dict(layered.above)
         packed[Actor(MARKER + generation)] = 1
         return packed
+
+    def shortest(self, vector: VersionVector) -> VersionVector:
+        """Pack a vector for a reader that knows all of these generations."""
+        packed = self.pack(vector, self.head)
+        if type(packed) is Layered and self.knows(packed.base.name):
+            return self.pack(vector, packed.base.name)
+        return packed
+
+    def layered(self, vector: VersionVector) -> VersionVector:
+        """Return an equal vector, on the current generation if it covers that."""
+        return (on_base(vector, self._base(self.head)) if self.head else None) or vector
 
     def unpack(self, vector: VersionVector) -> VersionVector:
         """
@@ -165,18 +192,16 @@ class Retired:
         The marker of an unknown generation stays; no node's version vector ever covers
         it.
         """
-        for actor in vector:
-            if actor.startswith(MARKER):
-                break
-        else:
+        if not has_marker(vector):
             return vector
-        found = dict(vector)
+        listed, bases = as_dict(vector), []
         for actor in vector:
             generation = actor.removeprefix(MARKER)
             if generation != actor and self.knows(generation):
-                del found[actor]
-                found = dict(join(found, self.entries(generation)))
-        return found
+                del listed[actor]
+                bases += [self._base(generation)] if generation else []
+        layered = [Layered(one, lacking(listed, one.entries)) for one in bases]
+        return join(*layered) or listed
 
     def encode(self) -> bytes:
         """
@@ -246,6 +271,8 @@ def has_marker(vector: Iterable[Actor]) -> bool:
     """
     Return whether a vector has a marker; after ``unpack``, its generation is unknown.
     """
+    if type(vector) is Layered:
+        vector = vector.above
     for actor in vector:  # noqa: SIM110  # a generator takes longer
         if actor.startswith(MARKER):
             return True

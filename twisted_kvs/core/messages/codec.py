@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 import msgspec
 import zstandard
 
+from twisted_kvs.core.causality import as_dict
 from twisted_kvs.core.errors import BadPeerMessage
 from twisted_kvs.core.gc.retired_actors import is_marker
 from twisted_kvs.core.names import is_actor
@@ -58,7 +59,7 @@ class Codec:
     def __init__(self, *, bytes_max: int = MESSAGE_BYTES_MAX) -> None:
         """:param bytes_max: limit for a message, packed and unpacked."""
         self._bytes_max = bytes_max
-        self._encoder = msgspec.msgpack.Encoder()
+        self._encoder = msgspec.msgpack.Encoder(enc_hook=as_dict)
         self._requests: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(
             PeerRequest
         )
@@ -110,7 +111,7 @@ class Codec:
             message = decoder.decode(packed)
         except _NOT_UNDERSTOOD as error:
             raise BadPeerMessage(f"message cannot be decoded: {error}") from None
-        for version in _versions(message):
+        for version in versions_of(message):
             if version.is_seal and version.value is not None:
                 raise BadPeerMessage(f"seal of {version.actor[:80]!r} has a value")
             if version.evicted and version.value is not None and not version.is_freed:
@@ -136,7 +137,8 @@ class Codec:
             raise BadPeerMessage(f"message cannot be decompressed: {error}") from None
 
 
-def _versions(message: object) -> list[Version]:
+def versions_of(message: object) -> list[Version]:
+    """Return the versions of a push, or of the delta in a message."""
     found: list[Version] = getattr(
         getattr(message, "delta", None) or message, "versions", []
     )
@@ -176,7 +178,7 @@ def _actors(message: object) -> Iterable[str]:
         found.update(delta.base, delta.claim, delta.floor)
     executed = getattr(delta or message, "executed", None) or ()
     requests = [executed] if isinstance(executed, Executed) else executed
-    return found | _writers(requests, _versions(message))
+    return found | _writers(requests, versions_of(message))
 
 
 def _writers(requests: Iterable[Executed], versions: list[Version]) -> set[str]:

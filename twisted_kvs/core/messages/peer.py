@@ -45,7 +45,14 @@ from twisted_kvs.core.protocol import Protocol
 from twisted_kvs.core.settings import NO_EVICTION, Settings
 from twisted_kvs.core.values import STORED_BYTES_MAX, VALUE_BYTES_MAX, Value
 from twisted_kvs.core.versions import Version
-from twisted_kvs.core.wire import Cuts, Natural, PeerMessage, SiteName, WireVector
+from twisted_kvs.core.wire import (
+    Counter,
+    Cuts,
+    Natural,
+    PeerMessage,
+    SiteName,
+    WireVector,
+)
 
 from .forwards import DirectAnswer, DirectRead, Forward, Forwarded, ForwardGets
 from .requests import Executed, Ticket
@@ -112,7 +119,7 @@ class DroppedEvictions(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     members: list[Name]
-    had: WireVector
+    had: dict[Actor, Counter]
     """The writes of these members that the replica had before; all others are late."""
     until_us: Natural
     """The latest timestamp of these tombstones, which have hidden no later write."""

@@ -1,7 +1,7 @@
 """
 Shortens the version vectors in peer messages by markers, and expands them again (R20).
 
-A message has a marker only if its receiver is known to know the generation.  Markers
+A message has a marker only if its receiver is believed to know the generation.  Markers
 are expanded before a received message is used.  Only a client's causal payload can keep
 one: all nodes that knew its generation may have lost their disks.
 
@@ -10,19 +10,21 @@ Rule: R20, retired actors.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from operator import is_not
 from typing import Any, TypeVar
 
 import msgspec
 
-from twisted_kvs.core.causality import VersionVector
+from twisted_kvs.core.causality import EMPTY, VersionVector
 from twisted_kvs.core.errors import BadPeerMessage
 from twisted_kvs.core.gc.retired_actors import Retired, has_marker
+from twisted_kvs.core.versions import Version
 
+from .codec import versions_of
 from .forwards import Forward, Forwarded, ForwardGets
-from .peer import Delta, PeerAnswer, PeerRequest, Vectors
+from .peer import Delta, PeerAnswer, PeerRequest, Push, Vectors
 from .results import Result
 
 _Conversion = Callable[[VersionVector], VersionVector]
@@ -32,11 +34,23 @@ _OF_VECTORS = ("vv", "clock", "dropped")
 _OF_DELTA = ("base", "claim", "floor")
 
 
-def shrink(message: _Message, retired: Retired, generation: str) -> _Message:
-    """Return a message with the marker of ``generation``, which its receiver knows."""
+class UnknownMarker(BadPeerMessage):
+    """A message names a generation that this node has yet to learn."""
+
+
+def shrink(
+    message: _Message, retired: Retired, generation: str, *, pasts: bool = False
+) -> _Message:
+    """
+    Return a message with the marker of ``generation``, which its receiver knows.
+
+    :param pasts: whether the pasts of its versions get the marker, too.
+    """
     if not generation or not retired.knows(generation):
         return message
     pack = partial(retired.pack, generation=generation)
+    if pasts:
+        message = _with_pasts(message, pack)
     return _converted(message, pack, pack)
 
 
@@ -44,24 +58,47 @@ def grow(message: _Message, retired: Retired) -> _Message:
     """
     Return a received message with its markers expanded.
 
-    :raises BadPeerMessage: if a marker outside of a client's payload names a generation
+    :raises UnknownMarker: if a marker outside of a client's payload names a generation
         that is not known here.
     """
 
     def convert(vector: VersionVector) -> VersionVector:
         full = retired.unpack(vector)
         if has_marker(full):
-            raise BadPeerMessage(
+            raise UnknownMarker(
                 "message names a generation of retired actors that is unknown here"
             )
         return full
 
+    if has_marker(set().union(*[one.past for one in versions_of(message)])):
+        message = _with_pasts(message, convert)
     return _converted(message, convert, retired.unpack)
+
+
+def convert_pasts(versions: Sequence[Version], convert: _Conversion) -> list[Version]:
+    """Return copies of versions with converted pasts; a batch shares its past."""
+    copies, last, past = [], None, EMPTY
+    for version in versions:
+        if version.past is not last and version.past != last:
+            last, past = version.past, convert(version.past)
+        copies.append(msgspec.structs.replace(version, past=past))
+    return copies
+
+
+def _with_pasts(message: _Message, convert: _Conversion) -> _Message:
+    if versions := versions_of(message):
+        changed: dict[str, Any] = {"versions": convert_pasts(versions, convert)}
+        if delta := getattr(message, "delta", None):
+            changed = {"delta": msgspec.structs.replace(delta, **changed)}
+        message = msgspec.structs.replace(message, **changed)
+    return message
 
 
 def _converted(
     message: _Message, convert: _Conversion, convert_payload: _Conversion
 ) -> _Message:
+    if isinstance(message, Push):
+        return message  # It has only pasts, and each write sends one.
     changed = _changes(message, _OF_MESSAGE, convert)
     changed |= _changes(message, ("vector", "early"), convert_payload)
     if isinstance(message, Forward) and (options := message.options).early:

@@ -33,7 +33,7 @@ from twisted_kvs.core.causality import (
 from twisted_kvs.core.gc.retired_actors import NOTHING, Retired
 from twisted_kvs.core.messages.peer import DroppedEvictions
 from twisted_kvs.core.versions import Version
-from twisted_kvs.core.wire import WireVector, on_wire
+from twisted_kvs.core.wire import WireVector
 
 from .commits import CommitCollector
 from .crdt_editor import CrdtEditor
@@ -138,7 +138,7 @@ class AppliedState:
 
     @property
     def applied_vv(self) -> WireVector:
-        return self._vv if type(self._vv) is dict else dict(self._vv)
+        return self._vv
 
     @property
     def lamport(self) -> int:
@@ -301,22 +301,25 @@ class AppliedState:
         self, stored: Iterable[Version]
     ) -> tuple[ReplicaState, GraveyardChanges | None]:
         retired, majority = self._retired, self.majority_writes
+        if retired.head:
+            vectors = self._vv, self._clock, self._floor
+            self._vv, self._clock, self._floor = map(retired.layered, vectors)
         burials = self._graveyard.close(self._floor, retired)
         clock = join(self._clock, self._vv)
         frontier = msgspec.structs.replace(self.applied, clock=clock)
         self._frontiers[self._commits.number] = frontier
         self._last_closed = state = ReplicaState(
-            vv=on_wire(self._vv),
-            clock=on_wire(retired.pack(frontier.clock, retired.head)),
+            vv=self._vv,
+            clock=retired.shortest(frontier.clock),
             lamport=self._lamport,
             holds_all=self._holds_all,
             membership=self.membership.record,
-            floor=on_wire(retired.pack(self._floor, retired.head)),
+            floor=retired.shortest(self._floor),
             retired=retired.encode(),
             shared=self.shared_generation,
-            dropped=on_wire(self._dropped),
-            horizon=on_wire(self._graveyard.packed_horizon),
-            cuts=on_wire(self.cuts.known),
+            dropped=self._dropped,
+            horizon=self._graveyard.packed_horizon,
+            cuts=self.cuts.known,
             bypass=self.bypass,
             blocked_since_us=self.blocked_since_us,
             forgotten=self.forgotten,

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterable
 from typing import NamedTuple
 
-from twisted_kvs.core.causality import VersionVector, meet
+from twisted_kvs.core.causality import VersionVector, including, meet
 from twisted_kvs.core.rows import head_of
 from twisted_kvs.core.versions import Version
 from twisted_kvs.core.wire import WireVector
@@ -38,8 +38,8 @@ class MajorityWrites(NamedTuple):
         self, state: ReplicaState, stored: Iterable[Version]
     ) -> tuple[int, WireVector]:
         """Return the field for the next state, whose commit stores these versions."""
-        vector = dict(self.noted(state))
+        vector = self.noted(state)
         for one in stored:
             if one.counter > vector.get(one.actor, 0) and head_of(one.key) in self.keys:
-                vector[one.actor] = one.counter
+                vector = including(vector, one.dot)
         return self.patterns_mark, vector

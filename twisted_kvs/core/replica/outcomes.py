@@ -51,8 +51,8 @@ class Frontier(msgspec.Struct, frozen=True, gc=False):
     def of(cls, state: ReplicaState, retired: Retired) -> Frontier:
         """Return the vectors of a state record, with their markers expanded (R20)."""
         return cls(
-            state.vv,
-            join(retired.unpack(state.clock), state.vv),
+            vv := retired.layered(state.vv),
+            join(retired.unpack(state.clock), vv),
             state.lamport,
             retired.unpack(state.floor),
             retired,

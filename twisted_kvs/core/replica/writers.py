@@ -66,10 +66,9 @@ class Writer:
         if value is None and self.after_missing:
             expires = min(ts + DELETE_KEPT_US, COUNTER_MAX)
         actor, counter = self.actor, self.counter + 1
-        known = past if isinstance(past, dict) else dict(past)
         self.counter = counter
         self.upto = including(past, (actor, counter))
-        return Version(actor, counter, key, value, ts, known, expires, evicted)
+        return Version(actor, counter, key, value, ts, past, expires, evicted)
 
 
 class Writers:

@@ -16,7 +16,14 @@ from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import Name, VersionVector, actor_name, leq, own_writes
+from twisted_kvs.core.causality import (
+    Name,
+    VersionVector,
+    actor_name,
+    lacking,
+    leq,
+    own_writes,
+)
 from twisted_kvs.core.errors import DiskFull, WritesLost
 from twisted_kvs.core.messages.requests import RequestOptions
 from twisted_kvs.core.messages.results import Rejected
@@ -128,7 +135,7 @@ class EarlyAnswers:
 
         def writers() -> list[Name]:
             vv = self._showable(site)
-            return sorted({actor_name(a) for a, n in seen.items() if vv.get(a, 0) < n})
+            return sorted({actor_name(a) for a in lacking(seen, vv)})
 
         def may_send(name: Name) -> bool:
             return (

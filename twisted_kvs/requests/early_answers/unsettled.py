@@ -24,7 +24,7 @@ from twisted_kvs.core.errors import KVSError, WritesLost
 from twisted_kvs.core.messages.requests import RequestOptions
 from twisted_kvs.core.messages.results import Rejected, Replied, Result, WriteOutcome
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.wire import WireVector, on_wire
+from twisted_kvs.core.wire import WireVector
 from twisted_kvs.metrics import CommitMetrics
 
 
@@ -53,7 +53,7 @@ class UnsettledWrites:
         Return the unsettled writes to name in a request to the primary of this site;
         None if this node wants no early answers.
         """
-        return on_wire(self.vector) if self._is_wanted else None
+        return self.vector if self._is_wanted else None
 
     def add(self, vector: VersionVector | None) -> None:
         if vector and vector is not self.vector:
@@ -91,7 +91,7 @@ class UnsettledWrites:
         if not seen:
             return
         losses, site = self.losses, self.runtime.settings.site
-        options = RequestOptions(ordered=True, site=site, early=on_wire(seen))
+        options = RequestOptions(ordered=True, site=site, early=seen)
         result = await self.ask(options)
         self.learn(result, losses)
         if isinstance(result, Rejected):

@@ -44,6 +44,7 @@ from twisted_kvs.core.messages.peer import (
     Served,
     ViewAnswer,
 )
+from twisted_kvs.core.messages.retired_markers import UnknownMarker
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.eviction.outdated import OutdatedWrites
 from twisted_kvs.replication.compactor import Compactor
@@ -144,6 +145,9 @@ class PeerAnswers:
                     messenger.learn_header(sender, boot_id, header)
                 answer = await self._answer_member(sender, boot_id, request, asker_left)
             return messenger.written_for(sender, answer)
+        except UnknownMarker as error:
+            # No warning: this is usual after a lost disk, until the first gossip.
+            return Refused(error.status, str(error))
         except Exception:
             return self._refuse(Failure(), sender)
 

@@ -177,9 +177,9 @@ class Rounds:
             return NO_VOTES
         asked = AskVote(
             header=self.messenger.header(),
-            base=dict(next(iter(self.open)).base if self.open else durable.vv),
-            upto=dict(self._needed()),
-            vector=dict(durable.clock),
+            base=next(iter(self.open)).base if self.open else durable.vv,
+            upto=self._needed(),
+            vector=durable.clock,
         )
         replicas = [name for name in reached if name in self.members.replicas()]
         polls = [_Poll(asked, granted := set[Name](), set(replicas) - self._behind)]

@@ -13,7 +13,7 @@ from dataclasses import KW_ONLY, dataclass
 
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import Name, join, leq
+from twisted_kvs.core.causality import Name, join, lacking, leq
 from twisted_kvs.core.messages.peer import AskVote, Vote
 from twisted_kvs.core.replica.state import Watermark
 from twisted_kvs.replication.primary import PrimaryOrder
@@ -52,14 +52,14 @@ class Voter:
                 return Vote(granted=False)
         mark = replica.watermark
         if mark.boot_id != boot_id and not leq(mark.vv, asked.base):
-            return Vote(granted=False, vector=dict(join(mark.vv, mark.beyond)))
+            return Vote(granted=False, vector=join(mark.vv, mark.beyond))
         if self._holder != (name, boot_id) and not self._is_free():
             return Vote(granted=False)
         self._holder, self._until = (name, boot_id), runtime.now() + PROMISED_S
         if not leq(asked.upto, mark.vv):
             vv, beyond = join(mark.vv, asked.upto), join(mark.beyond, asked.vector)
-            beyond = {a: n for a, n in beyond.items() if n > vv.get(a, 0)}
-            replica.set_watermark(Watermark(boot_id, dict(vv), beyond))
+            beyond = lacking(beyond, vv)
+            replica.set_watermark(Watermark(boot_id, vv, beyond))
         if committer.stored.watermark != replica.watermark:
             await committer.durable(replica.last_commit)
         return Vote(granted=True)

@@ -105,7 +105,7 @@ class BlockedPopServer:
         early = result.early if isinstance(result, WriteOutcome) else None
         for node in dict.fromkeys([ticket.node for ticket in served]):
             own = [one for one in served.items() if one[0].node == node]
-            ensureDeferred(self._send(node, Served(own, dict(vector), lamport, early)))
+            ensureDeferred(self._send(node, Served(own, vector, lamport, early)))
 
     async def _send(self, node: Name, served: Served) -> None:
         answer: object = None

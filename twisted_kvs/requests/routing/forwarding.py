@@ -325,9 +325,9 @@ class Forwarder:
             operation=request.operation,
             writes=request.writes,
             options=request.options,
-            vector=dict(vector),
+            vector=vector,
             lamport=request.payload.lamport,
-            upto={} if covered else dict(replica.has(request.keys)),
+            upto={} if covered else replica.has(request.keys),
             budget_ms=int(max(limit_s - self.sites.delay_s(name), 0) * 1000),
         )
         asked_at = self.runtime.moment()

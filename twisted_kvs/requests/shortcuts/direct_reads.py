@@ -102,7 +102,7 @@ class DirectReads:
                 self._paused_until = self.runtime.now() + PAUSE_S
                 done(DECLINED)
 
-        vector = dict(join(past.vector, self._replica.durable.closed))
+        vector = join(past.vector, self._replica.durable.closed)
         seen = self.unsettled.option()
         read = DirectRead(self._order.site, vector, past.lamport, keys, steps, seen)
         self.messenger.try_once(primary, read, LIMIT_S).addBoth(answered)
@@ -137,7 +137,7 @@ class DirectReads:
         if not found.fresh:
             return DECLINED
         vector, lamport = found.payload
-        return DirectAnswer(dict(vector), lamport, found.replies, early)
+        return DirectAnswer(vector, lamport, found.replies, early)
 
     def _get(
         self, read: DirectRead, past: Payload, early: WireVector | None
@@ -152,4 +152,4 @@ class DirectReads:
             return DirectAnswer({}, replica.lamport, values, early)
         shown = [key for key, one in zip(keys, values, strict=True) if one != DAMAGED]
         vector, lamport = replica.seen(shown, past)
-        return DirectAnswer(dict(vector), lamport, values)
+        return DirectAnswer(vector, lamport, values)

@@ -16,7 +16,7 @@ from attrs import define
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.protocol import CommonProtocol
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import Name, VersionVector, leq
+from twisted_kvs.core.causality import Name, VersionVector, as_dict, leq
 from twisted_kvs.core.gc.usage import Usage
 from twisted_kvs.core.messages.peer import Standing
 from twisted_kvs.core.release import RELEASE
@@ -257,16 +257,16 @@ class Reports:
             "view": list(view.order) or [members.me],
             "numbers": dict(view.numbers) or {members.me: 0},
             "alive": sorted(members.alive()),
-            "version_vector": dict(durable.vv),
-            "clock": dict(replica.reported_clock),
+            "version_vector": as_dict(durable.vv),
+            "clock": as_dict(replica.reported_clock),
             "lamport": durable.lamport,
             "versions": replica_set.storage.count(),
             "size_bytes": replica_set.storage.size_bytes,
             "data": self._data(),
             "unfolded": committer.result.unfolded,
-            "floor": dict(durable.floor),
+            "floor": as_dict(durable.floor),
             "compaction": {
-                "stable": dict(compactor.stable),
+                "stable": as_dict(compactor.stable),
                 "passes": compactor.passes,
                 "compacted": compactor.compacted,
                 "seals": compactor.seals,

@@ -108,11 +108,13 @@ class Invariants:
         return True
 
     def check_rows(self, rows: Iterable[Version]) -> None:
-        """Check that a store keeps what evictions name; a cache may hide the loss."""
+        """Check that a store keeps pasts and evictions; a cache may hide a loss."""
         for row in rows:
             # The stage of a long step has versions that are no writes yet (R52).
             write = self.oracle.writes.get(row.dot)
             assert row.evicted == (write.evicted if write else ()), f"stored: {row}"
+            if write and row.past:
+                assert dict(row.past) == dict(write.past), f"stored: {row} (R20)"
 
     def demand_closed(
         self, vector: VersionVector, foreign: frozenset[str] = NO_KEYS

@@ -400,7 +400,8 @@ class Monitor:
                     self._counted_at[process] = serial
                     with checking("invariants"):
                         check_key_counts(process.node)
-                        if self.events["evicted"] or self.events["freed"]:
+                        marks = process.node.replica.durable.retired.head
+                        if marks or self.events["evicted"] or self.events["freed"]:
                             self.invariants.check_rows(process.disk.rows())
 
     def _look_strictly(self, changed: Sequence[Process]) -> None:

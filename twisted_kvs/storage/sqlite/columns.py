@@ -18,12 +18,13 @@ import apsw
 import msgspec
 from attrs import define
 
-from twisted_kvs.core.causality import Actor, Dot, VersionVector
+from twisted_kvs.core.causality import Actor, Dot, VersionVector, lacking
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import Evicted, Version, key_hash, version_hash
 from twisted_kvs.storage.api import STORED_COUNTER_MAX
 
 from .pieces import Prefetched, read_pieces, row_label
+from .vectors import StoredVectors
 
 COUNTER_BITS = 43
 ACTORS_MAX = 2 ** (63 - COUNTER_BITS) - 1
@@ -59,6 +60,7 @@ class ActorNumbers:
 
     def __attrs_post_init__(self) -> None:
         """Read the table of actors through ``connection``, now and when it grows."""
+        self.vectors = StoredVectors(self._connection)
         self._numbers: dict[Actor, int] = {}
         self._names: dict[int, Actor] = {}
         self._last = self._stored = self._settled = 0
@@ -66,7 +68,7 @@ class ActorNumbers:
         table, and the greatest in the table when ``find_stored`` last looked."""
         self._last_past: tuple[VersionVector, bytes | None] = {}, None
         """The last past that was encoded, cached: the versions of a batch share one."""
-        self._last_read: tuple[bytes | None, tuple[dict[Actor, int], Evicted]]
+        self._last_read: tuple[bytes | None, tuple[VersionVector, Evicted]]
         self._last_read = None, ({}, ())
         """The same for the last past that was decoded."""
         self._prefetched: Prefetched = {}
@@ -160,7 +162,7 @@ class ActorNumbers:
         past, packed = self._last_past
         if version.evicted:
             packed = self._pack_past(version)
-        elif version.past != past:
+        elif version.past is not past and version.past != past:
             packed = self._pack_past(version)
             self._last_past = version.past, packed
         return (
@@ -178,13 +180,13 @@ class ActorNumbers:
 
     def _pack_past(self, version: Version) -> bytes | None:
         """
-        Encode a past as pairs of actor and counter.
+        Encode a past as pairs of actor and counter; a marker is numbered like an actor.
 
         An eviction's tombstone appends actor, counter and timestamp of each evicted
         version, and their negated count.
         """
         flat: list[int] = []
-        for actor, counter in version.past.items():
+        for actor, counter in self.vectors.pack(version.past).items():
             flat += self._numbers.get(actor) or self.assign(actor), counter
         if version.evicted:
             for actor, counter, ts in version.evicted:
@@ -237,7 +239,7 @@ class ActorNumbers:
         self._on_damage(version.dot)
         return msgspec.structs.replace(version, value=DAMAGED)
 
-    def unpack_past(self, packed: bytes | None) -> tuple[dict[Actor, int], Evicted]:
+    def unpack_past(self, packed: bytes | None) -> tuple[VersionVector, Evicted]:
         """Return the past of a row, and the versions that it has evicted."""
         if packed is None:
             return {}, ()
@@ -253,14 +255,15 @@ class ActorNumbers:
             # versions are overwritten.
             raise apsw.CorruptError("the past of a version cannot be read") from error
 
-    def _named_past(self, flat: list[int]) -> tuple[dict[Actor, int], Evicted]:
+    def _named_past(self, flat: list[int]) -> tuple[VersionVector, Evicted]:
         names, end = self._names, len(flat)
         evicted: Evicted = ()
         if flat[-1] < 0:
             end += 3 * flat[-1] - 1
             starts = range(end, len(flat) - 1, 3)
             evicted = tuple((names[flat[i]], flat[i + 1], flat[i + 2]) for i in starts)
-        return {names[flat[i]]: flat[i + 1] for i in range(0, end, 2)}, evicted
+        past = {names[flat[i]]: flat[i + 1] for i in range(0, end, 2)}
+        return self.vectors.unpack(past), evicted
 
     def spans(
         self, wanted: VersionVector, known: VersionVector
@@ -272,9 +275,9 @@ class ActorNumbers:
             after its first key and includes its last.
         """
         found = []
-        for actor, counter in wanted.items():
+        for actor, counter in lacking(wanted, known).items():
             base = known.get(actor, 0)
-            if counter > base and (number := self.find(actor)) is not None:
+            if (number := self.find(actor)) is not None:
                 first = number << COUNTER_BITS
                 found.append(
                     (

@@ -66,7 +66,8 @@ class MemoryStorage(SqliteStorage):
     def open(self) -> ReplicaState | None:
         with closing(self._connect()) as connection:
             stored = read_meta(connection, "record")
-        return self._start(*self._attach(decode_record(stored) if stored else None))
+            record = decode_record(stored, connection) if stored else None
+        return self._start(*self._attach(record))
 
     async def _close(self, writer: CommitWriter) -> None:
         await self._maintained

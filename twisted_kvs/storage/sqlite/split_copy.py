@@ -43,6 +43,7 @@ from .schema import (
     make_record,
     read_meta,
 )
+from .vectors import encode
 from .write_buffer import select_stored
 
 SLICE_ROWS = 2000
@@ -126,7 +127,7 @@ def narrow_database(
                 opened.callback(connection.close)
                 parts.append(_Copy(connection, whole, CACHE_KIB // len(copies)))
             if stored := read_meta(source, "record"):
-                record = decode_record(stored)
+                record = decode_record(stored, source)
                 for copied in _fill(source, record, parts, place_of):
                     on_progress(copied)
             for part in parts:
@@ -177,7 +178,7 @@ class _Copy:
         self._execute(f"INSERT INTO main.listed {_LISTS}", (fenced,))
         counted = make_record(state, self._count.tally(whole))
         unmeasured = msgspec.structs.replace(counted, usage=None, readable=None)
-        record = msgspec.msgpack.encode(unmeasured)
+        record = encode(unmeasured)
         self._execute("UPDATE main.meta SET value = ? WHERE name = 'record'", (record,))
 
     def commit(self) -> None:

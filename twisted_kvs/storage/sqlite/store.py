@@ -555,11 +555,12 @@ class SqliteStorage(VersionReader):
             connection.execute("BEGIN")
             stored = read_meta(connection, "record")
             assert stored, "no snapshot before the first commit"
+            if self._known is None or self._known[0] != stored:
+                vectors = self._actors.vectors
+                self._known = stored, decode_record(stored, connection, vectors)
         except BaseException:
             connection.close()
             raise
-        if self._known is None or self._known[0] != stored:
-            self._known = stored, decode_record(stored)
         record = self._known[1]
         snapshot = SqliteSnapshot(
             self, connection, record=record, tally=record.tally(self._fences)
