@@ -100,7 +100,8 @@ class Pushes:
         if self._members.alone:
             return
         settings = self._runtime.settings
-        sized = [(version, _size(version)) for version in versions]
+        sizes = map(_size, self._messenger.as_pushed(versions))
+        sized = list(zip(versions, sizes, strict=True))
         size_bytes = sum([size for _, size in sized])
         peers = [name for name in self._members.replicas() if name != self._members.me]
         awaited, self._last = self._awaited(peers, versions), versions[-1].dot

@@ -96,7 +96,7 @@ class Graveyard:
         self._clear(graves)
         if rises:
             self.horizon = floor
-            self.packed_horizon = retired.pack(floor, retired.head)
+            self.packed_horizon = retired.shortest(floor)
             self._outdated = True
             new = []
         return GraveyardChanges(emptied=emptied, graves=tuple(new))

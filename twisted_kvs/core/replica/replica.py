@@ -46,8 +46,10 @@ from twisted_kvs.core.causality import (
     covers,
     including,
     join,
+    lacking,
     leq,
     meet,
+    restrict,
 )
 from twisted_kvs.core.crdt.contents import has_rows
 from twisted_kvs.core.gc import compaction
@@ -127,7 +129,7 @@ class Replica(AppliedState):
             return EMPTY
         siblings = _self_contained(self.antichains.durable(key))
         known = join(self.durable.vv, *(version.upto for version in siblings))
-        return {a: n for a, n in vector.items() if known.get(a, 0) < n}
+        return lacking(vector, known)
 
     def applied_lacks(self, key: str, vector: VersionVector) -> bool:
         """
@@ -349,7 +351,8 @@ class Replica(AppliedState):
 
         :param executed: the requests that made these versions (R22).
         """
-        taken, gap, vv, last = 0, False, dict(self._vv), dict[Actor, Version]()
+        taken, gap, last = 0, False, dict[Actor, Version]()
+        vv = restrict(self._vv, [one.actor for one in versions])
         if self._holds_all and len(versions) > 1:
             self.antichains.prepare([version.key for version in versions])
         for version in versions if self._holds_all else ():
@@ -364,9 +367,9 @@ class Replica(AppliedState):
         if taken:
             # The writes of an actor come after each other: the last one names the most.
             self._clock = join(self._clock, *[v.upto for v in last.values()])
-            self._vv = vv
+            self._vv = join(self._vv, vv)
             self.hear_lamport(lamport)
-            self.executed.add_known(executed, vv)
+            self.executed.add_known(executed, self._vv)
         return PushResult(commit=self.last_commit, gap=gap, taken=taken)
 
     @property

@@ -49,6 +49,7 @@ from .scans import stored_stages
 from .schema import (
     PAGE_BYTES,
     Record,
+    encode_record,
     follow_protocol,
     make_record,
     store_meta,
@@ -273,6 +274,7 @@ class CommitWriter:
 
     def _apply(self, commit: Commit) -> Record:
         tally = self._tally
+        self._actors.vectors.prepare()
         if commit.wall_us:
             tally.recount(self._readable.passed, commit.wall_us)
         if self._can_wait(commit):
@@ -301,7 +303,9 @@ class CommitWriter:
         self.space.count(_COMMIT_PAGES)
         record = make_record(commit.state, tally)
         self._actors.store_new()
-        store_meta(self._connection, "record", msgspec.msgpack.encode(record))
+        store_meta(
+            self._connection, "record", encode_record(record, self._actors.vectors)
+        )
         self._store_rest(commit.state)
         return record
 
@@ -331,7 +335,7 @@ class CommitWriter:
                 self._bury(commit.burials)
             self._actors.store_new()
             self._store_rest(state)
-        encoded = msgspec.msgpack.encode(record)
+        encoded = encode_record(record, self._actors.vectors)
         self._fresh += store_small(self._connection, rows, removed, record=encoded)
         scattered = min(len(rows) + len(removed), _FRESH_PAGES)
         self.space.count(_COMMIT_PAGES + scattered + _pages(rows))
@@ -376,6 +380,7 @@ class CommitWriter:
     def _store_rest(self, state: ReplicaState) -> None:
         """Store the parts of the state that are not in the record, if they differ."""
         if self._differs(state):
+            self._actors.vectors.is_outdated = True
             store_meta(self._connection, "retired", state.retired)
             if self._state is None or state.forgotten != self._state.forgotten:
                 store_meta(self._connection, "forgotten", state.forgotten)
