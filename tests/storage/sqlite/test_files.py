@@ -144,6 +144,43 @@ class DamageTests(FilesCase):
             self.assertEqual("missing" in self.logged_at_start(), says)
 
 
+class PaddingTests(FilesCase):
+    """A log grows by zeros, which commits overwrite."""
+
+    def extending(self, *, is_near: bool = False) -> int:
+        """Return how many of 100 commits change the size of a log of 1 MiB."""
+        free = 2**29 if is_near else 2**40
+        self.patch(self.storage._reserve, "_disk", lambda: (free, 2**24))
+        self.storage._reserve.tend()
+        while self.storage.wal_bytes < 2**20:
+            self.write()
+        sizes = set()
+        for _ in range(100):
+            self.write()
+            sizes.add(self.storage.wal_bytes)
+        return len(sizes)
+
+    def test_kill(self) -> None:
+        """A start finds all commits, and an idle store returns the space."""
+        self.assertLess(self.extending(), 15)
+        self.kill()
+        self.assertEqual(self.logged_at_start(), "")
+        self.assertEqual(self.storage.count(), self.written)
+        self.storage.rest()
+        self.assertEqual(self.storage.wal_bytes, 0)
+
+    def test_damage(self) -> None:
+        """A start notices it in the commits that have overwritten zeros."""
+        self.extending()
+        self.kill()
+        flip(log := self.path / LOG, 1.5 * 2**20 / log.stat().st_size)
+        self.assertRaises(StoreRefused, self.storage.open)
+
+    def test_nearly_full_disk(self) -> None:
+        """The log takes only what it needs."""
+        self.assertEqual(self.extending(is_near=True), 100)
+
+
 class ErasureTests(FilesCase):
     """No file keeps a deleted value."""
 

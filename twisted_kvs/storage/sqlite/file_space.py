@@ -7,6 +7,7 @@ Invariant: each step is a short slice, because commits wait for it.
 from __future__ import annotations
 
 import enum
+import os
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
@@ -24,6 +25,11 @@ CHECKPOINT_BYTES = 16_000_000
 """The write-ahead log is checkpointed at about this size, which takes 10 to 30 ms if
 the pages are scattered over a file of 40 MB.  Small commits change the same pages again
 and again, so most of them are copied only once."""
+PADDING_BYTES = 2**20
+"""A log of this size grows by as many zeros at once, for about 60 small commits.  Their
+syncs are faster, because the file system need not record a new size and new blocks."""
+PADDING_COMMITS = 4
+"""One in so many commits looks whether the zeros are used up."""
 PIECE_WEIGHT = 8
 """The pieces of large values count this many times towards a checkpoint: each of their
 pages must be copied, and 16 MB of them would take 50 ms."""
@@ -304,6 +310,25 @@ def checkpoint_beside(path: Path) -> None:
     # On a full disk the writing thread tries again, with the reserve.
     with closing(connection), suppress(DiskFull):
         checkpoint_log(connection)
+
+
+def pad_log(log: Path, padded: int) -> int:
+    """
+    Append zeros to a write-ahead log that commits have extended; return its size.
+
+    For SQLite the log ends at the zeros.  To keep an old log instead would also keep
+    deleted values.  SQLite has no lock on this file, which closing it would release.
+
+    :param padded: the result of the last call.
+    """
+    # The next commit reports what is wrong.
+    with suppress(OSError):
+        size = file_bytes(log)
+        if size != padded and PADDING_BYTES <= size <= CHECKPOINT_BYTES - PADDING_BYTES:
+            with open(os.open(log, os.O_WRONLY | os.O_APPEND), "ab", 0) as file:
+                size += file.write(bytes(PADDING_BYTES))
+        padded = size
+    return padded
 
 
 def file_bytes(path: Path) -> int:

@@ -34,7 +34,7 @@ from twisted_kvs.core.replica.staging import COUNTER_PROBE
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.settings import MIB
 
-from .file_space import MaintenanceTask, file_bytes
+from .file_space import PADDING_COMMITS, MaintenanceTask, file_bytes, pad_log
 from .writing import ROW_BYTES, CommitWriter
 
 T = TypeVar("T")
@@ -83,6 +83,7 @@ class Reserve:
         self._looks_at = 0
         """The value of ``FileSpace.written`` at which the room is measured again."""
         self._rested_at = -1
+        self._padded = 0
         with suppress(OSError):
             found = self._ballast.stat()
             if found.st_blocks * 512 < found.st_size:
@@ -107,10 +108,14 @@ class Reserve:
         """
         Run a transaction, with the help of the ballast if the disk is full.
 
+        On a disk with plenty of room, the log is padded for the next commits.
+
         :param commit: what it writes; None for maintenance.
         :raises DiskFull: if it does not fit, or would leave too little room.
         """
         if not self.is_near:
+            if commit and self._groups and commit.number % PADDING_COMMITS == 0:
+                self._padded = pad_log(self._log, self._padded)
             return write()
         size = 0 if commit is None else _size(commit)
         if self._space.written + size >= self._looks_at:
