@@ -114,7 +114,7 @@ class Invariants:
             write = self.oracle.writes.get(row.dot)
             assert row.evicted == (write.evicted if write else ()), f"stored: {row}"
             if write and row.past:
-                assert dict(row.past) == dict(write.past), f"stored: {row} (R20)"
+                assert dict(row.past) == dict(write.past), f"stored past: {row}"
 
     def demand_closed(
         self, vector: VersionVector, foreign: frozenset[str] = NO_KEYS

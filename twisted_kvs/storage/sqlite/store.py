@@ -556,15 +556,14 @@ class SqliteStorage(VersionReader):
             stored = read_meta(connection, "record")
             assert stored, "no snapshot before the first commit"
             if self._known is None or self._known[0] != stored:
-                vectors = self._actors.vectors
-                self._known = stored, decode_record(stored, connection, vectors)
+                record = decode_record(stored, connection, self._actors.vectors)
+                self._known = stored, record
         except BaseException:
             connection.close()
             raise
         record = self._known[1]
-        snapshot = SqliteSnapshot(
-            self, connection, record=record, tally=record.tally(self._fences)
-        )
+        tally = record.tally(self._fences)
+        snapshot = SqliteSnapshot(self, connection, record=record, tally=tally)
         self._snapshots[snapshot] = None
         return snapshot
 

@@ -50,9 +50,9 @@ from .schema import (
     PAGE_BYTES,
     Record,
     encode_record,
-    follow_protocol,
     make_record,
     store_meta,
+    store_rest,
 )
 from .write_buffer import (
     SMALL_BYTES,
@@ -381,12 +381,7 @@ class CommitWriter:
         """Store the parts of the state that are not in the record, if they differ."""
         if self._differs(state):
             self._actors.vectors.is_outdated = True
-            store_meta(self._connection, "retired", state.retired)
-            if self._state is None or state.forgotten != self._state.forgotten:
-                store_meta(self._connection, "forgotten", state.forgotten)
-            membership = msgspec.msgpack.encode(state.membership)
-            store_meta(self._connection, "membership", membership)
-            follow_protocol(self._connection, state.membership.protocol)
+            store_rest(self._connection, state, self._state)
 
     def _can_wait(self, commit: Commit) -> bool:
         """Whether a commit can use the write buffer: it is small and ordinary."""
