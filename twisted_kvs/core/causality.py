@@ -34,7 +34,7 @@ from __future__ import annotations
 
 from collections.abc import ItemsView, Iterable, Iterator, Mapping, ValuesView
 from dataclasses import dataclass
-from functools import lru_cache, reduce
+from functools import cached_property, lru_cache, reduce
 from typing import Any, NewType, TypeAlias, final
 
 Name = NewType("Name", str)
@@ -58,12 +58,16 @@ DOT_COUNTER_MAX = 2**43 - 2
 store packs a dot into 63 bits, 43 of them for the counter."""
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(frozen=True, eq=False)
 class Base:
     """The entries of a generation; equal names have equal entries."""
 
     name: str
     entries: VersionVector
+
+    @cached_property
+    def writes(self) -> int:
+        return count_writes(self.entries)
 
 
 @final
@@ -243,7 +247,7 @@ def join(first: VersionVector = EMPTY, /, *others: VersionVector) -> VersionVect
 def _join_two(left: VersionVector, right: VersionVector) -> VersionVector:
     if leq(right, left):
         return left
-    if leq(left, right) and type(right) is Layered:
+    if type(right) is Layered and leq(left, right):
         return right
     if not (bases := _bases(left, right)):
         return join(left, right)
@@ -278,6 +282,14 @@ def lacking(wanted: VersionVector, known: VersionVector) -> dict[Actor, int]:
     if type(wanted) is Layered:
         wanted = {**_to_compare(wanted.base, known), **wanted.above}
     return {actor: n for actor, n in wanted.items() if known.get(actor, 0) < n}
+
+
+def count_writes(vector: VersionVector) -> int:
+    """Return the number of writes that a vector covers."""
+    if type(vector) is not Layered:
+        return sum(vector.values())
+    base, above = vector.base, vector.above.items()
+    return base.writes + sum([n - base.entries.get(actor, 0) for actor, n in above])
 
 
 def missing_actors(wanted: VersionVector, known: VersionVector) -> list[Actor]:

@@ -21,7 +21,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
-from twisted_kvs.core.causality import VersionVector, leq
+from twisted_kvs.core.causality import VersionVector, count_writes, leq
 from twisted_kvs.core.replica.state import Commit, Pasts
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.storage.api import START, Cursor, Expiry
@@ -246,7 +246,7 @@ class CompactionPasses:
 
     def _count_writes(self) -> int:
         """Return how many writes this node has applied, without most seals."""
-        writes = sum(self._replica_set.replica.applied.vv.values())
+        writes = count_writes(self._replica_set.replica.applied.vv)
         # A seal adds no key.  After a heal there are many, and clients would wait while
         # the pass hurries over the tombstones that are not sealed yet.
         return writes - self.seals - self.received_seals

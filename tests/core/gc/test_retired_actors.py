@@ -15,6 +15,7 @@ from twisted_kvs.core.causality import (
     Name,
     VersionVector,
     as_dict,
+    count_writes,
     including,
     join,
     lacking,
@@ -222,6 +223,7 @@ class LayeredTests(SynchronousTestCase):
             self.assertEqual(leq(left, right), leq(one, other))
             self.assertEqual(join(left, right) is left, leq(other, one))
             self.assertEqual(dict(join(x, left, right)), join(x, one, other))
+            self.assertEqual(count_writes(left), sum(one.values()))
             for function in join, meet, lacking:
                 self.assertEqual(dict(function(left, right)), function(one, other))
             for dot in other.items():

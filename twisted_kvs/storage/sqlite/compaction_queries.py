@@ -26,7 +26,8 @@ from .schema import IS_UNCOMPACTED
 from .write_buffer import select_stored
 
 _INDEXED = "version INDEXED BY version_unsettled"
-_IS_WANTED = f"stage = ?1 AND {IS_UNCOMPACTED} AND dot > ?2 AND dot <= ?3"
+_IS_AFTER = f"stage = ?1 AND {IS_UNCOMPACTED} AND dot > ?2"
+_IS_WANTED = f"{_IS_AFTER} AND dot <= ?3"
 _IS_SEAL = f"(length(value) = 0 AND ts = {SEAL_TS})"
 _IS_SHORT = (
     f"({IS_PLAIN_REFERENCE} OR {LENGTH} BETWEEN 1 AND {RANGE_VALUE_BYTES_MAX}"
@@ -52,6 +53,7 @@ def _select(columns: str, where: str) -> str:
 
 
 _FIRST = " ORDER BY dot LIMIT ?4"
+_NEXT = _select("dot", _IS_AFTER) + " ORDER BY dot LIMIT 1"
 _UNCOMPACTED = _select(f"dot, key, {LENGTH}", _IS_WANTED) + _FIRST
 _END = f"SELECT max(dot) FROM ({_select('dot', _IS_WANTED)}{_FIRST})"  # noqa: S608  # constant
 # With max(), SQLite takes the other columns from that row.
@@ -76,10 +78,18 @@ class UncompactedRows:
     def __init__(self, connection: apsw.Connection, actors: ActorNumbers) -> None:
         self._execute, self._actors = connection.execute, actors
 
-    def _spans(self, upto: VersionVector, after: Cursor) -> Iterator[tuple[int, int]]:
-        for first, last in self._actors.spans(upto, {}):
-            if last > after:
-                yield max(first, after), last
+    def _spans(
+        self, upto: VersionVector, after: int, stages: Sequence[int] = (0,)
+    ) -> Iterator[tuple[int, int]]:
+        """Yield a range for each actor that has such rows; most retired ones do not."""
+        while dots := [
+            dot for stage in stages for (dot,) in self._execute(_NEXT, (stage, after))
+        ]:
+            actor, counter = self._actors.named(dot := min(dots))
+            first, last = dot - counter, min(upto.get(actor, 0), STORED_COUNTER_MAX)
+            if counter <= last:
+                yield max(first, after), first + last
+            after = first + STORED_COUNTER_MAX
 
     def rows(
         self, upto: VersionVector, after: Cursor, stages: Sequence[int], limit: int
@@ -89,7 +99,7 @@ class UncompactedRows:
 
         :param limit: the most rows for each actor and stage.
         """
-        for span in self._spans(upto, after):
+        for span in self._spans(upto, after, stages):
             yield from heapq.merge(
                 *[
                     list(self._execute(_UNCOMPACTED, (stage, *span, limit)))
