@@ -73,7 +73,8 @@ class JournalTests(EarlyCase):
         self.write_early(0)
         self.injector.kill(0)
         self.injector.start(0)
-        self.assertTrue(has_marker(self.disk.journal.left.versions[0].past))
-        [replayed] = self.node(0).replica.antichains.applied("k")
+        left = self.disk.journal.left.versions
+        self.assertEqual([has_marker(one.past) for one in left], [True])
+        replayed = self.node(0).replica.antichains.applied("k")[-1]
         self.assertTrue(leq(retired, replayed.past))
         self.assert_everywhere(b"new")

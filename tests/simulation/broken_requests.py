@@ -253,8 +253,8 @@ REQUESTS = (
         "the markers of a journal are not expanded",
         (
             (
-                "convert_pasts(left.versions, replica.durable.retired.unpack)",
-                "left.versions",
+                "list(takewhile(lambda one: not has_marker(one.past), versions))",
+                "versions and left.versions",
             ),
         ),
         test="tests.protocol.test_retired.JournalTests.test_kill",

@@ -133,8 +133,8 @@ class Victims:
         taken = 0
         while True:
             vv = self._replica.durable.vv
-            places = [(*fronts.get(actor, (0, 0)), actor) for actor in vv]
-            front = min([one for one in places if one[1] < vv[one[2]]], default=None)
+            places = [((*fronts.get(a, (0, 0)), a), n) for a, n in vv.items()]
+            front = min([one for one, last in places if one[1] < last], default=None)
             while due := pool.take(front[0] if front else math.inf):
                 used_us, version = due
                 yield version
