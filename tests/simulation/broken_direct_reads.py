@@ -19,8 +19,8 @@ DIRECT_READS = (
     ),
     _broken(
         "a direct read does not name the writes that its node has",
-        "dict(join(past.vector, self.replica_set.to_read_at(primary)))",
-        "dict(past.vector)",
+        "join(past.vector, self.replica_set.to_read_at(primary))",
+        "past.vector",
         "DeclineTests.test_primary_lacks_a_write",
     ),
     _broken(

@@ -455,7 +455,7 @@ class Exchanges:
             return PushAnswer({})
         with suppress(DiskFull):
             await replica_set.committer.durable(replica.last_commit)
-        return PushAnswer(dict(restrict(replica.durable.vv, dot[:1])))
+        return PushAnswer(restrict(replica.durable.vv, dot[:1]))
 
     async def answer_preloaded(
         self, peer: Name, request: PreloadedPush

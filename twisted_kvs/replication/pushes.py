@@ -118,7 +118,7 @@ class Pushes:
             or self._replica_set.committer.refuses_data
             or len(versions) > settings.push_batch_versions_max
             or not may_send(self._replica_set.replica, commit)
-            or sum(map(_size, versions))
+            or sum(map(_size, self._messenger.as_pushed(versions)))
             > min(settings.push_batch_bytes_max, LARGE_BYTES)
         ):
             return
@@ -161,7 +161,8 @@ class Pushes:
         if self._members.alone:
             return
         settings = self._runtime.settings
-        sized = [(version, _size(version)) for version in versions]
+        sizes = map(_size, self._messenger.as_pushed(versions))
+        sized = list(zip(versions, sizes, strict=True))
         size_bytes = sum([size for _, size in sized])
         peers = self._peers()
         awaited, self._last = self._awaited(peers, versions), versions[-1].dot

@@ -49,9 +49,10 @@ from .scans import stored_stages
 from .schema import (
     PAGE_BYTES,
     Record,
-    follow_protocol,
+    encode_record,
     make_record,
     store_meta,
+    store_rest,
 )
 from .write_buffer import (
     SMALL_BYTES,
@@ -273,6 +274,7 @@ class CommitWriter:
 
     def _apply(self, commit: Commit) -> Record:
         tally = self._tally
+        self._actors.vectors.prepare()
         if commit.wall_us:
             tally.recount(self._readable.passed, commit.wall_us)
         if self._can_wait(commit):
@@ -300,7 +302,9 @@ class CommitWriter:
         self.space.count(_COMMIT_PAGES)
         record = make_record(commit.state, tally)
         self._actors.store_new()
-        store_meta(self._connection, "record", msgspec.msgpack.encode(record))
+        store_meta(
+            self._connection, "record", encode_record(record, self._actors.vectors)
+        )
         self._store_rest(commit.state)
         return record
 
@@ -327,7 +331,7 @@ class CommitWriter:
             self._store_rest(state)
         tally.serial += 1
         record = make_record(state, tally)
-        encoded = msgspec.msgpack.encode(record)
+        encoded = encode_record(record, self._actors.vectors)
         self._fresh += store_small(self._connection, rows, removed, record=encoded)
         scattered = min(len(rows) + len(removed), _FRESH_PAGES)
         self.space.count(_COMMIT_PAGES + scattered + _pages(rows))
@@ -372,12 +376,8 @@ class CommitWriter:
     def _store_rest(self, state: ReplicaState) -> None:
         """Store the parts of the state that are not in the record, if they differ."""
         if self._differs(state):
-            store_meta(self._connection, "retired", state.retired)
-            if self._state is None or state.forgotten != self._state.forgotten:
-                store_meta(self._connection, "forgotten", state.forgotten)
-            membership = msgspec.msgpack.encode(state.membership)
-            store_meta(self._connection, "membership", membership)
-            follow_protocol(self._connection, state.membership.protocol)
+            self._actors.vectors.is_outdated = True
+            store_rest(self._connection, state, self._state)
 
     def _can_wait(self, commit: Commit) -> bool:
         """Whether a commit can use the write buffer: it is small and ordinary."""
