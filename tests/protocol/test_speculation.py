@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from typing import Any
 
 from twisted.internet.defer import Deferred, ensureDeferred
 
@@ -28,7 +29,7 @@ class SpeculationCase(FailoverCase):
             partial(self.note, self.cluster.network.sends),
         )
 
-    def note(self, check, boot_id, message, request) -> None:
+    def note(self, check: Any, boot_id: int, message: object, request: object) -> None:
         check(boot_id, message, request)
         if isinstance(message, Push):
             self.pushes.append(message)
@@ -44,7 +45,7 @@ class SpeculationCase(FailoverCase):
         """Let the pushes of node 0 stay on their way."""
         send = self.node(0).messenger.send
 
-        def held(peer, request, **limits):
+        def held(peer: Any, request: Any, **limits: float) -> Deferred[Any]:
             if not isinstance(request, Push):
                 return send(peer, request, **limits)
             self.pushes.append(request)
@@ -67,7 +68,7 @@ class HealthyTests(SpeculationCase):
         for own_s, other_s in (0.04, 0.03), (0.02, 0.04):
             self.slow_down(0, seconds=own_s)
             self.slow_down(1, 2, seconds=other_s)
-            self.lines[0].send("SET", "k", own_s)
+            self.lines[0].send("SET", "k", str(own_s))
             self.cluster.advance(0.038)
             self.assertEqual(self.lines[0].received(), [])
             self.assertEqual(self.lines[0].answer(limit_s=0.015), "OK")
@@ -152,7 +153,7 @@ class OlderTests(SpeculationCase):
 class CrashTests(SpeculationCase):
     """The sender dies before its commit."""
 
-    def crash_during(self, *command: object) -> None:
+    def crash_during(self, *command: str | int) -> None:
         self.slow_down(0)
         self.lines[0].send(*command)
         self.cluster.advance(0.02)
