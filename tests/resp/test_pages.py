@@ -180,6 +180,7 @@ class SizeTests(PagesCase):
         self.assertEqual(self.ask("SADD", "k", *self.members), self.COUNT)
         written: list[Any] = []
         self.patch(self.node(0).pushes, "push", written.extend)
+        self.patch(self.node(0).pushes, "speculate", lambda _: None)
         self.assertEqual(self.ask("SADD", "k", "x"), 1)
         self.assertEqual(len(written), 2)
         self.assertLess(sum([len(one.value) for one in written]), 2500)

@@ -80,7 +80,7 @@ class Committer:
     """Called when a commit fails for a reason other than ``DiskFull``, or the store is
     unusable.  The process must end: it cannot know what is on its disk."""
     on_begin: Callable[[Commit], None] = lambda _: None
-    """Called when the store has begun a commit that takes time."""
+    """Called just before the store gets a commit, whose thread would take the GIL."""
     before_rollback: Callable[[], Deferred[None]] = lambda: succeed(None)
     """Called after ``DiskFull``.  The commit counts as in progress until this fires."""
 
@@ -323,12 +323,11 @@ class Committer:
             self._starting = None
         self._flying, self._urgent = True, False
         self.early.commit_begins(commit.number)
+        self.on_begin(commit)
         self._began = self.clock.seconds()
-        stored = self.storage.commit(commit)
-        if not stored.called:
-            self.on_begin(commit)
-        stored.addCallbacks(self._done, self._failed, callbackArgs=(commit,))
-        stored.addErrback(self._broken)
+        self.storage.commit(commit).addCallbacks(
+            self._done, self._failed, callbackArgs=(commit,)
+        ).addErrback(self._broken)
 
     def fold_soon(self) -> None:
         """Schedule the folding of the next slice of a stage, if one is left (R7)."""

@@ -31,6 +31,7 @@ from .peer import (
     Preload,
     Push,
     PushAnswer,
+    SpeculativePush,
     Vectors,
 )
 from .requests import Executed
@@ -39,11 +40,12 @@ from .results import Read, WriteOutcome
 COMPRESS_ABOVE_BYTES = 1024
 SAMPLE_BYTES = 32 * 1024
 SAMPLE_SHARE_MAX = 2 / 3
-"""The compression ratio that a sample of a forwarded or large message must reach, or
+"""The compression ratio that a sample of an awaited or large message must reach, or
 the message is sent uncompressed; so is one shorter than a sample.  Clients wait
 meanwhile, and on a fast link compression costs more time than it saves: 70 ms to save a
 quarter of 16 MiB of base64."""
 _FORWARDED = Forward, Forwarded, ForwardGets, DirectRead, DirectAnswer, Preload
+_AWAITED = *_FORWARDED, SpeculativePush
 _PLAIN, _ZSTD = b"\0", b"\1"
 # ValueError: a text is not valid UTF-8.
 _NOT_UNDERSTOOD = (msgspec.DecodeError, ValueError, OverflowError, RecursionError)
@@ -73,7 +75,7 @@ class Codec:
         """Return a message as bytes; compressed if that is worth the time."""
         packed = self._encoder.encode(message)
         if len(packed) <= COMPRESS_ABOVE_BYTES or (
-            (isinstance(message, _FORWARDED) or len(packed) > LARGE_BYTES)
+            (isinstance(message, _AWAITED) or len(packed) > LARGE_BYTES)
             and not self._shrinks(packed)
         ):
             return _PLAIN + packed
