@@ -140,12 +140,13 @@ class DurabilityTests(ClusterCase):
         self.client().put(self.names[0], "k", "v")
         self.assertLess(self.cluster.clock.seconds() - since, 0.1)
 
-    def test_nothing_is_shown_or_sent_before_it_is_durable(self) -> None:
-        """Readers and peers get the old value until the write is on disk."""
+    def test_nothing_is_shown_before_it_is_durable(self) -> None:
+        """Each node shows the old value until the write is on its own disk."""
         self.start(2, k=2)
         one, two = self.names
         self.client().put(one, "k", "old")
         self.cluster.disks[one].delay_s = (0.2, 0.2)
+        self.cluster.disks[two].delay_s = (0.15, 0.15)
         writing = Answers(self.node(0)).put("k", b'"new"', EMPTY_PAYLOAD)
         self.cluster.advance(0.1)
         self.assertNoResult(writing)
@@ -172,6 +173,8 @@ class DurabilityTests(ClusterCase):
         client = self.client()
         client.put(self.names[0], "k", "v")
         self.simulation.injector.full(0, True)
+        first = client.put(self.names[0], "k", "first")
+        self.assertEqual(dict(first.headers)["KVS-Acks"], "2/3")
         handed_on = client.put(self.names[0], "k", "w")
         self.assertNotEqual(self.dot(handed_on), self.names[0])
         self.assertEqual(client.get(self.names[1], "k"), "w")
