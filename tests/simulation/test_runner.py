@@ -237,10 +237,10 @@ class CheckerTests(SynchronousTestCase):
         simulation = Simulation(Settings(push_queue_versions_max=2), nodes=3)
         node = simulation.cluster.nodes[simulation.names[0]]
         node.replica.lacks = lambda key, vector: {}  # type: ignore[method-assign] # a node that never waits
-        node.pushes.push = lambda versions: None  # type: ignore[method-assign] # and no push reaches a peer
+        node.pushes._kick = lambda peer, queue: None  # type: ignore[method-assign] # and no push reaches a peer
         for name in simulation.names[1:]:
             other = simulation.cluster.nodes[name]
-            other.pushes.push = lambda versions: None  # type: ignore[method-assign] # as above
+            other.pushes._kick = lambda peer, queue: None  # type: ignore[method-assign] # as above
         history: list[Op] = [("put", 0, 1, 0), ("advance", 100), ("get", 0, 0, 0)]
         self.assertEqual(self.violated(simulation, history), "staleness")
 
