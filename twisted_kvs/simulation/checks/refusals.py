@@ -139,6 +139,10 @@ class RefusalChecks:
             # A slow disk delays the commit that fails, and the one that finds room.
             since -= 2 * STALL_S if slow else 0.0
             full = find((Cause.FULL_DISK,), since=since, node=node)
+            # A proxy passes on the refusal if no replica has room.
+            full = full or self._timeline.on_all_replicas(
+                Cause.FULL_DISK, node, since=since
+            )
             paused = find((Cause.PAUSE,), since=sent, node=node)
             again = again or find((Cause.STALL,), since=sent, node=node)
             # A write that is in the journal outlasts its failed commit (R55).

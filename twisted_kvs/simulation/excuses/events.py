@@ -234,6 +234,15 @@ class Timeline:
         distance_s = self._cluster.network.distance_s
         return primary is not None and distance_s(node, primary) <= FAR_S
 
+    def on_all_replicas(
+        self, cause: Cause, node: Name, *, since: float
+    ) -> Cause | None:
+        """Return a cause if it has affected each replica that a node knows."""
+        known = self._cluster.nodes.get(node)
+        names = known.members.replicas() if known else ()
+        is_all = names and all(self.find([cause], since=since, node=n) for n in names)
+        return cause if is_all else None
+
     def last_at(self, cause: Cause, node: Name) -> float:
         """Return when a cause last affected a node; minus infinity if it never has."""
         times = self._last[cause]
