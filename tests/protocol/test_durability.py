@@ -5,9 +5,10 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.protocol.names import NAMES, A, B, C, D
+from twisted_kvs.core.causality import make_actor
 from twisted_kvs.core.errors import Overloaded, SlowDisk
 from twisted_kvs.core.messages.peer import Standing
-from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.core.payload import EMPTY_PAYLOAD, Payload
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 from twisted_kvs.web.answers import Answers
 
@@ -24,6 +25,28 @@ class DiskTests(SynchronousTestCase):
         put = Answers(cluster.nodes[A]).put("k", b"1", EMPTY_PAYLOAD)
         self.assertEqual(cluster.wait(put).status, 201)
         self.assertEqual(cluster.client().get(B, "k"), 1)
+
+    def test_two_actors_in_one_commit(self) -> None:
+        """A write waits for its own copy, also if a later one has got its copy."""
+        cluster = SimulatedCluster(2, k=2)
+        cluster.start([A, B])
+        cluster.advance(3)
+        node, missing = cluster.nodes[A], Payload({make_actor(C, 1): 1}, 0)
+        answers = Answers(node)
+        # B gets a gap in the writes of the second actor, and cannot fill it.
+        self.patch(cluster.nodes[B].receiver, "may_take", lambda *_: False)
+        lost = self.patch(node.pushes, "push", lambda _: None)
+        cluster.wait(answers.put("gap", b"1", missing))
+        lost.restore()
+        cluster.disks[A].delay_s = 0.2, 0.2
+        answers.put("earlier", b"1", EMPTY_PAYLOAD)
+        put = answers.put("second actor", b"1", missing)
+        cluster.advance(0.15)
+        answers.put("first actor", b"1", EMPTY_PAYLOAD)
+        cluster.advance(0.28)
+        self.assertTrue(cluster.disks[B].versions("first actor"))
+        self.assertNoResult(put)
+        self.assertEqual(cluster.wait(put).status, 201)
 
     def test_slow_disk_keeps_no_client_waiting(self) -> None:
         """A write that the disk does not take in time is answered within a second."""

@@ -9,6 +9,12 @@ _TESTS = "tests.resp.test_write_copies"
 PACING = (
     Mutation(
         "R8",
+        "the writes of a commit wait only for a copy of its last actor's",
+        (("pushed.items())):", "pushed.items()))[-1:]:"),),
+        test="tests.protocol.test_durability.DiskTests.test_two_actors_in_one_commit",
+    ),
+    Mutation(
+        "R8",
         "a paced push waits for the next write",
         (("            if queue.pause is None:", "            if False:"),),
         test=f"{_TESTS}.OneCopyTests.test_answer",

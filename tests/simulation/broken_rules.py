@@ -78,8 +78,8 @@ RULES = (
         "an answer does not wait for a second replica to have the write",
         (
             (
-                "await self.pushes.acknowledged(pushed.last.version.dot)",
-                "self.pushes.acknowledged(pushed.last.version.dot)",
+                "await copied\n",
+                "pass\n",
             ),
         ),
     ),

@@ -108,10 +108,10 @@ class Pushes:
         self._last: Dot | None = None
         self._paces = True
         self._speculation: Speculation | None = None
-        """That of the commit in progress."""
+        """The speculative pushes of the commit in progress."""
 
     def speculate(self, commit: Commit) -> None:
-        """Send the writes of a commit that has just begun, if that is safe."""
+        """Send the writes of a commit that is about to begin, if that is safe."""
         settings, versions = self._runtime.settings, commit.minted
         if (
             settings.redis_commit_ms

@@ -80,7 +80,7 @@ class PendingAcks:
         """One timeout for all writes that wait for the disk.  A timer for each would
         wake the process even after it was cancelled."""
         self._failed: Speculation | None = None
-        """That of the last failed commit."""
+        """The speculative pushes of the last failed commit."""
 
     def confirmed(
         self,
@@ -180,9 +180,11 @@ class PendingAcks:
         if not writes:
             return
         durable_at = clock.seconds()
-        pushed = next((one for one in reversed(writes) if one.is_pushed), None)
-        if pushed and self.runtime.settings.write_copies > 1 and not self.members.alone:
-            await self.pushes.acknowledged(pushed.last.version.dot)
+        if self.runtime.settings.write_copies > 1 and not self.members.alone:
+            # A replica may take the writes of one actor, and find a gap in another's.
+            pushed = dict(one.last.version.dot for one in writes if one.is_pushed)
+            for copied in list(map(self.pushes.acknowledged, pushed.items())):
+                await copied
         self.replica_set.committer.answered(after_s=clock.seconds() - durable_at)
         # A replica that has the last write of an actor has the others, too.
         last = {write.last.version.actor: write.last.version.dot for write in writes}
