@@ -18,7 +18,7 @@ class SpeculationCase(FailoverCase):
     """Node 0 is the primary."""
 
     def setUp(self) -> None:
-        self.patch(disk, "EARLY_EVERY", 2**30)  # A crash loses each commit under way.
+        self.patch(disk, "EARLY_EVERY", 2**30)  # Each commit is written at its end.
         self.begin(id_keys=("id",), majority_keys=("lock",))
         self.lines[0].ask("SET", "k", "old")
         self.cluster.advance(2)
@@ -157,6 +157,7 @@ class CrashTests(SpeculationCase):
         self.slow_down(0)
         self.lines[0].send(*command)
         self.cluster.advance(0.02)
+        self.process(0).disk.crash()  # Else chance would decide about the commit.
         self.simulation.injector.restart(0)
         self.cluster.advance(6)
 

@@ -269,6 +269,7 @@ class ClusterTests(TrackingCase):
 
     def test_a_primary_behind_the_feed(self) -> None:
         """A read sees what the feed has passed, though the primary lacks it yet."""
+        self.patch(self.node(1).pushes, "speculate", lambda _: None)
         line = self.track(3, "", "GET other")
         self.injector.slow(0, 300)
         self.client().put(self.names[1], "k", "new")

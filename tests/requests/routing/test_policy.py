@@ -67,6 +67,7 @@ class RaceTests(ChangeCase):
 
     def test_a_stop_waits_for_a_slow_disk(self) -> None:
         """The primary keeps its port open until its last decision is on its disk."""
+        self.patch(self.node(0).pushes, "speculate", lambda _: None)
         self.cluster.disks[self.names[0]].delay_s = 0.85, 0.85
         first = self.send(0, PUT, Write("k", b"1", NO_VALUE))
         self.cluster.advance(0.01)
