@@ -100,10 +100,11 @@ class PayloadTests(ReplicaCase):
         simulation.cluster.advance(0.1)
         for turn in range(6):
             writer.put(simulation.names[turn % 3], f"busy{turn}", "v")
+            # The writer may have had to fetch its last write, whose push is paced.
+            fetch = simulation.cluster.nodes[simulation.names[turn % 3]].fetch
+            before = fetch.fetches
             self.assertEqual(reader.get(simulation.names[turn % 3], "k"), "v")
-            self.assertFalse(reader.stale)
-        fetches = [n.fetch.fetches for n in simulation.cluster.nodes.values()]
-        self.assertEqual(fetches, [0, 0, 0])
+            self.assertEqual((reader.stale, fetch.fetches), (False, before))
 
     def test_h19_a_read_is_not_before_the_write_that_it_returns(self) -> None:
         """L travels with versions, by push and by delta, also through a restart."""

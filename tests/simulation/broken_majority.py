@@ -72,9 +72,15 @@ MAJORITY = (
     ),
     _broken(
         "a vote omits the majority keys of a stage",
-        "chain(changes.inserted, staged)",
-        "changes.inserted",
+        "chain(changes.inserted, self._minted, staged)",
+        "chain(changes.inserted, self._minted)",
         "OtherKeysTests.test_with_a_majority_key",
+    ),
+    _broken(
+        "a vote omits a write that its own commit has replaced",
+        "chain(changes.inserted, self._minted, staged)",
+        "chain(changes.inserted, staged)",
+        "OtherKeysTests.test_replaced_in_its_commit",
     ),
     _broken(
         "a client that waits for a majority key is passed over",

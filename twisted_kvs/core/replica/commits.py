@@ -126,7 +126,7 @@ class CommitCollector:
             self.last_unlogged = number
         changes = self._pending.difference(self._touched, number)
         staged = self._stage_part.versions if self._stage_part else ()
-        state, burials = self._close(chain(changes.inserted, staged))
+        state, burials = self._close(chain(changes.inserted, self._minted, staged))
         self._ready.append(
             Commit(
                 number=number,
