@@ -25,6 +25,7 @@ from twisted_kvs.core.replica.state import Commit, CommitResult
 from twisted_kvs.core.versions import Version
 from twisted_kvs.simulation.checks.invariants import Invariants, minted
 from twisted_kvs.simulation.model.oracle import Oracle
+from twisted_kvs.simulation.violation import checking
 from twisted_kvs.storage.api import START
 
 _T = TypeVar("_T")
@@ -73,7 +74,8 @@ class Station:
         try:
             return step(*arguments, **named)
         finally:
-            self.invariants.check(self.replica)
+            with checking("invariants"):
+                self.invariants.check(self.replica)
 
     def put(
         self,

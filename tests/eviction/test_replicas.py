@@ -121,6 +121,18 @@ class PartitionTests(CappedCase):
         self.assertIsNone(self.ask_other("GET", "key"))
         self.assertEqual(self.figures(2)["dropped_writes"], 1)
 
+    def test_no_older_value_from_the_other_replica(self) -> None:
+        """The returning member meets the replica that has not written the seals."""
+        self.ask_other("SET", "key", "second")
+        self.ask("SET", "key", "third")
+        self.churn(0)
+        self.ask("DEL", *self.held()[:10])
+        self.cluster.advance(10)
+        self.cluster.network.heal()
+        self.cut_off(0)
+        self.assertIsNone(self.ask_other("GET", "key"))
+        self.assertEqual(self.figures(2)["dropped_writes"], 1)
+
     def test_other_writes_survive(self) -> None:
         """The returning member keeps the keys that were not evicted, and its CRDTs."""
         self.ask_other("SET", "session", "kept")

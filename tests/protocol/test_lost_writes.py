@@ -452,6 +452,8 @@ class DeletedMeanwhileTests(LostWriteCase):
             self.simulation.injector.cut_one_way(2, other)
         client = self.client()
         client.put(self.names[2], "key", "lost")
+        # Node 2 would decline a speculative push, and its answer is lost.
+        self.patch(self.node(0).pushes, "speculate", lambda _: None)
         self.client().put(self.names[0], "key", "sibling")
         self.cluster.advance(1)
         self.simulation.injector.partition(0b100)

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from tests.eviction.capped import CappedCase
+from tests.resp.test_notifications import PATTERN, told
 from tests.simulation.cluster_case import ClusterCase
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.requests.feed import events
 
 KEYS = [f"k{number}" for number in range(60)]
 
@@ -50,3 +53,43 @@ class ManySealsTests(ClusterCase):
         self.cluster.disks[self.names[0]].delay_s = 0.2, 0.2
         self.assert_only_graves_are_left()
         self.assertEqual(self.node(1).compactor.compacted, len(KEYS))
+
+
+class BulkSealTests(CappedCase):
+    """``KEYS`` expire together."""
+
+    def begin(self, *, older: int = 0) -> None:
+        self.start_capped("noeviction", 3, older=older, data_bytes_max=None)
+        self.ask("MULTI")
+        for key in KEYS:
+            self.ask("SET", key, "v", "EX", 1)
+        self.ask("EXEC")
+
+    def count_rows_after_seals(self) -> list[int]:
+        self.cluster.advance(9, until=lambda: self.node(0).compactor.seals > 0)
+        self.cluster.advance(0.2)
+        return [disk.count() for disk in self.cluster.disks.values()]
+
+    def test_only_graves_are_left(self) -> None:
+        """Each replica stores one row for all seals, which no client sees."""
+        self.begin()
+        self.assertEqual(self.count_rows_after_seals(), [1] * 3)
+        self.assertEqual((self.ask("DBSIZE"), self.ask("KEYS", "*")), (0, []))
+        self.cluster.advance(6)
+        for disk in self.cluster.disks.values():
+            self.assertEqual((disk.count(), disk.count_graves()), (0, len(KEYS)))
+
+    def test_older_member(self) -> None:
+        """Each key gets a seal of its own, as that member expects."""
+        self.begin(older=1)
+        self.assertEqual(self.count_rows_after_seals(), [len(KEYS)] * 3)
+
+    def test_notifications(self) -> None:
+        """Each key has one event, also if it is sealed before that is due."""
+        for grace_s in 0, 5:
+            self.patch(events, "GRACE_US", grace_s * 10**6)
+            self.begin()
+            self.cluster.advance(0.1)
+            (line := self.connect(1)).ask("PSUBSCRIBE", PATTERN)
+            self.cluster.advance(8)
+            self.assertCountEqual(told(line), [f"{key} expired" for key in KEYS])

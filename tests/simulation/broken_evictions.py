@@ -361,7 +361,7 @@ EVICTIONS = (
         "only the replica that seals remembers the evicted keys",
         "self._were_sealed |= bool(evictions)",
         "pass",
-        "PartitionTests.test_no_older_value_after_a_long_time",
+        "PartitionTests.test_no_older_value_from_the_other_replica",
     ),
     _broken(
         "deletes are forgotten like evictions",

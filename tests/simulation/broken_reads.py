@@ -225,9 +225,9 @@ READS = (
         "an expired value is replaced by an ordinary tombstone",
         (
             (
-                "((key, None, 0), SEAL_TS, ()) for key in sealed",
+                "((key, None, 0), SEAL_TS, ()) for key in rest",
                 "((key, None, 0), max(v.expires - 1 for v in "
-                "self.antichains.applied(key)), ()) for key in sealed",
+                "self.antichains.applied(key)), ()) for key in rest",
             ),
         ),
     ),

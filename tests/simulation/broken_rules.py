@@ -162,8 +162,8 @@ RULES = (
         "a push is accepted although versions before it are missing",
         (
             (
-                "if vv.get(actor, 0) == counter - 1 and",
-                "if vv.get(actor, 0) < counter and",
+                "else vv.get(actor, 0) == counter - 1",
+                "else vv.get(actor, 0) < counter",
             ),
         ),
     ),

@@ -24,6 +24,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from pathlib import Path
 
+from tests.simulation.broken_bulk_seals import BULK_SEALS
 from tests.simulation.broken_collection import COLLECTION
 from tests.simulation.broken_consumer_groups import CONSUMER_GROUPS
 from tests.simulation.broken_crdts import MERGES
@@ -70,6 +71,7 @@ MUTATIONS = (
     *MERGES,
     *PAGES,
     *HIDING,
+    *BULK_SEALS,
     *GROUPS,
     *SITES,
     *SITE_KEYS,

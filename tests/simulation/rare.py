@@ -42,6 +42,7 @@ _STREAMS = "work_stream 0 1; advance 2500; work_stream 1 2; work_stream_apart 0 
 WRITTEN = {
     **{words: f"{scenario} 0 0" for scenario, words in SCENARIOS.items()},
     "wait for a silent seed": "return_empty_founder 0 0",
+    "a bulk seal in a delta": "miss_seals 1 0",
     "has a say in the TTL": "race_ttls 0 2",
     "keeps its actor": (
         "put 0 0 0; advance 200; partition 1; reinstall 0; put 0 0 1; heal; "

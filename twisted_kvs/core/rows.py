@@ -3,24 +3,25 @@ The internal keys of the store, which clients neither see nor name.
 
 A *row* holds a part of a long value, whose own key is the *head* (R42).  A *receipt*
 holds popped elements until their client has got them (R43).  Both are ordinary versions
-for replication, and belong to the hash slot of their head.
+for replication, and belong to the hash slot of their head.  Bulk seals (R9) have
+internal keys, too.
 
-Rules: R42, sequences and rows; R43, pops.
+Rules: R9, delete; R42, sequences and rows; R43, pops.
 """
 
 from __future__ import annotations
 
-ROWS, RECEIPTS, AFTER_INTERNAL = "\x11", "\x12", "\x13"
-"""The first characters of rows and of receipts, and a key that sorts after both."""
+ROWS, RECEIPTS, BULK_SEALS, AFTER_INTERNAL = "\x11", "\x12", "\x13", "\x14"
+"""The first character of each kind of internal key, and a key that sorts after all."""
 INTERNAL_VALUE = b"\2"
-"""The first byte of the value of a row or receipt; MessagePack follows."""
+"""The first byte of the value of an internal key; MessagePack follows."""
 ADDED_MAX = 64
 """The most characters by which an internal key is longer than its head."""
 _LENGTH_DIGITS, _TAG_DIGITS = 4, 32
 
 
 def is_internal(key: str) -> bool:
-    """Return whether a stored key is that of a row or a receipt."""
+    """Return whether a stored key is that of a row, a receipt or a bulk seal."""
     return ROWS <= key < AFTER_INTERNAL
 
 

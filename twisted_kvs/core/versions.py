@@ -23,6 +23,7 @@ R34, garbage collection in CRDTs; R45, eviction; R46, absent members.
 from __future__ import annotations
 
 import hashlib
+import zlib
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import lru_cache
@@ -63,6 +64,7 @@ SAMPLE_STEP = 1021
 """The distance of the sampled bytes of a large value; a prime, so that it does not
 match the size of the value's records."""
 
+_CRC_RESIDUE = 0x2144DF1C
 _evicted = attrgetter("evicted")
 _new_hash = hashlib.blake2b(digest_size=8).copy
 """Returns a fresh 64-bit BLAKE2b hash object; copying one is faster than creating
@@ -465,6 +467,11 @@ def key_hash(key: str) -> int:
     return int.from_bytes(digest.digest()[:4], "big")
 
 
+def is_intact(value: bytes) -> bool:
+    """Return whether a value ends with the CRC-32 of its other bytes."""
+    return zlib.crc32(value) == _CRC_RESIDUE
+
+
 def version_hash(version: Version) -> int:
     """
     Return a 64-bit hash of a version's dot, value and expiry, to detect disk damage and
@@ -472,13 +479,13 @@ def version_hash(version: Version) -> int:
 
     The XOR of these hashes is the checksum of a replica, which each change updates in
     O(1).  The store keeps the hash of each version, and compares it when it reads the
-    value.  A seal counts as 0, because replicas drop seals at different times.
+    value.  An intact seal counts as 0, because replicas drop seals at different times.
 
     To hash 16 MiB would delay all writes by 35 ms at each replica.  So of a ``sampled``
     value only the length and some bytes count; the store has a CRC for each piece.
     """
     if version.is_seal:
-        return 0
+        return int(version.value is not None and not is_intact(version.value))
     digest = _new_hash()
     digest.update(f"{version.actor}:{version.counter}:".encode())
     value = version.value or b""

@@ -16,6 +16,7 @@ from twisted.internet.task import deferLater
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import VersionVector, including, leq
+from twisted_kvs.core.gc.bulk_seals import first_counter
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Version
 
@@ -44,10 +45,10 @@ async def in_causal_order(
 def _count_ready(versions: Sequence[Version], vv: VersionVector) -> int:
     """Count the leading versions of a push whose past is in ``vv`` or in the push."""
     known = vv
-    for actor, counter in (version.dot for version in versions):
+    for version in versions:
         # Not after a gap, which a stage leaves (R52).
-        if known.get(actor, 0) == counter - 1:
-            known = including(known, (actor, counter))
+        if known.get(version.actor, 0) == first_counter(version) - 1:
+            known = including(known, version.dot)
     # The writes of a batch have one past, so they are never divided (R21).
     waiting = (at for at, one in enumerate(versions) if not leq(one.past, known))
     return next(waiting, len(versions))

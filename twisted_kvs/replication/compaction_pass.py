@@ -22,6 +22,7 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import VersionVector, count_writes, leq
+from twisted_kvs.core.gc.bulk_seals import BULK_PROTOCOL
 from twisted_kvs.core.replica.state import Commit, Pasts
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.storage.api import START, Cursor, Expiry
@@ -101,7 +102,9 @@ class CompactionPasses:
         if len(commit.insert) > len(commit.minted):
             own = {one.actor for one in commit.minted}
             seals = [v for v in commit.insert if v.is_seal and v.actor not in own]
-            self.received_seals += len(seals)
+            self.received_seals += len(seals) + sum(
+                len(b.keys) for b in commit.bulk_seals if b.version.actor not in own
+            )
 
     @property
     def able(self) -> bool:
@@ -154,6 +157,7 @@ class CompactionPasses:
                 seal=goal.seal,
                 passed_us=passed_us,
                 kept_from_us=kept_from_us,
+                in_bulk=self._may_seal_in_bulk(),
             )
             self.examined += len(keys)
             self.compacted += compacted.changed
@@ -170,6 +174,14 @@ class CompactionPasses:
             took_s = self.took_s
             await self._compact_without(goal.absence, seals=goal.seal)
             self.took_s = took_s
+
+    def _may_seal_in_bulk(self) -> bool:
+        """Not if a replica is far behind: it would apply them all in one turn."""
+        replica_set, settings = self._replica_set, self._runtime.settings
+        return replica_set.replica.membership.durable.protocol >= BULK_PROTOCOL and all(
+            lag <= settings.push_queue_versions_max
+            for lag in replica_set.lacked_writes().values()
+        )
 
     async def _compact_without(self, absence: Absence, *, seals: bool) -> None:
         self._go_on()

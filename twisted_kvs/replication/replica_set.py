@@ -235,6 +235,15 @@ class ReplicaSet:
                 waits |= now - state.awaited[1] < STALLED_S
         return waits
 
+    def lacked_writes(self) -> dict[Name, int]:
+        """Return how many of this node's writes each other replica may lack."""
+        own = self.replica.writers.first
+        return {
+            name: own.counter - self.of(name).vv.get(own.actor, 0)
+            for name in self._members.replicas()
+            if name != self._members.me
+        }
+
     def outruns_pushes(self) -> bool:
         """
         Whether a near replica will soon lack more of this node's writes than fit into
@@ -244,14 +253,12 @@ class ReplicaSet:
         stores them twice.  One that lacks more than a queue of pushes pulls anyway.
         """
         members, settings = self._members, self._runtime.settings
-        own = self.replica.writers.first
         return any(
             settings.delta_part_versions_max // 2
-            < own.counter - self.of(name).vv.get(own.actor, 0)
+            < lag
             <= settings.push_queue_versions_max
-            for name in members.replicas()
-            if name != members.me
-            and not (members.skipped(name) or members.sites.is_distant(name))
+            for name, lag in self.lacked_writes().items()
+            if not (members.skipped(name) or members.sites.is_distant(name))
         )
 
     def bypassed_by(self) -> Name | None:

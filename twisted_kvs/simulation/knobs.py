@@ -53,6 +53,7 @@ KNOBS: Mapping[str, tuple[float, ...]] = {
     SHORT: (1, 110, 250),
     "commands.open_values.BYTES_MAX": (1, 3000),
     "core.freed.FREED_BYTES_MIN": (1,),
+    "core.gc.bulk_seals.BULK_KEYS_MIN": (1,),
     "core.messages.codec.COMPRESS_ABOVE_BYTES": (300,),
     "core.messages.forwards.GETS_BYTES_MAX": (1, 100),
     "core.pages.summaries._STAGED_MAX": _FEW,

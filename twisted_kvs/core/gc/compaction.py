@@ -19,8 +19,7 @@ older concurrent write that arrives late would lose on replicas that still have 
 tombstone, and bring a value back on the others (hole H4).  A seal is replicated like
 any write; once it is stable, dropping it changes no outcome, whatever arrives later.
 
-So a delete removes two versions from the store: the seal replaces the tombstone, then
-the seal is dropped.
+One version may stand for the seals of many keys; see ``bulk_seals.py``.
 
 Rules: R9, delete; R11, forget pasts; R12, stable; R27, expiry; R28, lost writes;
 R32, join; R34, garbage collection in CRDTs; R45, eviction.
@@ -29,6 +28,7 @@ R32, join; R34, garbage collection in CRDTs; R45, eviction.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from operator import attrgetter
 
 import msgspec
 
@@ -95,6 +95,13 @@ def forget_stable(
             version = msgspec.structs.replace(version, past={})
         left.append(version)
     return (tuple(left), floor) if floor else (siblings, EMPTY)
+
+
+def upto_of(versions: Iterable[Version]) -> VersionVector:
+    """Return a vector that covers versions and those of their pasts that are left."""
+    # The writes of an actor come after each other: the last one names the most.
+    last = {one.actor: one for one in sorted(versions, key=attrgetter("counter"))}
+    return join(EMPTY, *[one.upto for one in last.values()])
 
 
 def is_in_doubt(siblings: Antichain) -> bool:

@@ -15,7 +15,8 @@ import msgspec
 import zstandard
 
 from twisted_kvs.core.causality import as_dict
-from twisted_kvs.core.errors import BadPeerMessage
+from twisted_kvs.core.errors import BadPeerMessage, ValueDamaged
+from twisted_kvs.core.gc.bulk_seals import BulkSeal
 from twisted_kvs.core.gc.retired_actors import is_marker
 from twisted_kvs.core.names import is_actor
 from twisted_kvs.core.settings import LARGE_BYTES
@@ -115,7 +116,11 @@ class Codec:
             raise BadPeerMessage(f"message cannot be decoded: {error}") from None
         for version in versions_of(message):
             if version.is_seal and version.value is not None:
-                raise BadPeerMessage(f"seal of {version.actor[:80]!r} has a value")
+                try:
+                    BulkSeal.of(version)
+                except ValueDamaged:
+                    what = f"seal of {version.actor[:80]!r} has a value, but no keys"
+                    raise BadPeerMessage(what) from None
             if version.evicted and version.value is not None and not version.is_freed:
                 raise BadPeerMessage(f"eviction of {version.actor[:80]!r} has a value")
         for actor in _actors(message):

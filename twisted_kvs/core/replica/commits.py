@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from itertools import chain
 
+from twisted_kvs.core.gc.bulk_seals import BulkSeal
 from twisted_kvs.core.versions import Version
 
 from .pending import PendingSiblings
@@ -52,6 +53,7 @@ class CommitCollector:
         self._touched: dict[str, None] = {}
         self._minted: list[Version] = []
         self._pasts: list[Pasts] = []
+        self.bulk_seals: list[BulkSeal] = []
         self._stage_part: StagePart | None = None
         self._drop_stage: int | None = None
         self._fold_versions = self._wall_us = 0
@@ -138,6 +140,7 @@ class CommitCollector:
                 wall_us=self._wall_us,
                 forget_pasts=tuple(changes.without_past),
                 forget_ranges=tuple(self._pasts),
+                bulk_seals=tuple(self.bulk_seals),
                 stage=self._stage_part,
                 validate=validate,
                 drop_stage=self._drop_stage,

@@ -21,8 +21,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from twisted_kvs.core.causality import EMPTY, VersionVector
+from twisted_kvs.core.errors import ValueDamaged
+from twisted_kvs.core.gc.bulk_seals import BulkSeal
 from twisted_kvs.core.gc.retired_actors import Retired
 from twisted_kvs.core.rows import is_internal
+from twisted_kvs.core.versions import Version
 
 from .reader import Change, VersionReader
 from .state import GraveyardChanges, ReplicaState
@@ -70,6 +73,13 @@ class Graveyard:
         # Also if other versions of the key are left: a reader may have received these
         # while the deletion won against them.
         self._new += [seal for seal in seals if not is_internal(seal[1])]
+
+    def bury_bulk(self, version: Version) -> None:
+        """Keep graves for the keys of a bulk seal that the open commit drops."""
+        try:
+            self._new += BulkSeal.of(version).changes()
+        except ValueDamaged:
+            self.lose()
 
     def lose(self) -> None:
         """

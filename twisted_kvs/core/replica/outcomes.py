@@ -129,6 +129,7 @@ class Stage:
     fence: Fence | None = None
     """For a full join: which local versions the sender has removed (R10)."""
     versions: int = 0
+    bulk_seals: list[Version] = field(default_factory=list)
     executed: list[Executed] = field(default_factory=list)
     """The requests that made the delta's versions, to recognise retries."""
     staged: dict[Actor, int] = field(default_factory=dict)

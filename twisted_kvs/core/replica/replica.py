@@ -14,7 +14,8 @@ Invariants (R3, R6), checked by ``simulation.checks.invariants`` after every ste
 simulation:
 
 * Closure: a write that VV covers is live here, or dominated by a live version, or was
-  removed by compaction: the history of its key ended in a seal below the floor.
+  removed by compaction: the history of its key ended in a seal below the floor, or in a
+  bulk seal.
 * Nothing early: VV covers every live version.
 * Antichain: the live versions of a key are pairwise concurrent.
 * Closed: a vector that is minted or handed out covers, with every write, its past.
@@ -53,13 +54,20 @@ from twisted_kvs.core.causality import (
 )
 from twisted_kvs.core.crdt.contents import has_rows
 from twisted_kvs.core.gc import compaction
+from twisted_kvs.core.gc.bulk_seals import (
+    BULK_KEYS_MIN,
+    BulkSeal,
+    bulk_key,
+    bulk_value,
+    is_bulk,
+)
 from twisted_kvs.core.messages.peer import Delta
 from twisted_kvs.core.messages.requests import Executed
 from twisted_kvs.core.messages.results import Read
 from twisted_kvs.core.payload import Payload
-from twisted_kvs.core.rows import RECEIPTS
+from twisted_kvs.core.rows import RECEIPTS, is_internal
 from twisted_kvs.core.settings import LARGE_BYTES
-from twisted_kvs.core.values import merges
+from twisted_kvs.core.values import EMPTIED, merges
 from twisted_kvs.core.versions import (
     SEAL_TS,
     Antichain,
@@ -357,7 +365,11 @@ class Replica(AppliedState):
             self.antichains.prepare([version.key for version in versions])
         for version in versions if self._holds_all else ():
             actor, counter = dot = version.dot
-            if vv.get(actor, 0) == counter - 1 and not self.cuts.above(dot):
+            if not self.cuts.above(dot) and (
+                self._take_bulk(version, after=vv.get(actor, 0))
+                if is_bulk(version)
+                else vv.get(actor, 0) == counter - 1
+            ):
                 self._merge(version, self.antichains.applied(version.key))
                 self._commits.pushed(version)
                 vv[actor], last[actor] = counter, version
@@ -415,6 +427,8 @@ class Replica(AppliedState):
         for version in delta.versions:
             if not covers(before, version.dot):
                 self._accept(version)
+                if is_bulk(version):
+                    self._apply_bulk(BulkSeal.of(version))
         self._know(join(before, delta.claim), delta.floor)
         self.executed.add_known(delta.executed, self._vv)
         return self.last_commit
@@ -444,6 +458,11 @@ class Replica(AppliedState):
         self.antichains.validate(
             stage.number, covered, commit=self._commits.number, fence=stage.fence
         )
+        # A full join removes the keys of the bulk seals in its claim anyway.
+        applied = join(covered, stage.fence.claim) if stage.fence else covered
+        for one in stage.bulk_seals:
+            if not covers(applied, one.dot):
+                self._apply_bulk(BulkSeal.of(one), is_staged=True)
         self._clock = join(self._clock, stage.upto)
         self._know(join(covered, stage.claim), stage.floor)
         if stage.fence is not None:
@@ -480,6 +499,7 @@ class Replica(AppliedState):
         seal: bool,
         passed_us: int = 0,
         kept_from_us: int = COUNTER_MAX,
+        in_bulk: bool = False,
     ) -> Compacted:
         """
         Drop the stable pasts and seals of ``keys``, and seal their tombstones and
@@ -489,10 +509,11 @@ class Replica(AppliedState):
         :param passed_us: a time that the wall clocks of all members have passed (R27).
         :param kept_from_us: CRDTs that became empty at or after this time are kept
             (R34).
+        :param in_bulk: whether a bulk seal may be written.
         """
         assert self.compactable, "staged versions may need the pasts"
         seal = seal and self.may_seal
-        changed, sealed = 0, list[str]()
+        changed, sealed = 0, dict[str, Antichain]()
         checked, dropped = EMPTY, list[Change]()
         self.antichains.prepare(keys)
         for key in keys:
@@ -504,6 +525,8 @@ class Replica(AppliedState):
                         checked, self._floor = upto, join(self._floor, upto)
                     self._change(key, (), before)
                     dropped.append((lone.dot, key))
+                    if is_bulk(lone):
+                        self._graveyard.bury_bulk(lone)
                 continue
             is_sealer = seal or (compaction.is_in_doubt(before) and self.may_seal)
             is_due = is_sealer and compaction.awaits_seal(
@@ -514,7 +537,7 @@ class Replica(AppliedState):
                 kept_from_us=kept_from_us,
             )
             if is_due:
-                sealed.append(key)
+                sealed[key] = before
             # A seal takes the past with it, so the row need not be written twice.
             if len(before) == 1 and (is_due or compaction.is_sealed_soon(before[0])):
                 continue
@@ -526,12 +549,57 @@ class Replica(AppliedState):
                     self._graveyard.bury(compaction.dropped_seals(before, siblings))
                 self._floor = join(self._floor, floor)
                 changed += not is_due
-        if sealed:
+        if rest := self._seal_in_bulk(sealed) if in_bulk else sealed:
             # One batch, so that its past is stored, sent and checked only once.
-            self.put_dated([((key, None, 0), SEAL_TS, ()) for key in sealed])
+            self.put_dated([((key, None, 0), SEAL_TS, ()) for key in rest])
         self._graveyard.bury(dropped)
         changed += len(dropped) + len(sealed)
         return Compacted(commit=self.last_commit, changed=changed, seals=len(sealed))
+
+    def _seal_in_bulk(self, due: Mapping[str, Antichain]) -> Collection[str]:
+        """Write a bulk seal if that pays; return the keys that it leaves out."""
+        keys = [key for key in due if len(due[key]) == 1 and not is_internal(key)]
+        if len(keys) < BULK_KEYS_MIN:
+            return due
+        floor = join(self._floor, compaction.upto_of([due[key][0] for key in keys]))
+        value = bulk_value(self._retired.shortest(floor), keys)
+        if len(value) > LARGE_BYTES:
+            return due
+        self._floor, vv = floor, self._vv
+        writer, past = self.writers.begin(vv, vv, writes=len(keys) + 1)
+        writer.counter += len(keys)
+        write = bulk_key((writer.actor, writer.counter + 1)), value, EMPTIED
+        self._add(version := writer.mint(write, ts=SEAL_TS, past=past), ())
+        self._advance(writer, vv)
+        self._apply_bulk(BulkSeal(version, floor, keys))
+        return sorted(due.keys() - keys)
+
+    def _take_bulk(self, version: Version, *, after: int) -> bool:
+        """Apply a pushed bulk seal, unless it follows a gap or needs a full join."""
+        bulk = BulkSeal.of(version)
+        floor = self._retired.unpack(bulk.floor)
+        if version.counter != after + len(bulk.keys) + 1 or not leq(floor, self._vv):
+            return False
+        self._floor = join(floor, self._floor)
+        self._apply_bulk(bulk)
+        return True
+
+    def _apply_bulk(self, bulk: BulkSeal, *, is_staged: bool = False) -> None:
+        """
+        Remove what a bulk seal replaces.  The caller raises the floor.
+
+        :param is_staged: whether the commit makes a stage visible.  It then names no
+            versions, and the store finds them.
+        """
+        antichains, commits, past = self.antichains, self._commits, bulk.version.past
+        commits.bulk_seals.append(bulk)
+        antichains.prepare(keys := [key for key in bulk.keys if key])
+        for key in keys:
+            before = antichains.applied(key)
+            left = [one for one in before if one.counter > past.get(one.actor, 0)]
+            antichains.change(key, tuple(left), commits.number, before=before)
+            if not is_staged:
+                commits.touch(key)
 
     def drop_seals(self, keys: list[str], reported: VersionVector) -> None:
         """

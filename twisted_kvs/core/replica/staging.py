@@ -28,6 +28,7 @@ from twisted_kvs.core.causality import (
     leq,
 )
 from twisted_kvs.core.errors import BadPeerMessage
+from twisted_kvs.core.gc.bulk_seals import is_bulk
 from twisted_kvs.core.gc.fence import Fence, LiveDots
 from twisted_kvs.core.messages.peer import Delta
 from twisted_kvs.core.versions import Version
@@ -156,6 +157,7 @@ class Staging:
                 stage.staged[stage.last] = stage.claim[stage.last]
             stage.staged[version.actor], stage.last = version.counter, version.actor
         stage.versions += len(versions)
+        stage.bulk_seals += filter(is_bulk, versions)
         self.parts_stored += 1
         return self._commits.number
 

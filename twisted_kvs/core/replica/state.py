@@ -15,6 +15,7 @@ import msgspec
 
 from twisted_kvs.core.causality import Actor, Dot, Name, VersionVector
 from twisted_kvs.core.cluster.view import NO_MEMBERSHIP, ViewRecord
+from twisted_kvs.core.gc.bulk_seals import BulkSeal
 from twisted_kvs.core.messages.peer import DroppedEvictions
 from twisted_kvs.core.versions import Version
 from twisted_kvs.core.wire import Cuts, Natural, WireVector
@@ -149,6 +150,9 @@ class Commit(msgspec.Struct, frozen=True, kw_only=True):
     forget_ranges: tuple[Pasts, ...] = ()
     """Ranges of versions whose pasts and seals compaction drops; only while no stage
     is folded.  ``remove`` names none of these seals."""
+    bulk_seals: tuple[BulkSeal, ...] = ()
+    """Those that take effect.  In a store with stages, ``remove`` does not name all
+    that they replace."""
     stage: StagePart | None = None
     validate: ValidateStage | None = None
     drop_stage: int | None = None
@@ -166,6 +170,11 @@ class Commit(msgspec.Struct, frozen=True, kw_only=True):
     """This node's own new writes in the order of their counters, including those that
     were overwritten within the commit.  They are for pushes; the store ignores
     them."""
+
+    def written_keys(self) -> list[str]:
+        """Return the keys that get a version, or are in a bulk seal."""
+        sealed = [key for bulk in self.bulk_seals for key in bulk.keys if key]
+        return [version.key for version in self.insert] + sealed
 
 
 class CommitResult(msgspec.Struct, frozen=True, gc=False):

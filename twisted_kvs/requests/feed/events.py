@@ -129,12 +129,15 @@ class KeyEvents:
         removed: defaultdict[str, list[Version]] = defaultdict(list)
         for version in commit.removed:
             removed[version.key].append(version)
-        came, changes, keys = {one.dot for one in commit.insert}, [], set()
-        for version in commit.insert:
+        sealed = [seal for bulk in commit.bulk_seals for seal in bulk.seals()]
+        unstored: dict[str, Antichain] = {seal.key: (seal,) for seal in sealed}
+        written = *commit.insert, *sealed
+        came, changes, keys = {one.dot for one in written}, [], set()
+        for version in written:
             key = version.key
             if is_internal(key):
                 continue
-            if key in keys or not (after := durable(key)):
+            if key in keys or not (after := durable(key) or unstored.get(key)):
                 changes.append(KeyChange(version.dot, key))
                 continue
             keys.add(key)

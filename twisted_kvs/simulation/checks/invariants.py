@@ -6,6 +6,7 @@ VV is the replica's version vector.  A live version is stored and not superseded
 * Closed: a vector that covers a write covers its past.
 * Closure: a write that VV covers is live here, or dominated by a live version, or was
   reaped: the history of its key ended in a seal below the floor.  Or it is above a cut.
+* What a bulk seal replaces is gone as soon as VV covers that, and the floor covers it.
 * Nothing early: VV covers every live version.
 * Antichain: the live versions of a key are pairwise concurrent.
 * Equal VVs and cuts mean equal live versions, seals aside, at any two nodes and times.
@@ -26,6 +27,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from twisted_kvs.core.causality import Dot, VersionVector, leq
+from twisted_kvs.core.gc.bulk_seals import is_bulk
 from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Antichain, Version
@@ -166,11 +168,16 @@ class Invariants:
             )
         dots = {write.dot for write in siblings}
         assert len(dots) == len(siblings), f"duplicate versions: {siblings}"
+        bulk = [w for w in writes if w.dot in self.oracle.unstored and covered(w, vv)]
         for write in writes:
             if write.counter > state.cuts.get(write.actor, write.counter):
                 assert write.dot not in dots, f"{write} is above a cut: {state.cuts}"
+            elif write in bulk:
+                left = [one for one in siblings if after(write, one)]
+                assert not left, f"the bulk seal {write} has left {left}"
             elif covered(write, vv) and write.dot not in dots:
-                gone = any(after(x, write) for x in siblings)
+                later = siblings + bulk if covered(write, state.floor) else siblings
+                gone = any(after(x, write) for x in later)
                 assert gone or reaped(write, writes, state.floor), (
                     f"VV {vv} covers {write}, which is missing"
                 )
@@ -178,7 +185,10 @@ class Invariants:
 
     def _as_minted(self, version: Version, floor: VersionVector) -> Write:
         write = self.oracle.writes[version.dot]
-        same = (version.value, version.ts) == (write.value, write.ts)
+        # A split takes keys out of a bulk seal.
+        same = version.ts == write.ts and (
+            version.value == write.value or is_bulk(version)
+        )
         same = same and version.evicted == write.evicted
         forgotten = not version.past and leq({**write.past, **dict([write.dot])}, floor)
         assert same and (forgotten or dict(version.past) == dict(write.past)), (

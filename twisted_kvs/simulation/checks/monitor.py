@@ -25,6 +25,7 @@ from twisted_kvs.core.causality import (
     leq,
     meet,
 )
+from twisted_kvs.core.gc.bulk_seals import BulkSeal, is_bulk
 from twisted_kvs.core.gc.retired_actors import NOBODY, Retired, has_marker
 from twisted_kvs.core.messages.requests import Operation
 from twisted_kvs.core.payload import Payload, PayloadCodec, before
@@ -244,6 +245,8 @@ class Monitor:
         try:
             for version in commit.minted:
                 self._mint(version)
+            bulks = map(BulkSeal.of, filter(is_bulk, commit.minted))
+            for version in *commit.minted, *[v for one in bulks for v in one.seals()]:
                 # Rows and receipts are removed by seals without a tombstone (R42).
                 if version.is_seal and self.is_strict and not is_internal(version.key):
                     self.verdicts.judges("stability: seals")
@@ -259,6 +262,7 @@ class Monitor:
         self.events["delta in parts"] += commit.validate is not None
         fenced = commit.validate is not None and commit.validate.fence is not None
         self.events["full join"] += fenced
+        self.events["bulk seal staged"] += bool(commit.validate and commit.bulk_seals)
         self.events["past forgotten"] += len(commit.forget_pasts)
         self.events["past forgotten"] += sum(p.count for p in commit.forget_ranges)
         self.events["dropped all data"] += commit.forget_all
@@ -267,6 +271,11 @@ class Monitor:
         known = self._versions.get(version.dot)
         if known is version:
             return
+        if is_bulk(version):
+            self.events["bulk seal"] += 1
+            for seal in BulkSeal.of(version).seals():
+                self.oracle.unstored.add(seal.dot)
+                self._mint(seal)
         processes = self.cluster.processes
         for process in [p for p in processes if _writes_as(p.node, version.actor)]:
             retired = self._known_retired.get(process.boot_id, NOBODY)

@@ -144,6 +144,8 @@ class PromiseChecks:
         write = self._oracle.writes.get(dot)
         if write is None or write.value is None or write.key in process.foreign:
             return
+        if write.ts < 0:
+            return  # A bulk seal may have been dropped before a full join.
         is_stored = any(one.dot == dot for one in process.disk.versions(write.key))
         is_kept = is_stored or any(
             one is not write and covered(one, vv) and not covered(one, write.past)

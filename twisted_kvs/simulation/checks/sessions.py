@@ -184,7 +184,7 @@ class ReadChecks:
             # A page may be listed first, and then wait for writes that it depends on.
             known = asking.had
         with checking("sessions"):
-            for write in (w for key in keys for w in self._oracle.live(key, known)):
+            for write in (w for key in keys for w in self._oracle.named(key, known)):
                 assert covered(write, payload.vector), (
                     f"the payload of a read at {asking.node.me} lacks {write}"
                 )

@@ -58,7 +58,7 @@ class UnseenChecks:
         known = joined(asking.given.vector, seen, *there)
         for write in writes:
             for other in others:
-                if other.key != write.key:
+                if other.key != write.key or other.dot in self._oracle.unstored:
                     continue
                 replaced = covered(other, write.past)
                 assert replaced or not covered(other, had), (

@@ -140,6 +140,8 @@ class Oracle:
         """Writes that change only the expiry of a value, as a client asked (R31)."""
         self.evictions: set[Dot] = set()
         """Writes by which nodes have evicted keys (R45)."""
+        self.unstored: set[Dot] = set()
+        """The seals for which a bulk seal stands (R9)."""
         self.merging: set[str] = set()
         """The keys that hold CRDTs.  Their commands decide what they show, not last
         writer wins: see ``checks/crdts.py``."""
@@ -205,6 +207,11 @@ class Oracle:
             if seals or (w.ts >= 0 and w.dot not in self.evictions)
         ]
         return _not_replaced(known)
+
+    def named(self, key: str, vector: VersionVector) -> list[Write]:
+        """Return ``live``, with what they replace in place of unstored seals (R9)."""
+        writes = [w for w in self.by_key.get(key, ()) if w.dot not in self.unstored]
+        return _not_replaced([w for w in writes if covered(w, vector)])
 
     def winner(
         self, key: str, vector: VersionVector, *, seals: bool = True

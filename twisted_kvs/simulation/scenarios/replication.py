@@ -473,6 +473,26 @@ class Scenarios:
         self.cluster.advance(COMPACTED_S)
 
     @operation
+    def miss_seals(self, node: int, key: int) -> None:
+        """
+        Many keys are deleted.  A node is cut off before they are sealed, and writes
+        one of them again.  So it pulls the seals, beside a concurrent write (R9).
+        """
+        at = self._least_replica(but=self.at(node))
+        sealer = None if at is None else self.cluster.nodes.get(self.at(at))
+        if at is None or sealer is None:
+            return
+        self.clients.fill_and_flush(0, at)
+        deleted, compactor = sealer.replica.applied.vv, sealer.compactor
+        self.cluster.advance(REPORTED_S, until=lambda: leq(deleted, compactor.stable))
+        self.injector.partition(1 << node % len(self.names))
+        self.clients.put(1, node, key)
+        self.cluster.advance(REPORTED_S)
+        self.clients.batch(0, at, key)
+        self.injector.heal()
+        self.cluster.advance(REPORTED_S)
+
+    @operation
     def remove_during_write(self, node: int, key: int) -> None:
         """
         A node is removed before its last write has reached the others, which have

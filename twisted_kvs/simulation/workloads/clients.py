@@ -18,6 +18,7 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.gc.bulk_seals import BULK_KEYS_MIN
 from twisted_kvs.core.messages.requests import (
     NO_OPTIONS,
     Hidden,
@@ -155,6 +156,18 @@ class Clients:
             value = None if deletes else f'"{self.serial}"'.encode()
             writes.append(Write(name, value))
         self._ask(client, self.at(node), Operation.BATCH, *writes)
+
+    def fill_and_flush(self, client: int, node: int) -> None:
+        """A client writes and deletes enough keys for a bulk seal."""
+        more = range(len(self.keys), BULK_KEYS_MIN)
+        names = [*self.keys, *[f"flushed{number}" for number in more]]
+        self.serial += len(names)
+        writes = [
+            Write(one, b'"%d"' % (self.serial - n)) for n, one in enumerate(names)
+        ]
+        for batch in writes, [Write(one, None) for one in names]:
+            self._ask(client, self.at(node), Operation.BATCH, *batch)
+            self.until_answered(self.sessions[client])
 
     @operation
     def import_siblings(self, client: int, node: int, key: int) -> None:

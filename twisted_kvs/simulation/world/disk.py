@@ -28,6 +28,7 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.core.causality import Dot, Name
 from twisted_kvs.core.errors import DiskFull
+from twisted_kvs.core.gc.bulk_seals import first_counter
 from twisted_kvs.core.replica.state import Commit, CommitResult, ReplicaState
 from twisted_kvs.core.versions import Antichain, Version
 from twisted_kvs.slots import WHOLE, SlotRange
@@ -168,7 +169,14 @@ class SimulatedDisk(SqliteStorage):
             return []
         if data != self._journaled[0]:
             left = Journal(self._directory.path, self._progress._store_id).left
-            self._journaled = data, [version.dot for version in left.versions]
+            self._journaled = (
+                data,
+                [
+                    (one.actor, counter)
+                    for one in left.versions
+                    for counter in range(first_counter(one), one.counter + 1)
+                ],
+            )
         return self._journaled[1]
 
     def damage_journal(self, at: int, *, tears: bool) -> None:

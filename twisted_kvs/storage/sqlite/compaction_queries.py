@@ -15,7 +15,7 @@ import msgspec
 from twisted_kvs.core.causality import VersionVector
 from twisted_kvs.core.gc.compaction import RANGE_VALUE_BYTES_MAX
 from twisted_kvs.core.gc.usage import TOMBSTONE_BYTES, Usage
-from twisted_kvs.core.replica.state import Pasts
+from twisted_kvs.core.replica.state import GraveyardChanges, Pasts
 from twisted_kvs.core.values import CRDT, FREED
 from twisted_kvs.core.versions import SEAL_TS
 from twisted_kvs.storage.api import STORED_COUNTER_MAX, Cursor
@@ -23,6 +23,7 @@ from twisted_kvs.storage.api import STORED_COUNTER_MAX, Cursor
 from .columns import ActorNumbers
 from .liveness import IS_DEAD
 from .pieces import IS_PLAIN_REFERENCE, LENGTH
+from .queries import BURY, insert_rows
 from .schema import IS_UNCOMPACTED
 from .write_buffer import select_stored
 
@@ -32,10 +33,10 @@ _IS_WANTED = f"{_IS_AFTER} AND dot <= ?3"
 _IS_SEAL = f"(length(value) = 0 AND ts = {SEAL_TS})"
 _IS_SHORT = (
     f"({IS_PLAIN_REFERENCE} OR {LENGTH} BETWEEN 1 AND {RANGE_VALUE_BYTES_MAX}"
-    f" AND substr(value, 1, 1) != x'{CRDT.hex()}')"
+    f" AND substr(value, 1, 1) != x'{CRDT.hex()}' AND ts != {SEAL_TS})"
 )
 """The SQL condition for rows whose past can be dropped without a look at their key:
-short rows that hold no CRDT; see ``Pasts``."""
+short rows that hold no CRDT and no bulk seal; see ``Pasts``."""
 _LOSES_BY_RANGE = f"{_IS_WANTED} AND {_IS_SHORT}"
 _IN_RANGE = f"{_IS_WANTED} AND ({_IS_SHORT} OR {_IS_SEAL})"
 _MAY_NAME = f"(length(value) = 0 OR substr(value, 1, 1) = x'{FREED.hex()}')"
@@ -84,6 +85,7 @@ class UncompactedRows:
 
     def __init__(self, connection: apsw.Connection, actors: ActorNumbers) -> None:
         self._execute, self._actors = connection.execute, actors
+        self._connection = connection
 
     def _spans(
         self, upto: VersionVector, after: int, stages: Sequence[int] = (0,)
@@ -156,6 +158,15 @@ class UncompactedRows:
         for table in _INDEXED, "fresh":
             self._execute(_DELETE_SEALS % table, wanted)
         return count, Usage(tombstones=key_bytes + count * TOMBSTONE_BYTES)
+
+    def bury(self, burials: GraveyardChanges, at_once: int) -> int:
+        """Change the graves of dropped seals; return the number of changed rows."""
+        gone = (
+            burials.emptied and self._execute("DELETE FROM gone").connection.changes()
+        )
+        graves = [(self._actors.dot(dot), key) for dot, key in burials.graves]
+        insert_rows(self._connection, BURY, graves, at_once)
+        return gone + len(graves)
 
     def _span(self, pasts: Pasts) -> list[int | None]:
         return [self._actors.dot((pasts.actor, n)) for n in (pasts.above, pasts.last)]

@@ -112,6 +112,7 @@ PRESENT = (
 )
 """The query that finds the stored rows for a list of dots.  Like ``DOTS`` it returns
 one row of JSON, because SQLite releases the GIL for each row."""
+EACH = "SELECT value FROM json_each(?)"
 KEYS_OF = "SELECT key FROM version WHERE dot IN (SELECT value FROM json_each(?))"
 DELETE_DOTS = "DELETE FROM version WHERE dot IN (SELECT value FROM json_each(?))"
 INSERT = "INSERT INTO version VALUES "

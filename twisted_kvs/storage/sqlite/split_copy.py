@@ -4,7 +4,7 @@ Copy a store with only some of its keys, to split it into groups.
 The copy has the whole state record: all version vectors, the view, retired actors and
 cuts.  Of its own keys it has the versions and the graves.  It keeps the valid stages
 and their fences.  To its replica the writes of other keys look like writes that were
-overwritten.
+overwritten.  Each copy has all bulk seals, which then list only its own keys.
 
 Invariants: checksum and counts of the copy match its rows (R17).  Damage is never
 hidden: a row keeps its hash, and a database whose keys or checksum are wrong is not
@@ -24,9 +24,11 @@ from pathlib import Path
 import apsw
 import msgspec
 
-from twisted_kvs.core.errors import StoreRefused
+from twisted_kvs.core.errors import StoreRefused, ValueDamaged
+from twisted_kvs.core.gc.bulk_seals import split_value
 from twisted_kvs.core.gc.fence import Fence
 from twisted_kvs.core.replica.state import ReplicaState
+from twisted_kvs.core.rows import BULK_SEALS
 from twisted_kvs.core.versions import key_hash
 from twisted_kvs.storage.faults import explain
 from twisted_kvs.storage.tally import ActiveFence, Tally
@@ -55,6 +57,7 @@ because keys reach their index in random order."""
 
 _COLUMNS = f"dot, CAST(key AS BLOB), {KEY_HASH}, stage, hash"
 _SLICE = select_stored(_COLUMNS, "dot > ?1") + " ORDER BY dot LIMIT ?2"
+_VALUE = select_stored("value", "dot = ?1")
 _AMONG = "IN (SELECT value FROM json_each(?1))"
 _ROWS = " UNION ALL ".join(
     f"SELECT * FROM whole.{table} WHERE dot {_AMONG}"  # noqa: S608  # constants
@@ -132,7 +135,7 @@ def narrow_database(
                     on_progress(copied)
             for part in parts:
                 part.commit()
-    except UnicodeDecodeError as error:
+    except (UnicodeDecodeError, ValueDamaged) as error:
         raise StoreRefused(f"{whole}: damaged: {error}") from error
     except apsw.Error as error:
         unknown = StoreRefused(f"{whole}: cannot be copied: {error}")
@@ -168,6 +171,11 @@ class _Copy:
         """Select a row of the source database for the next ``copy_rows``."""
         self._dots.append(dot)
         self._count.add(stage, version_hash)
+
+    def add_bulk_seal(self, dot: int, stage: int, value: bytes) -> None:
+        self.add_row(dot, stage, 0)
+        self.copy_rows()
+        self._execute("UPDATE main.version SET value = ? WHERE dot = ?", (value, dot))
 
     def copy_rows(self) -> None:
         self._execute(f"INSERT INTO main.version {_ROWS}", (json.dumps(self._dots),))
@@ -212,7 +220,12 @@ def _fill(
             if key_hash(key) != checksum:
                 raise apsw.CorruptError("a key does not match its checksum")
             count.add(stage, hash_)
-            copies[place_of(key)].add_row(dot, stage, hash_)
+            if key[0] == BULK_SEALS and (value := source.execute(_VALUE, (dot,)).get):
+                values = split_value(value, place_of, len(copies))
+                for copy, own in zip(copies, values, strict=True):
+                    copy.add_bulk_seal(dot, stage, own)
+            else:
+                copies[place_of(key)].add_row(dot, stage, hash_)
         for copy in copies:
             copy.copy_rows()
         yield len(visible)

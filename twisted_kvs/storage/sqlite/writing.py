@@ -25,6 +25,7 @@ import apsw
 import msgspec
 
 from twisted_kvs.core.causality import Dot, VersionVector, covers
+from twisted_kvs.core.gc.bulk_seals import BulkSeal
 from twisted_kvs.core.gc.fence import Fence
 from twisted_kvs.core.gc.usage import measure, usage_of
 from twisted_kvs.core.replica.stage_changes import StagePart, ValidateStage
@@ -281,6 +282,7 @@ class CommitWriter:
             return self._apply_small(commit)
         self._begin()
         self._move_fresh()
+        has_stages = bool(tally.valid or commit.validate)
         if commit.forget_all:
             self._forget_all()
         if commit.stage is not None:
@@ -294,10 +296,11 @@ class CommitWriter:
         if commit.insert or commit.remove:
             self._change(commit)
         self._forget_pasts(commit)
-        if commit.burials is not None:
-            self._bury(commit.burials)
+        self._bury(commit.burials)
         if commit.validate is not None:
             self._validate(commit.validate)
+        for bulk in commit.bulk_seals if has_stages else ():
+            self._drop_sealed(bulk)
         tally.serial += 1
         self.space.count(_COMMIT_PAGES)
         record = make_record(commit.state, tally)
@@ -325,8 +328,7 @@ class CommitWriter:
         ):
             self._begin()
             self._forget_pasts(commit)
-            if commit.burials is not None:
-                self._bury(commit.burials)
+            self._bury(commit.burials)
             self._actors.store_new()
             self._store_rest(state)
         tally.serial += 1
@@ -496,14 +498,10 @@ class CommitWriter:
             pages = 1 + 2 * smaller * ROW_BYTES // PAGE_BYTES
             self.space.count(pages, removed=smaller)
 
-    def _bury(self, burials: GraveyardChanges) -> None:
-        if burials.emptied:
-            self._connection.execute("DELETE FROM gone")
-            gone = self._connection.changes()
-            self.space.count(1 + gone * ROW_BYTES // PAGE_BYTES)
-        graves = [(self._actors.dot(dot), key) for dot, key in burials.graves]
-        sql.insert_rows(self._connection, sql.BURY, graves, ROWS_AT_ONCE)
-        self.space.count(1 + len(graves) * ROW_BYTES // PAGE_BYTES)
+    def _bury(self, burials: GraveyardChanges | None) -> None:
+        if burials is not None:
+            rows = self._uncompacted.bury(burials, ROWS_AT_ONCE)
+            self.space.count(1 + burials.emptied + rows * ROW_BYTES // PAGE_BYTES)
 
     def _covered(self, stage: int, covered: VersionVector) -> list[_Present]:
         found: list[_Present] = []
@@ -583,6 +581,13 @@ class CommitWriter:
                 antichains[key].append(((dot, stage, hash_, key), past))
         several = [siblings for siblings in antichains.values() if len(siblings) > 1]
         self._remove([row for s in several for row, _ in s if self._is_covered(row, s)])
+
+    def _drop_sealed(self, bulk: BulkSeal) -> None:
+        """Remove all that a bulk seal replaces; no row is left that would hide it."""
+        select = f"{self._visible()} AND key IN ({sql.EACH})"
+        rows = self._connection.execute(select, (sql.json_list(bulk.keys),))
+        past, named = bulk.version.past, self._actors.named
+        self._remove([row[:4] for row in list(rows) if covers(past, named(row[0]))])
 
     def _remove(self, rows: list[_Present]) -> None:
         """Remove visible rows that no commit has named."""

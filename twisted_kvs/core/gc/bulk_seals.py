@@ -1,0 +1,94 @@
+"""
+A *bulk seal* is one version that stands for the seals of many keys (R9).
+
+These seals have the dots just before its own, but no replica stores them.  It only
+removes what they replace, and raises its floor over that.  So the bulk seal carries the
+floor of its writer, and a node below that floor cannot apply it.
+
+Rules: R9, delete; R20, retired actors; R29, protocol version.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Callable
+from typing import NamedTuple
+
+import msgspec
+
+from twisted_kvs.core.causality import Actor, Dot, VersionVector
+from twisted_kvs.core.errors import ValueDamaged
+from twisted_kvs.core.rows import BULK_SEALS, INTERNAL_VALUE
+from twisted_kvs.core.versions import SEAL_TS, Version, is_intact
+
+BULK_PROTOCOL = 9
+"""The first protocol version with bulk seals (R29)."""
+BULK_KEYS_MIN = 16
+"""For fewer keys, a seal each costs no more."""
+_CRC_BYTES = 4
+_decode = msgspec.msgpack.Decoder(tuple[dict[Actor, int], list[str]]).decode
+
+
+class BulkSeal(NamedTuple):
+    """A decoded bulk seal."""
+
+    version: Version
+    floor: VersionVector
+    """May have a marker (R20)."""
+    keys: list[str]
+    """In the order of their dots; empty for a key that has left with a split."""
+
+    @classmethod
+    def of(cls, version: Version) -> BulkSeal:
+        """:raises ValueDamaged: if the value is not as it was written."""
+        return cls(version, *_read(version.value or b""))
+
+    def changes(self) -> list[tuple[Dot, str]]:
+        """Return the dot and the key of each seal."""
+        actor, first = self.version.actor, self.version.counter - len(self.keys)
+        return [((actor, n), key) for n, key in enumerate(self.keys, first) if key]
+
+    def seals(self) -> list[Version]:
+        past = self.version.past
+        return [Version(*dot, key, None, SEAL_TS, past) for dot, key in self.changes()]
+
+
+def is_bulk(version: Version) -> bool:
+    """Return whether a version is a bulk seal."""
+    return version.ts == SEAL_TS and version.value is not None
+
+
+def first_counter(version: Version) -> int:
+    """Return the first of the counters that a version takes."""
+    taken = len(BulkSeal.of(version).keys) if is_bulk(version) else 0
+    return version.counter - taken
+
+
+def bulk_key(dot: Dot) -> str:
+    """Return the key of the bulk seal with a dot."""
+    return f"{BULK_SEALS}{dot[0]}:{dot[1]}"
+
+
+def bulk_value(floor: VersionVector, keys: list[str]) -> bytes:
+    """Encode a bulk seal.  It has a CRC, since the store has no hash of a seal."""
+    value = INTERNAL_VALUE + msgspec.msgpack.encode((dict(floor), keys))
+    return value + zlib.crc32(value).to_bytes(_CRC_BYTES, "little")
+
+
+def split_value(
+    value: bytes, place_of: Callable[[str], int], parts: int
+) -> list[bytes]:
+    """Return the value of a bulk seal for each part of a store that is split."""
+    floor, keys = _read(value)
+    placed = [(key, place_of(key) if key else None) for key in keys]
+    return [
+        bulk_value(floor, [key if place == part else "" for key, place in placed])
+        for part in range(parts)
+    ]
+
+
+def _read(value: bytes) -> tuple[VersionVector, list[str]]:
+    try:
+        return _decode(value[1:-_CRC_BYTES] if is_intact(value) else b"")
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        raise ValueDamaged("a list of compacted keys is damaged") from None
