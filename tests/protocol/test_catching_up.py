@@ -47,6 +47,18 @@ class NewReplicaTests(SynchronousTestCase):
             simulation.cluster.advance(0.01)
         self.assertTrue(proxy.members.is_replica)
 
+    def test_a_full_disk_does_not_undo_a_demotion(self) -> None:
+        """A replica that was a proxy for a moment does not serve its old data."""
+        simulation = Simulation(nodes=3, k=2)
+        simulation.cluster.advance(2)
+        simulation.injector.fill(0)
+        simulation.cluster.advance(1)
+        simulation.moves.move(2, 0)
+        simulation.cluster.advance(0.02)
+        simulation.injector.partition(0b001)
+        simulation.cluster.advance(10)
+        self.assertFalse(simulation.cluster.nodes[simulation.names[0]].standing.serves)
+
     def test_h15_an_added_node_answers_with_the_clusters_data(self) -> None:
         """A node that was just added, and knows nothing yet, answers for old keys."""
         simulation = Simulation(nodes=3)

@@ -14,6 +14,13 @@ def _undone(rule: str, says: str, old: str, new: str, *, test: str) -> Mutation:
 
 
 REPAIRS = (
+    Mutation(
+        "R15",
+        "a full disk lets a former proxy resume",
+        ((" and not self._was_proxy", ""),),
+        test="tests.protocol.test_catching_up.NewReplicaTests"
+        ".test_a_full_disk_does_not_undo_a_demotion",
+    ),
     _undone(
         "R51",
         "a tracked read takes the position of the feed for a payload",

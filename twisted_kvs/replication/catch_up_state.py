@@ -82,6 +82,8 @@ class OwnStanding:
         """When this node last began to catch up.  A delta that it asked for earlier may
         lack writes that all replicas had by then."""
         self._served_since_promotion = self._has_resumed = False
+        self._was_proxy = False
+        """Since it last served.  A full disk may undo the stored record of that."""
         self._may_serve_first = False
         """Whether this replica has got a complete delta from a member that would know
         of a serving one.  Only then may it serve first, as after a restart of the whole
@@ -196,6 +198,7 @@ class OwnStanding:
             # Not at a start: the replica of a site is a proxy until it knows who lives.
             if not members.liveness.presumes_any(members.replicas()):
                 replica.membership.set_has_served(False)
+                self._was_proxy = True
         elif not replica.holds_all or self.was_replica is False:
             # A demoted node may still have its data, but lacks what was written since.
             replica.set_holds_all(True)
@@ -255,6 +258,7 @@ class OwnStanding:
     def _may_resume(self) -> bool:
         waited_s = self._runtime.now() - self._lagging_since
         has_served = self._replica_set.replica.membership.record.has_served
+        has_served = has_served and not self._was_proxy
         return has_served and waited_s >= self._runtime.settings.resume_s
 
     def _is_behind(self) -> bool:
@@ -463,6 +467,7 @@ class OwnStanding:
     def _serve(self, why: str) -> None:
         self.level = Standing.SERVING
         self._served_since_promotion, self._has_resumed = True, False
+        self._was_proxy = False
         membership = self._replica_set.replica.membership
         membership.set_after_move(False)
         membership.set_has_served(True)
