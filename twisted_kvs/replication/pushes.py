@@ -66,6 +66,7 @@ class _Queue:
     stored: VersionVector = field(default_factory=dict)
     """What the peer has acknowledged with its last answer."""
     declined_at: float = -math.inf
+    declines: bool = False
 
 
 @dataclass(slots=True, eq=False)
@@ -124,6 +125,7 @@ class Pushes:
             return
         since = self._runtime.now() - DECLINED_S
         willing = [p for p in self._peers() if self._queues[p].declined_at < since]
+        willing = [peer for peer in willing if not self._queues[peer].declines]
         self._speculation = Speculation(commit, set())
         self._offer(self._speculation, self._awaited(willing, versions))
 
@@ -348,7 +350,7 @@ class Pushes:
             self._failed(peer, queue, answer)
             return
         self._messenger.learn_vv(peer, join(self._replica_set.of(peer).vv, answer.vv))
-        queue.stored = answer.vv
+        queue.stored, queue.declines = answer.vv, answer.declines
         if not covers(answer.vv, last):
             queue.declined_at = self._runtime.now()
         if self._speculation:

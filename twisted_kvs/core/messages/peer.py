@@ -409,6 +409,8 @@ class PushAnswer(PeerMessage, frozen=True, tag="PushAnswer"):
 
     vv: WireVector
     """The replica's version vector for the actors of the push."""
+    declines: bool = False
+    """Whether it takes no speculative pushes now.  One would delay the next push."""
 
 
 class AnnounceView(PeerMessage, frozen=True, kw_only=True, tag="Tell"):

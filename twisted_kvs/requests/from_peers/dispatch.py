@@ -40,6 +40,7 @@ from twisted_kvs.core.messages.peer import (
     Pull,
     PullAnswer,
     Push,
+    PushAnswer,
     Refused,
     Served,
     SpeculativePush,
@@ -179,7 +180,10 @@ class PeerAnswers:
                 return await self._answer_speculative(sender, request)
             case Push():
                 keep_pace = self.compactor.keep_pace
-                return await self.exchanges.answer_push(sender, request, keep_pace)
+                pushed = await self.exchanges.answer_push(sender, request, keep_pace)
+                if self._declines() and isinstance(pushed, PushAnswer):
+                    return PushAnswer(pushed.vv, declines=True)
+                return pushed
             case Hello():
                 return await self._answer_hello(sender, request)
             case Exchange():
@@ -216,14 +220,16 @@ class PeerAnswers:
                 await self.in_flight.run(self.view_requests.admit(sender))
                 return JoinAnswer(self.messenger.header())
 
+    def _declines(self) -> bool:
+        # A journal would keep writes whose commit fails.  A client that is notified of
+        # a write may read its key at the sender, which does not show it yet.
+        return bool(self.runtime.settings.redis_commit_ms or self.events.has_readers)
+
     async def _answer_speculative(
         self, peer: Name, push: SpeculativePush
     ) -> PeerAnswer:
-        # A journal would keep writes whose commit fails.  A client that is notified of
-        # a write may read its key at the sender, which does not show it yet.
-        declines = self.runtime.settings.redis_commit_ms or self.events.has_readers
         answering = self.exchanges.answer_speculative(
-            peer, push, is_welcome=not declines
+            peer, push, is_welcome=not self._declines()
         )
         answered = ensureDeferred(answering)
         self.compactor.keep_pace()
