@@ -78,7 +78,7 @@ class HandoverTests(LongStepCase):
         with capturedLogs() as logs:
             self.cluster.wait(stopped, limit_s=handover.STALLED_S + 4)
             self.simulation.injector.end(0)
-            self.cluster.advance(1)
+            self.cluster.advance(5)
         lines = [one for one in map(formatEvent, logs) if "node failure:" in one]
         self.assertIn(f"{self.names[1]} has made no progress", lines[0])
         self.assertIn(f"{self.names[0]} is gone before", lines[1])

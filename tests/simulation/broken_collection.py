@@ -53,7 +53,7 @@ COLLECTION = (
         "R46",
         "the SQL drops the pasts beside a freed value",
         ((" OR substr(value, 1, 1) = x'{FREED.hex()}')", ")"),),
-        evictions=True,
+        test=f"{_EXPIRED}.test_overwritten_with_a_slow_clock",
     ),
     Mutation(
         "R46",

@@ -6,9 +6,9 @@ from tests.simulation.mutation import Mutation
 
 
 def _broken(
-    rule: str, says: str, old: str, new: str, *, sites: bool = False
+    rule: str, says: str, old: str, new: str, *, sites: bool = False, test: str = ""
 ) -> Mutation:
-    return Mutation(rule, says, ((old, new),), sites=sites, queues=True)
+    return Mutation(rule, says, ((old, new),), test, sites=sites, queues=True)
 
 
 QUEUES = (
@@ -17,6 +17,7 @@ QUEUES = (
         "a join drops the elements that a sibling has not seen",
         "one.history.unseen(name)]",
         "max([s.history.unseen(name) for s in states])]",
+        test="tests.web.test_sequences.LongListTests.test_concurrent_pushes",
     ),
     _broken(
         "R42",

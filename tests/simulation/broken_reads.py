@@ -245,6 +245,8 @@ READS = (
         "R28",
         "VV covers lost writes, and nothing says so (H22)",
         (("self.cuts.give_up(lost, self._vv)", "assert self.cuts"),),
+        test="tests.protocol.test_lost_writes.ReturnTests"
+        ".test_h22_the_old_disk_is_put_back",
     ),
     Mutation(
         "R28",

@@ -37,9 +37,12 @@ SITE_KEYS = (
         "offsets[name] = self.numbers[name]",
         f"{_KEYS}.IdTests.test_offsets",
     ),
-    _ordered(
+    _tested(
+        "R48",
         "ordered keys stay at their site",
-        ("self._ordered = compiled(settings.ordered_keys)", "self._ordered = None"),
+        "self._ordered = compiled(settings.ordered_keys)",
+        "self._ordered = None",
+        f"{_KEYS}.OrderedTests.test_scripts_and_transactions",
     ),
     _ordered(
         "the fast path ignores ordered keys",

@@ -43,6 +43,7 @@ WRITTEN = {
     **{words: f"{scenario} 0 0" for scenario, words in SCENARIOS.items()},
     "wait for a silent seed": "return_empty_founder 0 0",
     "a bulk seal in a delta": "miss_seals 1 0",
+    "placed by the clock": "advance 2000; push_behind_clock 1",
     "has a say in the TTL": "race_ttls 0 2",
     "keeps its actor": (
         "put 0 0 0; advance 200; partition 1; reinstall 0; put 0 0 1; heal; "
