@@ -110,12 +110,11 @@ class PagesCase(RedisCase):
 
     def rows(self) -> int:
         """Return the number of pages in a node's store."""
-        return len(
-            [
-                k
-                for k in self.node(0).replica_set.storage.keys("\x11", 10**6)
-                if k < "\x12"
-            ]
+        storage = self.node(0).replica_set.storage
+        # The list may name rows whose removal is still in the write buffer.
+        return sum(
+            k < "\x12" and bool(storage.versions(k))
+            for k in storage.keys("\x11", 10**6)
         )
 
 
