@@ -193,6 +193,8 @@ class MissingPageTests(PagesCase):
         self.cluster.advance(0.1)
         self.injector.cut(2, 0)
         self.injector.cut_one_way(2, 1)
+        # The last node would decline a speculative push, and its answer is lost.
+        self.patch(self.node(1).pushes, "speculate", lambda _: None)
         for command in commands:
             self.ask(0, command)
         self.cluster.advance(0.02)

@@ -93,3 +93,14 @@ class BulkSealTests(CappedCase):
             (line := self.connect(1)).ask("PSUBSCRIBE", PATTERN)
             self.cluster.advance(8)
             self.assertCountEqual(told(line), [f"{key} expired" for key in KEYS])
+
+    def test_watch(self) -> None:
+        """It notices a key that has come and gone, as long as with a stored seal."""
+        self.begin()
+        watcher = self.connect().ask
+        watcher("WATCH", "brief")
+        self.ask("SET", "brief", "v", "PX", 990)
+        self.assertEqual(self.count_rows_after_seals(), [1] * 3)
+        watcher("MULTI")
+        watcher("SET", "brief", "new")
+        self.assertIsNone(watcher("EXEC"))

@@ -50,8 +50,8 @@ BULK_SEALS = (
     ),
     _broken(
         "the feed omits the keys of a bulk seal",
-        "if key[0] == BULK_SEALS]",
-        "if False]",
+        "in found if key[0] == BULK_SEALS]",
+        "in found if False]",
         f"{_CORE}.test_feed",
     ),
     _broken(
@@ -71,5 +71,11 @@ BULK_SEALS = (
         "written = *commit.insert, *sealed",
         "written = commit.insert",
         f"{_CLUSTER}.test_notifications",
+    ),
+    _broken(
+        "WATCH misses a key in a bulk seal",
+        "self.bulk_sealed.add(bulk.version.key)",
+        "pass",
+        f"{_CLUSTER}.test_watch",
     ),
 )

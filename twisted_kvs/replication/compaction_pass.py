@@ -24,6 +24,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import VersionVector, count_writes, leq
 from twisted_kvs.core.gc.bulk_seals import BULK_PROTOCOL
 from twisted_kvs.core.replica.state import Commit, Pasts
+from twisted_kvs.core.rows import BULK_SEALS
 from twisted_kvs.core.settings import LARGE_BYTES
 from twisted_kvs.storage.api import START, Cursor, Expiry
 
@@ -38,6 +39,8 @@ RANGE_SHARE = 10
 takes less time than that."""
 RANGE_MAX = 1000
 """Limit for the versions of one range; commits wait while the store rewrites them."""
+BULK_MAX = 8
+"""Limit for the bulk seals that one slice drops; each leaves many graves."""
 BEHIND_TURN_S = 0.25
 """How long a pass that has fallen behind the writes may keep the event loop: enough for
 a batch of 500 writes on a slow machine."""
@@ -249,7 +252,10 @@ class CompactionPasses:
                 versions_max=self._versions,
                 bytes_max=settings.compact_bytes,
             )
-            yield keys
+            bulk = [key for key in keys if key[0] == BULK_SEALS]
+            yield [key for key in keys if key[0] != BULK_SEALS] + bulk[:BULK_MAX]
+            for at in range(BULK_MAX, len(bulk), BULK_MAX):
+                yield bulk[at : at + BULK_MAX]
         seen = (before and before.due) or Expiry(0, START)
         below = goal.due and goal.due._replace(dot=Cursor(goal.due.dot + 1))
         while below is not None:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from random import Random
+
 from msgspec.structs import replace
 
 from tests.core.replica_case import ReplicaCase, Station
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.gc.bulk_seals import BulkSeal
 from twisted_kvs.core.queries.feed import Feed
+from twisted_kvs.core.replica.returned_writes import ReturnedWrites
 from twisted_kvs.core.versions import version_hash
 from twisted_kvs.simulation.checks.invariants import minted
 
@@ -111,3 +114,17 @@ class BulkSealTests(ReplicaCase):
         damaged = replace(self.bulk, value=value)
         self.assertRaises(ValueDamaged, BulkSeal.of, damaged)
         self.assertNotEqual(version_hash(damaged), version_hash(self.bulk))
+
+    def test_full_disk(self) -> None:
+        """A bulk seal is no new data, which a nearly full disk would refuse."""
+        self.b.push(self.bulk)
+        commit = self.b.replica.take_commit()
+        assert commit is not None
+        self.assertEqual(self.b.storage._writer.value_bytes(commit), (0, 0))
+
+    def test_given_up(self) -> None:
+        """If it returns as a lost write, its keys get seals that the feed reports."""
+        self.a.replica.cuts.hear({self.bulk.actor: 0})
+        copies = ReturnedWrites(self.a.replica, Random(7)).write(self.bulk.key)
+        sealed = [one.key for one in copies if one.is_seal]
+        self.assertEqual(sealed, [*KEYS, self.bulk.key])

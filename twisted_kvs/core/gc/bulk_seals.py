@@ -11,6 +11,7 @@ Rules: R9, delete; R20, retired actors; R29, protocol version.
 from __future__ import annotations
 
 import zlib
+from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -19,12 +20,14 @@ import msgspec
 from twisted_kvs.core.causality import Actor, Dot, VersionVector
 from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.rows import BULK_SEALS, INTERNAL_VALUE
-from twisted_kvs.core.versions import SEAL_TS, Version, is_intact
+from twisted_kvs.core.versions import SEAL_TS, Antichain, Version, is_intact
 
 BULK_PROTOCOL = 9
 """The first protocol version with bulk seals (R29)."""
 BULK_KEYS_MIN = 16
 """For fewer keys, a seal each costs no more."""
+RECENT_MAX = 256
+"""So many bulk seals take longer than a pass of compaction usually does."""
 _CRC_BYTES = 4
 _decode = msgspec.msgpack.Decoder(tuple[dict[Actor, int], list[str]]).decode
 
@@ -51,6 +54,21 @@ class BulkSeal(NamedTuple):
     def seals(self) -> list[Version]:
         past = self.version.past
         return [Version(*dot, key, None, SEAL_TS, past) for dot, key in self.changes()]
+
+
+class RecentBulkSeals:
+    """Finds keys in the last bulk seals, until these are dropped; for WATCH."""
+
+    def __init__(self, siblings: Callable[[str], Antichain]) -> None:
+        self._siblings, self._keys = siblings, deque[str](maxlen=RECENT_MAX)
+        self.add = self._keys.append
+
+    def __contains__(self, key: object) -> bool:
+        while self._keys and not self._siblings(self._keys[0]):
+            self._keys.popleft()
+        encoded = msgspec.msgpack.encode(key)
+        stored = (one for at in self._keys for one in self._siblings(at))
+        return any(encoded in (one.value or b"") for one in stored)
 
 
 def is_bulk(version: Version) -> bool:

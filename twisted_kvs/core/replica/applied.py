@@ -32,6 +32,7 @@ from twisted_kvs.core.causality import (
     leq,
     own_writes,
 )
+from twisted_kvs.core.gc.bulk_seals import RecentBulkSeals
 from twisted_kvs.core.gc.retired_actors import NOTHING, Retired
 from twisted_kvs.core.messages.peer import DroppedEvictions
 from twisted_kvs.core.versions import Version
@@ -82,6 +83,7 @@ class AppliedState:
         self.recent_reads = RecentReads() if tracks_reads else None
         self._reader = reader
         self.antichains = PendingSiblings(reader)
+        self.bulk_sealed = RecentBulkSeals(self.antichains.applied)
         self.writers = Writers(name, rng)
         self._commits = CommitCollector(self.antichains, self._close_commit)
         self.cuts = Cuts(self._commits.state_changed)

@@ -562,7 +562,7 @@ class Replica(AppliedState):
         if len(keys) < BULK_KEYS_MIN:
             return due
         floor = join(self._floor, compaction.upto_of([due[key][0] for key in keys]))
-        value = bulk_value(self._retired.shortest(floor), keys)
+        value = bulk_value(self._retired.pack(floor, self.shared_generation), keys)
         if len(value) > LARGE_BYTES:
             return due
         self._floor, vv = floor, self._vv
@@ -593,6 +593,7 @@ class Replica(AppliedState):
         """
         antichains, commits, past = self.antichains, self._commits, bulk.version.past
         commits.bulk_seals.append(bulk)
+        self.bulk_sealed.add(bulk.version.key)
         antichains.prepare(keys := [key for key in bulk.keys if key])
         for key in keys:
             before = antichains.applied(key)

@@ -14,8 +14,9 @@ from __future__ import annotations
 import random
 
 from twisted_kvs.core.causality import VersionVector, join, leq
+from twisted_kvs.core.gc.bulk_seals import BulkSeal, is_bulk
 from twisted_kvs.core.keys import NO_KEY
-from twisted_kvs.core.versions import SEAL_TS, Version, effective_ts
+from twisted_kvs.core.versions import SEAL_TS, Antichain, Version, effective_ts
 
 from .replica import Replica
 from .writers import Writer, Writers
@@ -44,8 +45,16 @@ class ReturnedWrites:
         They stay concurrent with each other, and replace what the originals had
         replaced.
         """
+        applied, copies = self._replica.antichains.applied, list[Version]()
+        # The copy of a bulk seal lists no keys, but the feed must report them.
+        for bulk in filter(is_bulk, applied(key)):
+            for seal in BulkSeal.of(bulk).seals():
+                copies += [] if applied(seal.key) else self._copy(seal.key, (seal,))
+        return copies + self._copy(key, applied(key))
+
+    def _copy(self, key: str, siblings: Antichain) -> list[Version]:
         replica, copies = self._replica, list[Version]()
-        siblings, past = replica.antichains.applied(key), replica.replaced([key])
+        past = replica.replaced([key])
         if not any(replica.cuts.above(version.dot) for version in siblings):
             return copies
         # Keys whose past names missing writes get separate actors.  Otherwise all later

@@ -37,6 +37,7 @@ def node_parts(
         page_size=runtime.settings.page_size,
         holds=may_use,
         is_stable=replica.is_stable,
+        bulk_sealed=replica.bulk_sealed,
         reads=replica.recent_reads,
         id_keys=site_rules.id_keys,
         id_offset=site_rules.id_offset,

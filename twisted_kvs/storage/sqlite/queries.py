@@ -11,6 +11,7 @@ import apsw
 import msgspec
 
 from twisted_kvs.core.values import UNREAD
+from twisted_kvs.core.versions import SEAL_TS
 
 from .liveness import ANY_LIVENESS, IS_DEAD, IS_LIVE
 from .marks import IS_MARKED
@@ -85,7 +86,8 @@ STAGED = "FROM version INDEXED BY version_stage WHERE stage = ? AND stage != 0"
 SLICE = f"SELECT dot {STAGED} ORDER BY dot LIMIT ?"
 SIZES = f"SELECT dot, length(value), key {STAGED} ORDER BY dot LIMIT ?"
 STAGE_BYTES = (
-    f"SELECT (SELECT ifnull(sum({LENGTH}), 0) {STAGED}), ifnull(sum({LENGTH}), 0)"  # noqa: S608  # constant
+    f"SELECT (SELECT ifnull(sum({LENGTH}), 0) {STAGED} AND ts != {SEAL_TS})"  # noqa: S608  # constant
+    f", ifnull(sum({LENGTH}), 0)"
     f" FROM version WHERE {ANY_LIVENESS} AND stage = 0 AND key IN (SELECT key {STAGED})"
 )
 """The bytes of a stage's values, and of those that its keys have now."""

@@ -227,7 +227,7 @@ class CommitWriter:
 
     def value_bytes(self, commit: Commit) -> tuple[int, int]:
         """Return the bytes of the values that a commit shows, and that it replaces."""
-        added = sum([len(version.value or b"") for version in commit.insert])
+        added = sum([len(v.value or b"") for v in commit.insert if not v.is_seal])
         freed = sum([row[4] for row in self._present(self._stored_dots(commit.remove))])
         # No row is staged as 0.
         stage = self.first_stage + commit.validate.stage if commit.validate else 0
