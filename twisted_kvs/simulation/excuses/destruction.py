@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable
 from attrs import define
 
 from twisted_kvs.core.causality import Name, VersionVector, leq
+from twisted_kvs.core.replica.lost_ranges import below
 from twisted_kvs.core.versions import Version
 from twisted_kvs.simulation.model.oracle import joined
 from twisted_kvs.simulation.world.cluster import Process, SimulatedCluster
@@ -94,7 +95,9 @@ class Destruction:
 
     def _on_disks(self, names: Iterable[Name]) -> VersionVector:
         disks = self._cluster.disks
-        return joined(*[vv_on(disks[name]) for name in names if name in disks])
+        states = [disks[name].state for name in names if name in disks]
+        # A vector also covers the writes that its node has given up.
+        return joined(*[below(one.vv, one.cuts) for one in states if one])
 
 
 def vv_on(disk: SimulatedDisk) -> VersionVector:
