@@ -119,7 +119,7 @@ class BulkSealTests(ReplicaCase):
         """A bulk seal is no new data, which a nearly full disk would refuse."""
         self.b.push(self.bulk)
         commit = self.b.replica.take_commit()
-        assert commit is not None
+        assert commit is not None and self.b.storage._writer is not None
         self.assertEqual(self.b.storage._writer.value_bytes(commit), (0, 0))
 
     def test_given_up(self) -> None:
