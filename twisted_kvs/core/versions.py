@@ -65,6 +65,7 @@ SAMPLE_STEP = 1021
 match the size of the value's records."""
 
 _CRC_RESIDUE = 0x2144DF1C
+"""The CRC-32 of any bytes that end with their own CRC-32, little-endian."""
 _evicted = attrgetter("evicted")
 _new_hash = hashlib.blake2b(digest_size=8).copy
 """Returns a fresh 64-bit BLAKE2b hash object; copying one is faster than creating

@@ -1,9 +1,9 @@
 """
 A *bulk seal* is one version that stands for the seals of many keys (R9).
 
-These seals have the dots just before its own, but no replica stores them.  It only
-removes what they replace, and raises its floor over that.  So the bulk seal carries the
-floor of its writer, and a node below that floor cannot apply it.
+These seals have the dots just before its own, but no replica stores them.  A replica
+only removes what they replace, and raises its floor over that.  So the bulk seal
+carries the floor of its writer, and a node below that floor cannot apply it.
 
 Rules: R9, delete; R20, retired actors; R29, protocol version.
 """
@@ -25,9 +25,9 @@ from twisted_kvs.core.versions import SEAL_TS, Antichain, Version, is_intact
 BULK_PROTOCOL = 9
 """The first protocol version with bulk seals (R29)."""
 BULK_KEYS_MIN = 16
-"""For fewer keys, a seal each costs no more."""
+"""Fewer keys get a seal each, since a bulk seal would save little."""
 RECENT_MAX = 256
-"""So many bulk seals take longer than a pass of compaction usually does."""
+"""WATCH searches only so many bulk seals, which limits its time."""
 _CRC_BYTES = 4
 _decode = msgspec.msgpack.Decoder(tuple[dict[Actor, int], list[str]]).decode
 
