@@ -127,7 +127,7 @@ class Registers:
         return _joined(writer.acknowledged for writer in self._writers)
 
     def acknowledged_by(self, node: str) -> dict[str, int]:
-        """Return those that this node minted, and so had on its own disk."""
+        """Return those that this node minted; it has them unless its disk is full."""
         least: dict[str, int] = {}
         for dot, (key, number) in self.dots().items():
             if dot.startswith(f"{node}#"):

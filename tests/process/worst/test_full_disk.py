@@ -166,10 +166,18 @@ class FullDiskTests(SmallDiskCase):
         """A node that ends while its disk is full starts, and shows all it has."""
         with self.load.running():
             self.wait_for_writes()
+            early = self.load.acknowledged()
             self.fill_until_full()
+        self.assert_has_all(self.other)
         self.other.kill()
-        # What it had handed on because it was full only the other one has.
-        own = self.load.acknowledged_by(self.full.name)
+        self.assert_has_all(least=early)
+        # It lacks what it has forwarded since, or pushed during a commit that failed.
+        shown = {key: get(self.full.name, key) for key in self.load.acknowledged()}
+        own = {
+            key: number_of(key, answer.fields["value"])
+            for key, answer in shown.items()
+            if answer.status == 200
+        }
         # The last start finds no files beside the database, and no space for them.
         for end in (self.full.kill, self.full.stop, self.full.kill):
             end()
