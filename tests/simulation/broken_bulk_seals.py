@@ -14,6 +14,12 @@ def _broken(says: str, old: str, new: str, test: str = "") -> Mutation:
 
 BULK_SEALS = (
     _broken(
+        "a split leaves foreign keys in a bulk seal",
+        'key if place == part else ""',
+        "key",
+        "tests.storage.sqlite.test_split_copy.BulkSealTests.test_each_half_lists_its_keys",
+    ),
+    _broken(
         "a bulk seal in a delta removes nothing",
         "self._apply_bulk(BulkSeal.of(version))",
         "pass",

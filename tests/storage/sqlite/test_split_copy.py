@@ -30,8 +30,10 @@ from tests.storage.test_agreement import (
     drawn_steps,
 )
 from twisted_kvs.core.errors import StoreRefused
+from twisted_kvs.core.gc.bulk_seals import BulkSeal, bulk_key, bulk_value
 from twisted_kvs.core.replica.state import GraveyardChanges
 from twisted_kvs.core.values import DAMAGED
+from twisted_kvs.core.versions import SEAL_TS
 from twisted_kvs.storage.sqlite import schema, split_copy
 from twisted_kvs.storage.sqlite.directory import DATABASE_FILE
 from twisted_kvs.storage.sqlite.split_copy import narrow_database
@@ -152,6 +154,25 @@ class HalvesTests(SynchronousTestCase):
         self.assertEqual(
             left.result.live_hash ^ right.result.live_hash, whole.result.live_hash
         )
+
+
+class BulkSealTests(SynchronousTestCase):
+    """A bulk seal lists keys of both halves."""
+
+    def test_each_half_lists_its_keys(self) -> None:
+        """The seals keep their dots, so other replicas can still pull them."""
+        value, key = bulk_value({}, ["a", "b", "c"]), bulk_key((A, 4))
+        store = store_in(whole := Path(self.mktemp()))
+        store.open()
+        bulk = replace(version(A, 4, key, value=value), ts=SEAL_TS)
+        store.commit(Commits().of(insert=[bulk]))
+        store.close()
+        places, found = [Path(self.mktemp()), Path(self.mktemp())], []
+        for half in narrowed(whole, places, frozenset("b")):
+            half.open()
+            self.addCleanup(half.close)
+            found += [BulkSeal.of(one).changes() for one in half.versions(key)]
+        self.assertEqual(found, [[((A, 1), "a"), ((A, 3), "c")], [((A, 2), "b")]])
 
 
 class DamagedOriginalTests(SynchronousTestCase):

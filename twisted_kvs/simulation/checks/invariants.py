@@ -26,8 +26,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from msgspec.structs import replace
+
 from twisted_kvs.core.causality import Dot, VersionVector, leq
-from twisted_kvs.core.gc.bulk_seals import is_bulk
+from twisted_kvs.core.gc.bulk_seals import BulkSeal, is_bulk
 from twisted_kvs.core.replica.outcomes import Frontier
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.versions import Antichain, Version
@@ -145,9 +147,11 @@ class Invariants:
             # All that the check of a key depends on.  Most keys are in a state that was
             # checked before, here or at another replica.
             there = [get(write.actor, 0) >= write.counter for write in writes]
-            looked_at = (key, siblings, floor, cuts, *there)
+            looked_at = (key, siblings, floor, cuts, foreign, *there)
             shown = self._shown.get(looked_at)
             if shown is None:
+                for version in siblings:
+                    self._check_value(version, foreign)
                 shown = self._shown[looked_at] = self._check_key(key, siblings, state)
             live |= shown
         seen = frozenset(state.vv.items()), cuts, foreign
@@ -183,13 +187,19 @@ class Invariants:
                 )
         return frozenset(write.dot for write in siblings if write.ts >= 0)
 
+    def _check_value(self, version: Version, foreign: frozenset[str]) -> None:
+        value = self.oracle.writes[version.dot].value
+        same = version.value == value
+        if is_bulk(version):
+            # A split takes the foreign keys out of it.
+            _, floor, keys = BulkSeal.of(replace(version, value=value))
+            own = ["" if key in foreign else key for key in keys]
+            same = BulkSeal.of(version)[1:] == (floor, own)
+        assert same, f"{version} differs from what was minted: {value!r}"
+
     def _as_minted(self, version: Version, floor: VersionVector) -> Write:
         write = self.oracle.writes[version.dot]
-        # A split takes keys out of a bulk seal.
-        same = version.ts == write.ts and (
-            version.value == write.value or is_bulk(version)
-        )
-        same = same and version.evicted == write.evicted
+        same = version.ts == write.ts and version.evicted == write.evicted
         forgotten = not version.past and leq({**write.past, **dict([write.dot])}, floor)
         assert same and (forgotten or dict(version.past) == dict(write.past)), (
             f"{version} differs from what was minted: {write}"

@@ -137,14 +137,14 @@ class PromiseChecks:
             self._demand_on("commits", process, had, state.vv)
             for actor, last in state.vv.items():
                 for counter in range(had.get(actor, 0) + 1, last + 1):
-                    self._check_stored(process, (actor, counter), state.vv)
+                    self._check_stored(process, (actor, counter), state)
 
-    def _check_stored(self, process: Process, dot: Dot, vv: VersionVector) -> None:
+    def _check_stored(self, process: Process, dot: Dot, state: ReplicaState) -> None:
         """Check that a disk has a new value, unless it has a write that replaces it."""
-        write = self._oracle.writes.get(dot)
+        write, vv = self._oracle.writes.get(dot), state.vv
         if write is None or write.value is None or write.key in process.foreign:
             return
-        if write.ts < 0:
+        if write.ts < 0 and covered(write, state.floor):
             return  # A bulk seal may have been dropped before a full join.
         is_stored = any(one.dot == dot for one in process.disk.versions(write.key))
         is_kept = is_stored or any(
