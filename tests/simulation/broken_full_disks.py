@@ -11,6 +11,12 @@ def _broken(says: str, old: str, new: str, test: str) -> Mutation:
 
 
 FULL_DISKS = (
+    Mutation(
+        "R6",
+        "a checkpoint needs more room than the ballast has",
+        ((" or outgrows:", ":"),),
+        test="tests.storage.sqlite.test_files.BallastTests.test_enough_for_a_checkpoint",
+    ),
     _broken(
         "writes use the room that is kept for deletes",
         "return StorageFull(_DISK_FULL)",

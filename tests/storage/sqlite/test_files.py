@@ -233,6 +233,17 @@ class BallastTests(FilesCase):
         self.storage.check_room()
         self.assertFalse((self.path / BALLAST_FILE).exists())
 
+    def test_enough_for_a_checkpoint(self) -> None:
+        """Else a commit that fills a small disk would leave no way to free the log."""
+        disk = os.statvfs_result((4096, 4096, 12_000, 9000, 9000, 0, 0, 0, 0, 255))
+        self.patch(os, "statvfs", lambda path: disk)
+        self.storage.check_room()
+        database, ballast = self.path / "kvs.sqlite", self.path / BALLAST_FILE
+        for count in range(1, 60):
+            self.write(b"x" * 200_000)
+            growth = count * 200_000 - database.stat().st_size
+            self.assertLess(growth, ballast.stat().st_size)
+
     def test_enlarged_disk(self) -> None:
         """The store is as before, also if a commit is the first to find the room."""
         free_blocks = 100

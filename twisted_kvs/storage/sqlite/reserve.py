@@ -160,7 +160,9 @@ class Reserve:
         is_long = file_bytes(self._log) > self._size // STEPS
         is_tight = self.is_near and self._spare - 2 * size < 2 * self._size
         self.is_tight = is_long and is_tight
-        if cuts or self.is_tight:
+        # A commit may fill the disk unforeseen, as compaction rewrites large values.
+        outgrows = self.is_near and self._growth + size > self._size // 2
+        if cuts or self.is_tight or outgrows:
             self._cut_log()
             self._measure()
         limit = RECOVERED if self.missing_bytes else SHORT
@@ -171,6 +173,7 @@ class Reserve:
         self.missing_bytes = missing if is_short else 0
         # A page is first in the log and then in the database, too.  Other groups write.
         credit = (self._spare - SHORT * self._size) / (4 * self._groups)
+        credit = min(credit, self._size / 4)
         self._looks_at = self._space.written + (0 if is_short else int(credit))
 
     def _measure(self) -> None:
