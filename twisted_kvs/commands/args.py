@@ -75,6 +75,15 @@ class Args:
     def integer(self) -> int:
         return integer(self.take())
 
+    def negatable(self) -> int:
+        """Consume the next argument as an integer whose negative has 64 bits, too."""
+        if (number := self.integer()) == INTEGERS.start:
+            most = INTEGERS[-1]
+            raise RedisError(
+                f"ERR value is out of range, value must between {-most} and {most}"
+            )
+        return number
+
     def count(self) -> int:
         """Consume the next argument as an integer that must not be negative."""
         error = "ERR value is out of range, must be positive"

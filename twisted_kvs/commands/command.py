@@ -6,7 +6,7 @@ Rules: R15, roles; R43, pops; R45, eviction; R49, late elements.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from enum import Flag, auto
 from itertools import dropwhile
 from typing import Any, Generic, NamedTuple, TypeVar
@@ -66,19 +66,28 @@ class Trait(Flag):
     """It may be larger than other commands."""
 
 
-SORT_OPTIONS = {b"BY": 1, b"GET": 1, b"STORE": 1, b"LIMIT": 2}
-"""The options of SORT that have arguments, and how many."""
+class Target(NamedTuple):
+    """The options of a command such as SORT, among which STORE names a further key."""
 
+    first: int
+    """How many arguments precede them."""
+    options: Mapping[bytes, int]
+    """Those that have arguments, and how many."""
+    stores: StepKind
 
-def sort_target(words: Sequence[bytes]) -> Sequence[bytes]:
-    """Return the key of the last STORE among the arguments of SORT, if there is one."""
-    at, target = 1, words[:0]
-    while at < len(words):
-        name = words[at].upper()
-        if name == b"STORE":
-            target = words[at + 1 : at + 2]
-        at += 1 + SORT_OPTIONS.get(name, 0)
-    return target
+    def find(self, words: Sequence[bytes]) -> Sequence[bytes]:
+        """Return the key of the last STORE or STOREDIST, if there is one."""
+        at, target = self.first, words[:0]
+        while at < len(words):
+            name = words[at].upper()
+            if name in self.options and name.startswith(b"STORE"):
+                target = words[at + 1 : at + 2]
+            at += 1 + self.options.get(name, 0)
+        return target
+
+    def needs(self, words: Sequence[bytes]) -> StepKind:
+        """Return how a call uses the store."""
+        return self.stores if self.find(words) else StepKind.READS
 
 
 class KeyPlaces(NamedTuple):
@@ -95,16 +104,15 @@ class KeyPlaces(NamedTuple):
     """Whether ``numkeys key [key ...]`` follows the keys at fixed positions."""
     streams: bool = False
     """Whether the keys are the first half of the arguments after ``STREAMS``."""
-    sorts: bool = False
-    """Whether the options of SORT follow, which name or describe more keys."""
+    target: Target | None = None
     value: int = 0
     """For a command that sets strings, the distance from each key to its value."""
 
     def find(self, words: list[bytes]) -> list[bytes]:
         """Return the keys among the arguments of a command."""
-        first, last, step, counted, streams, sorts, _ = self
-        if sorts:
-            return [*words[:1], *sort_target(words)]
+        first, last, step, counted, streams, target, _ = self
+        if target:
+            return [*words[:1], *target.find(words)]
         if streams:
             # A group or consumer may be named like the option.
             options = words[3:] if words[0].upper() == b"GROUP" else words
@@ -150,9 +158,13 @@ class Command(NamedTuple, Generic[_Subject, _Result]):
         """Whether the command may change the keys that it names."""
         return self.needs is not StepKind.READS
 
+    def takes(self, count: int) -> bool:
+        """Return whether a number of arguments, name included, is right."""
+        return count == self.arity if self.arity > 0 else count >= -self.arity
+
     def check(self, count: int) -> None:
-        """Raise an error if the number of arguments, name included, is wrong."""
-        if count != self.arity if self.arity > 0 else count < -self.arity:
+        """Raise an error unless the command ``takes`` so many arguments."""
+        if not self.takes(count):
             raise wrong_count(self.name)
 
 

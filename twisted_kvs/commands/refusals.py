@@ -5,10 +5,7 @@ from __future__ import annotations
 from .args import quoted
 from .replies import RedisError
 
-_FIELD_TIMES = "only a whole key has a time to live, as in Redis 7.0"
-_NOT_BUILT = (
-    "this store does not have it; read the values, and compute that in the client"
-)
+_FIELD_TIMES = "only a whole key has a time to live, as in Redis 7.2"
 _MOVING = (
     "copy from a Redis with kvs import --follow redis://HOST, and to one with "
     "kvs export --follow redis://HOST"
@@ -27,10 +24,6 @@ _GROUPS = {
     _FIELD_TIMES: (
         b"HEXPIRE HPEXPIRE HEXPIREAT HPEXPIREAT HTTL HPTTL HEXPIRETIME HPEXPIRETIME "
         b"HPERSIST HGETEX HSETEX"
-    ),
-    _NOT_BUILT: (
-        b"GEOADD GEOPOS GEODIST GEOHASH GEOSEARCH GEOSEARCHSTORE GEORADIUS "
-        b"GEORADIUS_RO GEORADIUSBYMEMBER GEORADIUSBYMEMBER_RO LCS"
     ),
     _DUMPS: b"DUMP RESTORE RESTORE-ASKING MIGRATE",
     _SCRIPTS: b"FUNCTION FCALL FCALL_RO MODULE",

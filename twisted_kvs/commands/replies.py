@@ -74,6 +74,8 @@ class Shape(enum.IntEnum):
     POPPED = 10
     """How ``Popped`` travels between nodes: the keys of its receipts, then its
     replies."""
+    DECIMAL = 11
+    """A RESP3 double; its item has the digits, which differ from those of a score."""
 
 
 class Shaped:

@@ -60,7 +60,7 @@ class BlockingCommand:
         self._began = self._node.runtime.now()
         self._deadline = self._began + timeout_s
         self._planned: StepPlan | None = None
-        self._is_queued = self._hangs_up = False
+        self._hangs_up = False
         self._timed_out: Reply = NoArray()
         self._served: tuple[bytes, Payload, int] | None = None
         """The outcome that the primary has sent, its payload, and its hold (R43)."""
@@ -92,7 +92,7 @@ class BlockingCommand:
         try:
             outcome = await self._wait()
         finally:
-            client.interrupt = None
+            client.interrupt, client.is_blocked = None, False
             self._node.blocked.remove(self._ticket)
             if self._served is not None:
                 self._node.steps.confirmations.end(self._served[2])
@@ -157,7 +157,7 @@ class BlockingCommand:
             node.runtime.now() - self._began,
             _LEASE_TRIES * node.blocked.renew_s,
         )
-        wait = Wait(self._ticket, waited_s, lease_s, again=self._is_queued, last=last)
+        wait = Wait(self._ticket, waited_s, lease_s, again=client.is_blocked, last=last)
         token, planned = client.token(), self._planned
         if planned is None or planned.step.token != token:
             planned = self._planned = plan([self._call], {}, token)
@@ -173,7 +173,7 @@ class BlockingCommand:
         client.used = True
         if not isinstance(outcome, Shaped):
             return self._accept(outcome)
-        self._is_queued = True
+        client.is_blocked = True
         if words := [word for word in outcome.items if isinstance(word, bytes)]:
             self._call, self._planned = replace(self._call, words=words), None
         return None
@@ -214,7 +214,7 @@ class BlockingCommand:
         self._client.token()  # It may have expired meanwhile.
         # A worker that has died looks like a client that has closed one direction.  As
         # in Redis, neither waits; a pop that has not waited is like one that cannot.
-        has_waited = self._is_queued or self._served is not None
+        has_waited = self._client.is_blocked or self._served is not None
         is_gone = has_waited and self._client.input_ended
         return not is_gone and self._client.takes_pops()
 

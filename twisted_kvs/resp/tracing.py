@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Sequence
-from typing import NamedTuple, Protocol, TypeAlias
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple, Protocol, TypeAlias
 
-from twisted_kvs.commands.command import RedisCall
+from twisted_kvs.commands.command import Command, RedisCall
 from twisted_kvs.commands.replies import Reply, Status
 from twisted_kvs.core.errors import Unauthorized
 from twisted_kvs.metrics import Kind
@@ -69,8 +69,10 @@ class SlowEntry(NamedTuple):
 class Tracer:
     """The slow log and the monitors of the Redis port."""
 
-    def __init__(self, wall_us: Callable[[], int]) -> None:
-        self._wall_us = wall_us
+    def __init__(
+        self, wall_us: Callable[[], int], commands: Mapping[bytes, Command[Any, Any]]
+    ) -> None:
+        self._wall_us, self._commands = wall_us, commands
         self._logged = 0
         self.entries: deque[SlowEntry] = deque()
         """The slow log, the oldest entry first."""
@@ -118,6 +120,9 @@ class Tracer:
             )
             head = f"{self._wall_us() / 1e6:.6f} [{client.database} {client.address}]"
             for words in parsed[: len(results)]:
+                known = self._commands.get(words[0].upper())
+                if known is None or not known.takes(len(words)):
+                    continue
                 line = " ".join([head, *map(_quoted, _shortened(words, *_OF_MONITOR))])
                 for show in list(self.monitors.values()):
                     show(Status(line))

@@ -100,7 +100,9 @@ def _shaped(
             return b"(%b\r\n" % digits
         case Shape.VERBATIM, [bytes(form), bytes(text)] if protocol == 3:
             return b"=%d\r\n%b:%b\r\n" % (len(text) + 4, form, text)
-        case Shape.BOOLEAN | Shape.BIG_NUMBER | Shape.VERBATIM, _:
+        case Shape.DECIMAL, [bytes(digits)] if protocol == 3:
+            return b",%b\r\n" % digits
+        case Shape.BOOLEAN | Shape.BIG_NUMBER | Shape.VERBATIM | Shape.DECIMAL, _:
             return encode(items[-1], protocol)
         case Shape.STREAMS, _ if protocol == 2:
             return encode(

@@ -170,6 +170,8 @@ def _result(reply: Reply) -> object:
             return str(reply)
         case Shaped(shape=Shape.STREAMS, items=items):
             return _result([items[at : at + 2] for at in range(0, len(items), 2)])
+        case Shaped(shape=Shape.DECIMAL, items=[bytes(digits)]):
+            return float(digits)
         case Shaped():
             return None if reply.shape is Shape.MISSING else _result(reply.items)
         case dict():

@@ -46,7 +46,7 @@ _OF_OPERATORS = re.compile(
     r"|function\|(list|stats|dump|help|kill|flush|delete)"
 )
 """Commands of operators, replicas and monitoring, on which no application depends."""
-_REFUSED_PARTS = {"client|reply"}
+_REFUSED_PARTS = {"function|restore"}
 _OTHER_LIBRARIES = {
     "Celery": r"_kombu\.binding\..+|celery-task-meta-.+",
     "Django sessions": r".*django\.contrib\.sessions\..+",

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from twisted_kvs.commands.args import Args, wrong_count
+from twisted_kvs.commands.args import SYNTAX, Args, wrong_count
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.meter import ITEM_US
-from twisted_kvs.commands.replies import OK, Reply
+from twisted_kvs.commands.replies import OK, RedisError, Reply
 from twisted_kvs.core.crdt.contents import ValueKind
 
-from .items import listed
+from .items import listed, remove
 
 HASH = ValueKind.HASH
 
@@ -43,13 +43,29 @@ def hget(keyspace: Keyspace, args: Args) -> Reply:
     return content
 
 
-def hmget(keyspace: Keyspace, args: Args) -> Reply:
+def hmget(keyspace: Keyspace, args: Args) -> list[Reply]:
     """HMGET: return the values of several hash fields."""
     items = keyspace.items(args.key(), HASH)
     args.meter.charge(ITEM_US * len(args))
     contents = [items.get(name) for name in args.rest()]
     args.meter.charge_bytes(sum(map(len, filter(None, contents))))
     return [*contents]
+
+
+def hgetdel(keyspace: Keyspace, args: Args) -> Reply:
+    """HGETDEL: remove fields of a hash, and return their values."""
+    key, word, count, names = args.take(), args.take(), args.integer(), args.rest()
+    if count != len(names):
+        raise RedisError(
+            "ERR numfields should be greater than 0 and match the provided number of "
+            "fields"
+        )
+    if word.upper() != b"FIELDS":
+        raise RedisError(SYNTAX)
+    contents = hmget(keyspace, args.of("hmget", [key, *names]))
+    remove(keyspace, args.of("hdel", [key, *names]), kind=HASH)
+    found = dict(zip(names, contents, strict=True))
+    return [found.pop(name, None) for name in names]
 
 
 def hstrlen(keyspace: Keyspace, args: Args) -> Reply:

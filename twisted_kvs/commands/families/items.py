@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from itertools import filterfalse
 from typing import cast
 
-from twisted_kvs.commands.args import INTEGERS, SYNTAX, Args, cursor_of, scan_count
+from twisted_kvs.commands.args import SYNTAX, Args, cursor_of, scan_count
 from twisted_kvs.commands.globs import PATTERN_BYTES_MAX, matcher
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.meter import ITEM_US
@@ -18,6 +18,7 @@ from twisted_kvs.core.crdt.numbers import doubles
 from twisted_kvs.core.pages.paths import from_cursor, to_cursor
 
 _OUT_OF_RANGE = "ERR value is out of range"
+_ONLY_NAMES = {ValueKind.HASH: {b"NOVALUES": 0}, ValueKind.ZSET: {b"NOSCORES": 0}}
 _COMPARED_PER_US = 400
 """Comparisons of bytes in a microsecond.  At worst, each byte of a pattern is compared
 with each byte of a name."""
@@ -81,7 +82,10 @@ def scan(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
     items = keyspace.items(key, kind)
     if not items:
         return [b"0", []]
-    options = args.options({b"MATCH": 1}, {b"COUNT": 1}, checks={b"COUNT": scan_count})
+    bare = _ONLY_NAMES.get(kind, {})
+    options = args.options(
+        {b"MATCH": 1}, {b"COUNT": 1}, bare, checks={b"COUNT": scan_count}
+    )
     rest = ""
     if isinstance(items, PagedItems):
         count = min(scan_count(*options.get(b"COUNT", [b"10"])), PART_ITEMS)
@@ -94,7 +98,7 @@ def scan(keyspace: Keyspace, args: Args, *, kind: ValueKind) -> Reply:
         args.meter.charge(sum(map(len, names)) * len(tried) // _COMPARED_PER_US)
         args.meter.charge(len(names) // 4)
         names = list(filter(matches, names))
-    if kind is ValueKind.SET:
+    if kind is ValueKind.SET or options.keys() & bare:
         return [following, listed(args, names)]
     flat = with_contents(args, items, names, kind).items
     if kind is ValueKind.ZSET:
@@ -141,10 +145,7 @@ def pick(keyspace: Keyspace, args: Args, *, kind: ValueKind, option: bytes) -> R
         return listed(args, names)[0] if names else None
     if not option and len(args) > 1:
         raise RedisError(SYNTAX)
-    count, rest = args.integer(), [word.upper() for word in args.rest()]
-    if count == INTEGERS.start:
-        most = INTEGERS[-1]
-        raise RedisError(f"{_OUT_OF_RANGE}, value must between {-most} and {most}")
+    count, rest = args.negatable(), [word.upper() for word in args.rest()]
     if rest not in ([], [option]):
         raise RedisError(SYNTAX)
     if rest and count >= 2**62:

@@ -179,7 +179,7 @@ def lpos_options(args: Args) -> tuple[int, int | None, int]:
         if name not in {b"RANK", b"COUNT", b"MAXLEN"} or not args:
             raise RedisError(SYNTAX)
         if name == b"RANK":
-            given[name] = args.integer()
+            given[name] = args.negatable()
             if not given[name]:
                 raise RedisError(
                     "ERR RANK can't be zero: use 1 to start from the first match, 2 "

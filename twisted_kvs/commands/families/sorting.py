@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
 from twisted_kvs.commands.args import SYNTAX, Args
-from twisted_kvs.commands.command import SORT_OPTIONS, sort_target
 from twisted_kvs.commands.floats import scores
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.late_elements import note_read
@@ -17,11 +16,12 @@ from twisted_kvs.core.crdt.contents import ValueKind
 from twisted_kvs.core.crdt.ranking import by_score, names_in
 from twisted_kvs.core.databases import NAME_BYTES_MAX
 from twisted_kvs.core.keys import stored_key
-from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.core.values import from_stored
 
 from .lists import LIST, checked
 
+SORT_OPTIONS = {b"BY": 1, b"GET": 1, b"STORE": 1, b"LIMIT": 2}
+"""The options of SORT that have arguments, and how many."""
 _SORT_US, _LOOKUP_US = 3, 1
 """The cost of sorting an element of a list, and of reading a key for BY or GET."""
 
@@ -62,11 +62,6 @@ def _parse(args: Args, *, may_store: bool) -> _SortOptions:
             case _:
                 raise RedisError(SYNTAX)
     return options
-
-
-def needs_of_sort(words: Sequence[bytes]) -> StepKind:
-    """Return whether a SORT only reads, or is a conditional write for the primary."""
-    return StepKind.DECISION if sort_target(words) else StepKind.READS
 
 
 def sort(keyspace: Keyspace, args: Args, *, may_store: bool = True) -> Reply:

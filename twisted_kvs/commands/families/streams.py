@@ -317,7 +317,7 @@ def xread_timeout(words: list[bytes]) -> float | None:
 
 
 def xread(keyspace: Keyspace, args: Args) -> Reply:
-    """XREAD: return the entries of streams that follow the given ids."""
+    """XREAD: return the entries of streams that follow some ids; for + the last."""
     words = args.rest()
     options = read_options(words, grouped=False)
     names = options.keys(words)
@@ -332,7 +332,12 @@ def xread(keyspace: Keyspace, args: Args) -> Reply:
                 "ERR The > ID can be specified only when calling XREADGROUP using the "
                 "GROUP <group> <consumer> option."
             )
-        if words[at] == b"$":
+        if words[at] == b"+" and stream:
+            last = islice(between(stream, 0, ID_MAX, reverse=True), 1)
+            if entries := entries_of(args, last):
+                found += name, entries
+                continue
+        if words[at] in {b"$", b"+"}:
             words[at] = id_text(0 if stream is None else last_id(stream))
         low = parse_id(words[at]) + 1
         later = islice(between(stream, low, ID_MAX), options.count) if stream else ()

@@ -14,8 +14,8 @@ from twisted_kvs.core.values import from_stored
 
 from .expiry import TIME_OPTIONS, TimeUnit, due, due_of, renew
 
-_OF_SET = {b"NX": 0, b"XX": 0}, {b"GET": 0}, {**TIME_OPTIONS, b"KEEPTTL": 0}
-_DEPENDENT = frozenset({b"NX", b"XX", b"GET", b"KEEPTTL"})
+_OF_SET = {b"NX": 0, b"XX": 0, b"IFEQ": 1}, {b"GET": 0}, {**TIME_OPTIONS, b"KEEPTTL": 0}
+_DEPENDENT = frozenset({b"NX", b"XX", b"IFEQ", b"GET", b"KEEPTTL"})
 _OF_GETEX = {**TIME_OPTIONS, b"PERSIST": 0}
 
 
@@ -43,7 +43,7 @@ def _string(keyspace: Keyspace, key: str) -> Held | None:
 
 
 def set_(keyspace: Keyspace, args: Args) -> Reply:
-    """SET: write a string, with the options NX, XX, GET, KEEPTTL and a TTL."""
+    """SET: write a string, with the options NX, XX, IFEQ, GET, KEEPTTL and a TTL."""
     key, value = args.key(), args.value(keyspace.converted)
     options = args.options(*_OF_SET)
     expires = due_of(keyspace, args, options)
@@ -53,6 +53,8 @@ def set_(keyspace: Keyspace, args: Args) -> Reply:
         wanted = b"XX" in options
         if keyspace.has(key) != wanted:
             return _shown(args, before) if gets else None
+    if b"IFEQ" in options and [_shown(args, keyspace.get(key))] != options[b"IFEQ"]:
+        return _shown(args, before)
     if 0 < expires <= keyspace.wall_us:
         keyspace.delete(key)
     else:
@@ -87,6 +89,12 @@ def getdel(keyspace: Keyspace, args: Args) -> Reply:
     held = keyspace.get(key)
     keyspace.delete(key, is_blind=False)
     return _shown(args, held)
+
+
+def delifeq(keyspace: Keyspace, args: Args) -> Reply:
+    """DELIFEQ: delete a key if it has a certain string value."""
+    key, expected = args.key(), args.take()
+    return int(_shown(args, keyspace.get(key)) == expected and keyspace.delete(key))
 
 
 def getex(keyspace: Keyspace, args: Args) -> Reply:

@@ -73,6 +73,8 @@ def _converted(reply: Reply, protocol: int) -> object:
             return {b"set": dict.fromkeys(items, True)}
         case Shaped(shape=Shape.PAIRS, items=items) if protocol == 3:
             return _converted([items[at : at + 2] for at in range(0, len(items), 2)], 3)
+        case Shaped(shape=Shape.DECIMAL, items=[bytes(digits)]):
+            return {b"double": float(digits)} if protocol == 3 else digits
         case Shaped(shape=Shape.STREAMS, items=items):
             pairs = zip(
                 items[::2],

@@ -31,6 +31,7 @@ def node_parts(
     """Return the parts that reads and writes have in common."""
     return NodeParts(
         rng=runtime.rng,
+        wall_us=runtime.wall_us,
         lua=lua,
         summaries=replica.antichains.summaries,
         open_values=OpenValues() if has_shortcuts else None,

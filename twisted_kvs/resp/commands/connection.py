@@ -23,6 +23,7 @@ from twisted_kvs.commands.replies import (
 from twisted_kvs.core.errors import Unauthorized
 from twisted_kvs.resp.client import Later, RedisClient
 
+from .introspection import help_of
 from .subscriptions import check_rights, leave_all
 from .tracking import caching, tracking, tracking_info
 
@@ -30,14 +31,6 @@ VERSION = "7.2.0"
 """The Redis version that the node reports; clients choose commands by it."""
 NAME_BYTES_MAX = 100
 _CLIENT_TYPES = (b"normal", b"pubsub", b"master", b"replica", b"slave")
-_MISSING = {
-    **dict.fromkeys(
-        (b"PAUSE", b"UNPAUSE"),
-        "no client holds up another one; CLIENT KILL closes a connection",
-    ),
-    b"REPLY": "every command gets a reply; use a pipeline",
-}
-"""Subcommands of CLIENT, and why they are refused."""
 
 
 def ping(client: RedisClient, args: Args) -> Reply:
@@ -146,6 +139,7 @@ def reset(client: RedisClient, args: Args) -> Reply:
     client.forget_transaction()
     client.protocol, client.name, client.password = 2, b"", b""
     client.readonly, client.database = False, 0
+    client.output.choose(b"ON")
     return Status("RESET")
 
 
@@ -197,8 +191,16 @@ def client_(client: RedisClient, args: Args) -> Reply | Later:
             if state.upper() not in {b"ON", b"OFF"}:
                 raise RedisError(SYNTAX)
             return OK
-        case name, _ if why := _MISSING.get(name):
-            raise RedisError(f"ERR CLIENT {name.decode()} is not supported: {why}")
+        case b"REPLY", [mode]:
+            client.output.choose(mode)
+            return OK
+        case b"HELP", []:
+            return help_of("client")
+        case ((b"PAUSE" | b"UNPAUSE") as name, _):
+            raise RedisError(
+                f"ERR CLIENT {name.decode()} is not supported: no client holds up "
+                "another one; CLIENT KILL closes a connection"
+            )
     raise RedisError("ERR unknown subcommand or wrong number of arguments for 'client'")
 
 
@@ -279,7 +281,7 @@ def _line(client: RedisClient) -> bytes:
         "name": client.name.decode(),
         "age": int(client.shared.node.runtime.now() - client.began),
         "idle": 0,
-        "flags": "P" if client.subscribed else "b" if client.interrupt else "N",
+        "flags": "P" if client.subscribed else "b" if client.is_blocked else "N",
         "db": client.database,
         "sub": len(client.channels) - client.shard_channels,
         "psub": len(client.patterns),

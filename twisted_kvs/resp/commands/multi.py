@@ -35,8 +35,8 @@ _CHECKED_WORDS_MAX = 50_000
 BRACKETS = (b"MULTI", b"DISCARD")
 """Commands that are never refused for overload: the next ones would run at once instead
 of being queued, or the reverse."""
-_BEFORE_MULTI = (b"TRACKING", b"CACHING")
-"""EXEC would run these subcommands of CLIENT after the reads that they are for."""
+_BEFORE_MULTI = (b"TRACKING", b"CACHING", b"REPLY")
+"""EXEC would run these subcommands of CLIENT after the commands that they are for."""
 _SUBCOMMAND_CHECKS = {"xgroup": check_xgroup, "xinfo": check_xinfo}
 
 

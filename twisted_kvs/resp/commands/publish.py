@@ -52,6 +52,7 @@ async def publish(client: RedisClient, args: Args) -> Reply:
     """PUBLISH, SPUBLISH: send a message to the subscribers at all nodes; count them."""
     channel, text = args.rest()
     check_message(client, (channel, text))
+    client.postpone_messages()
     return await client.shared.shards.publish(channel_of(args.name, channel), text)
 
 

@@ -44,7 +44,7 @@ def _clients(client: RedisClient) -> Fields:
     return {
         "connected_clients": len(shared.clients),
         "maxclients": shared.node.settings.connections_max,
-        "blocked_clients": len(shared.node.blocked),
+        "blocked_clients": sum([one.is_blocked for one in shared.clients.values()]),
         "pubsub_clients": sum([one.subscribed for one in shared.clients.values()]),
         "tracking_clients": len(shared.tracking.trackers),
     }

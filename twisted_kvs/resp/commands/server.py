@@ -1,24 +1,19 @@
-"""TIME, CONFIG, LATENCY and COMMAND: how tools learn about the node."""
+"""TIME, CONFIG and LATENCY: how tools learn about the node."""
 
 from __future__ import annotations
 
-from typing import Any
-
 from twisted_kvs.commands.args import Args, integer
-from twisted_kvs.commands.command import Command
 from twisted_kvs.commands.globs import check_length, matcher
 from twisted_kvs.commands.replies import (
     OK,
     RedisError,
     Reply,
-    Status,
 )
-from twisted_kvs.commands.table import UNNAMED
 from twisted_kvs.core.databases import DATABASES
 from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.notifications import read_flags, write_flags
-from twisted_kvs.resp.routing import declared_keys, key_places
 
+from .introspection import help_of
 from .tracing import MAX_LEN, SLOWER_THAN, configure_slowlog
 
 _EVENTS = b"notify-keyspace-events"
@@ -30,12 +25,6 @@ _CONFIG = {
     b"save": b"",
     b"timeout": b"0",
 }
-_CHANNELS = {
-    "spublish": (1, 1, 1),
-    "ssubscribe": (1, -1, 1),
-    "sunsubscribe": (1, -1, 1),
-}
-"""COMMAND describes shard channels as keys, so that clients route by their slots."""
 
 
 def time(client: RedisClient, args: Args) -> Reply:
@@ -66,6 +55,8 @@ def config(client: RedisClient, args: Args) -> Reply:
                 return OK
         case b"RESETSTAT", []:
             return OK
+        case b"HELP", []:
+            return help_of("config")
     raise RedisError(
         "ERR only CONFIG GET, RESETSTAT and SET notify-keyspace-events or slowlog-* "
         "are supported; other settings are options of the node, see kvs serve --help"
@@ -107,53 +98,3 @@ def latency(client: RedisClient, args: Args) -> Reply:
         case b"RESET", _:
             return 0
     raise RedisError("ERR expected LATENCY LATEST, HISTORY, HISTOGRAM or RESET")
-
-
-def command(client: RedisClient, args: Args) -> Reply:
-    """COMMAND: list the supported commands, with their arity, flags and keys."""
-    names = client.shared.commands
-    match args.take().upper() if args else b"INFO", args.rest():
-        case b"COUNT", []:
-            return len(names)
-        case b"DOCS", _:
-            return {}
-        case b"LIST", []:
-            return [name.lower() for name in names]
-        case b"INFO", wanted:
-            return [_describe(names.get(name.upper())) for name in wanted or names]
-        case b"GETKEYS", [name, *words]:
-            return _keys_of(names.get(name.upper()), words)
-    raise RedisError("ERR unknown subcommand or wrong number of arguments")
-
-
-def _describe(known: Command[Any, Any] | None) -> Reply:
-    if known is None:
-        return None
-    flags: list[Reply] = []
-    if known.keys:
-        flags = [Status("write" if known.writes else "readonly")]
-    if known.name.endswith(("publish", "subscribe")):
-        # Cluster clients then choose a node by the channel.
-        flags.append(Status("pubsub"))
-    if known.timeout:
-        flags.append(Status("blocking"))
-    keys = key_places(known)
-    if keys and (keys.counted or keys.streams or keys.sorts):
-        flags.append(Status("movablekeys"))
-    is_fixed = keys and not 0 <= keys.last < keys.first and known.keys is not UNNAMED
-    places = keys[:3] if keys and is_fixed else _CHANNELS.get(known.name, (0, 0, 0))
-    return [known.name.encode(), known.arity, flags, *places, [], [], [], []]
-
-
-def _keys_of(known: Command[Any, Any] | None, words: list[bytes]) -> Reply:
-    if known is None:
-        raise RedisError("ERR Invalid command specified")
-    if key_places(known) is None:
-        raise RedisError("ERR The command has no key arguments")
-    try:
-        known.check(len(words) + 1)
-    except RedisError:
-        raise RedisError(
-            "ERR Invalid number of arguments specified for command"
-        ) from None
-    return [*declared_keys(known, words)]

@@ -14,6 +14,7 @@ from twisted_kvs.resp.client import Later, RedisClient
 from . import (
     cluster,
     connection,
+    introspection,
     listings,
     multi,
     publish,
@@ -65,7 +66,7 @@ _OF_CLIENTS: dict[bytes, Command[RedisClient, Reply | Later]] = by_name(
     Command("monitor", 1, tracing.monitor, runs=Runs.WAITING),
     Command("latency", -2, server.latency),
     Command("config", -2, server.config),
-    Command("command", -1, server.command),
+    Command("command", -1, introspection.command),
     Command("sentinel", -2, sentinel.sentinel),
     Command("cluster", -2, cluster.cluster),
     Command("asking", 1, cluster.asking),

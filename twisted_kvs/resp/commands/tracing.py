@@ -11,6 +11,8 @@ from twisted_kvs.core.errors import Forbidden, Unauthorized
 from twisted_kvs.resp.client import RedisClient
 from twisted_kvs.resp.tracing import MONITORS_MAX, SLOW_ENTRIES_MAX
 
+from .introspection import help_of
+
 SLOWER_THAN, MAX_LEN = b"slowlog-log-slower-than", b"slowlog-max-len"
 
 
@@ -45,6 +47,8 @@ def slowlog(client: RedisClient, args: Args) -> Reply:
         case b"RESET", []:
             entries.clear()
             return OK
+        case b"HELP", []:
+            return help_of("slowlog")
     raise RedisError("ERR expected SLOWLOG GET, LEN or RESET")
 
 

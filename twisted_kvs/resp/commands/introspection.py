@@ -1,0 +1,183 @@
+"""
+COMMAND: describes the commands that this store has, in the terms of Redis.
+
+The categories and key flags only answer clients; no node acts on them.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from twisted_kvs.commands.args import SYNTAX, Args, quoted
+from twisted_kvs.commands.command import Command
+from twisted_kvs.commands.globs import matcher
+from twisted_kvs.commands.replies import RedisError, Reply, Shape, Shaped, Status
+from twisted_kvs.commands.table import UNNAMED
+from twisted_kvs.resp.client import RedisClient
+from twisted_kvs.resp.routing import declared_keys, key_places
+
+SUBCOMMANDS = {
+    "client": "caching getname getredir help id info kill list no-evict no-touch reply "
+    "setinfo setname tracking trackinginfo unblock",
+    "cluster": "info keyslot myid nodes shards slots",
+    "command": "count docs getkeys getkeysandflags help info list",
+    "config": "get help resetstat set",
+    "function": "delete flush help kill list load stats",
+    "latency": "histogram history latest reset",
+    "memory": "help usage",
+    "object": "encoding freq help idletime refcount",
+    "pubsub": "channels help numpat numsub shardchannels shardnumsub",
+    "script": "exists flush help kill load",
+    "slowlog": "get help len reset",
+    "xgroup": "create createconsumer delconsumer destroy help setid",
+    "xinfo": "consumers groups help stream",
+}
+_CATEGORIES = {
+    b"bitmap": "bit.* .etbit",
+    b"blocking": "b[lrz].* xread.*",
+    b"connection": "asking auth client/.* command.* echo hello ping quit read.* reset "
+    "select wait.*",
+    b"geo": "geo.*",
+    b"hash": "h(?!ello).*",
+    b"hyperloglog": "pf.*",
+    b"keyspace": "copy dbsize del exists flush.* keys move object/.* p?expire.* p?ttl "
+    "persist randomkey rename.* scan touch type unlink",
+    b"list": "b?l(?!atency|cs).* b?rp.* sort.*",
+    b"pubsub": ".*publish .*subscribe pubsub/(?!help).*",
+    b"scripting": "eval.* fcall.* function/.* script/.*",
+    b"set": "s(add|card|diff|inter|is|m|ort|pop|rand|rem|scan|union).*",
+    b"sortedset": "b?z.* sort.*",
+    b"stream": "x(?!group$|info$).*",
+    b"string": "append decr.* delifeq incr.* lcs [mp]?[gs]et(?!bit).* strlen substr",
+    b"transaction": "discard exec multi .*watch",
+}
+"""Regular expressions for the commands of each category; / precedes a subcommand."""
+_OF_USERS = b"admin dangerous fast read slow write".split()
+"""The categories that are meant for the rights of users, which tokens replace."""
+_KEY_FLAGS = {
+    "RO": "h?exists .*len memory object [sz]card sismember touch type watch",
+    "RO access, OW update": "copy georadius(bymember)? sort",
+    "OW insert": "m?setnx",
+    "OW update": "m?set p?setex",
+    "RW update, RO access": "sinterstore",
+    "OW update, RO access": "bitop .*store",
+    "RM delete": "del unlink",
+    "RW access": "pfcount",
+    "RW access delete, OW insert": "renamenx",
+    "RW access delete, OW update": "rename",
+    "RW access delete, RW insert": ".+move .*poplpush",
+    "RW access delete": ".*pop.* h?getdel delifeq",
+    "RW access insert, RO access": "pfmerge",
+    "RW access update": "(de|.?in)cr.* eval(sha)? fcall get(ex|set) move setbit "
+    "set/get bitfield/(set|incrby)",
+    "RW delete": ".del .rem.* .trim xautoclaim xgroup/de.*",
+    "RW insert": "append hsetnx linsert .pushx? pfadd sadd xgroup/create.*",
+    "RW update": ".*add .*set p?expire(at)? persist setrange xack xclaim .*setid",
+    "RO access": ".*",
+}
+"""The flags of a command's first key, and of its others; the first match counts."""
+_DECIDING = {"set": (2, b"get"), "bitfield": (1, b"set incrby")}
+"""Where the options of a command begin, and those that change the flags of its key."""
+_CHANNELS = {
+    "spublish": (1, 1, 1),
+    "ssubscribe": (1, -1, 1),
+    "sunsubscribe": (1, -1, 1),
+}
+"""COMMAND describes shard channels as keys, so that clients route by their slots."""
+
+
+def help_of(name: str) -> Reply:
+    """Return the reply to the subcommand HELP of a command."""
+    head = f"{name.upper()} <subcommand> [<arg> ...]. Subcommands are:"
+    return [Status(line) for line in (head, *SUBCOMMANDS[name].upper().split())]
+
+
+def command(client: RedisClient, args: Args) -> Reply:
+    """COMMAND: list the supported commands, with their arity, flags and keys."""
+    names = client.shared.commands
+    match args.take().upper() if args else b"INFO", args.rest():
+        case b"COUNT", []:
+            return len(names)
+        case b"DOCS", _:
+            return {}
+        case b"LIST", words:
+            return _list([one.name for one in names.values()], words)
+        case b"INFO", wanted:
+            return [_describe(names.get(name.upper())) for name in wanted or names]
+        case b"GETKEYS", [name, *words]:
+            return [*_keys_of(names.get(name.upper()), words)]
+        case b"GETKEYSANDFLAGS", [name, *words]:
+            keys = _keys_of(names.get(name.upper()), words)
+            flags = _key_flags(name.decode().lower(), words)
+            return [[key, flags[-1 if at else 0]] for at, key in enumerate(keys)]
+        case b"HELP", []:
+            return help_of("command")
+    raise RedisError("ERR unknown subcommand or wrong number of arguments")
+
+
+def _is_among(name: str, expressions: str) -> bool:
+    return bool(re.fullmatch(expressions.replace(" ", "|"), name.replace("|", "/")))
+
+
+def _list(names: list[str], words: list[bytes]) -> Reply:
+    names += [f"{x}|{one}" for x, some in SUBCOMMANDS.items() for one in some.split()]
+    match [word.lower() for word in words]:
+        case []:
+            return [name.encode() for name in names]
+        case b"filterby", b"module", _:
+            return []
+        case b"filterby", b"pattern", pattern:
+            return [*filter(matcher(pattern), map(str.encode, names))]
+        case b"filterby", b"aclcat", category if category in _OF_USERS:
+            raise RedisError(
+                f"ERR ACLCAT {quoted(category.upper())} is not supported: there are no "
+                "ACLs; COMMAND INFO says which commands write"
+            )
+        case b"filterby", b"aclcat", category:
+            wanted = _CATEGORIES.get(category, "")
+            return [name.encode() for name in names if _is_among(name, wanted)]
+    raise RedisError(SYNTAX)
+
+
+def _key_flags(name: str, words: list[bytes]) -> list[Reply]:
+    first, deciding = _DECIDING.get(name, (len(words), b""))
+    options = [word for word in words[first:] if word.lower() in deciding.split()]
+    for word in words[:1] if name == "xgroup" else options[:1]:
+        name += f"|{quoted(word.lower())}"
+    found = (flags for flags, some in _KEY_FLAGS.items() if _is_among(name, some))
+    sets = next(found, "").split(",")
+    return [Shaped(Shape.SET, [*map(Status, one.split())]) for one in sets]
+
+
+def _describe(known: Command[Any, Any] | None) -> Reply:
+    if known is None:
+        return None
+    flags: list[Reply] = []
+    if known.keys:
+        flags = [Status("write" if known.writes else "readonly")]
+    if known.name.endswith(("publish", "subscribe")):
+        # Cluster clients then choose a node by the channel.
+        flags.append(Status("pubsub"))
+    if known.timeout:
+        flags.append(Status("blocking"))
+    keys = key_places(known)
+    if keys and (keys.counted or keys.streams or keys.target):
+        flags.append(Status("movablekeys"))
+    is_fixed = keys and not 0 <= keys.last < keys.first and known.keys is not UNNAMED
+    places = keys[:3] if keys and is_fixed else _CHANNELS.get(known.name, (0, 0, 0))
+    return [known.name.encode(), known.arity, flags, *places, [], [], [], []]
+
+
+def _keys_of(known: Command[Any, Any] | None, words: list[bytes]) -> list[bytes]:
+    if known is None:
+        raise RedisError("ERR Invalid command specified")
+    if key_places(known) is None:
+        raise RedisError("ERR The command has no key arguments")
+    try:
+        known.check(len(words) + 1)
+    except RedisError:
+        raise RedisError(
+            "ERR Invalid number of arguments specified for command"
+        ) from None
+    return declared_keys(known, words)
