@@ -391,6 +391,7 @@ def apps(session: nox.Session) -> None:
         switch = ("KVS_APP_TESTS=1", "KVS_PROCESS_TESTS=1")
         imports = ["tests.apps.test_exports", "tests.process.test_moving"]
         imports += "tests.process.test_following", "tests.apps.test_field_ttls"
+        imports += ["tests.apps.test_newer_commands"]
         valkey = "KVS_REDIS_SERVER=valkey-server"
         run_tests(session, "env", *switch, valkey, PYTHON, *TRIAL, *imports)
     elif os.environ.get("CI") == "true":

@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_kvs import slots
 from twisted_kvs.commands import channel_names, globs, list_chunks, meter
 from twisted_kvs.commands.families import consumer_groups
-from twisted_kvs.commands.scripts import source
+from twisted_kvs.commands.scripts import catalog, source
 from twisted_kvs.commands.sequences import consumer_group, sequence
 from twisted_kvs.core import databases, keys, values
 from twisted_kvs.core.crdt import draft
@@ -100,6 +100,8 @@ LIMITS: dict[str, float] = {
     "CPU time of a script": DEFAULTS.script_cpu_s,
     "memory of a script": process.LONG_MEMORY_BYTES,
     "source of a script": source.SOURCE_BYTES_MAX,
+    "libraries of functions": catalog.LIBRARIES_MAX,
+    "all libraries together": catalog.CATALOG_BYTES_MAX,
     "result of a script, or one of its commands": REPLY_BYTES_MAX,
     "message": DEFAULTS.small_value_bytes_max,
     "name of a channel": channel_names.NAME_BYTES_MAX,

@@ -32,7 +32,7 @@ FLOWING = 2
 """So many jobs of each producer are under way during a fault."""
 REDELIVERY_S = 3.0
 """The primary has undone an unconfirmed pop by then."""
-ON_STREAMS = "docket", "faststream", "messenger", "taskiq"
+ON_STREAMS = "docket", "faststream", "messenger", "streaq", "taskiq"
 COUNTING = "bullmq", "channels", "laravel", "rq", "sidekiq"
 """The libraries that send commands which must not run twice."""
 ONLY_AT_SITES = "gitea"

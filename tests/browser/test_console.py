@@ -63,13 +63,13 @@ class ConsoleTests(OneNodeCase):
         client = leave_unread(self.redis_port, "CLIENT", "SETNAME", "<b>shop")
         self.addCleanup(client.close)
         for _ in range(2):
-            self.type_in("GEOADD")
+            self.type_in("SWAPDB")
         self.type_in("CONFIG SET slowlog-log-slower-than 0")
         self.type_in(f"SET k '{MARKUP}'")
         for tab, texts in (
             ("slow", [f'SET k "{MARKUP}"', "web-ui"]),
             ("clients", ["1 Redis client", "<b>shop"]),
-            ("refused", ["GEOADD2", "is not supported"]),
+            ("refused", ["SWAPDB2", "is not supported"]),
         ):
             self.browser.click_first(f"#tabs [value={tab}]")
             self.shows("#report", *texts)

@@ -122,7 +122,7 @@ class MergingTests(_WithNodes):
         self.kvs("incr", "n")
         for command in ("members s", "field h f", "field h f --delete", "run get k"):
             self.kvs(*command.split(), status=1)
-        for command in ("members n", "incr n nan", "run geoadd l a", "resolve n 1"):
+        for command in ("members n", "incr n nan", "run swapdb l a", "resolve n 1"):
             self.kvs(*command.split(), status=2)
 
     def test_bytes(self) -> None:

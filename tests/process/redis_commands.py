@@ -112,6 +112,8 @@ _LITERALS = {
     **families.LITERALS,
 }
 _NUMBERS = ("place", "at", "at-ms", "seconds", "ms", "database", "protocol")
+_CHANGED = b"HELLO", b"ZRANK", b"ZREVRANK"
+"""Redis 7.0 and 7.2 give different errors for a further argument."""
 _ALL = {"keys": ALL_KEYS, "members": f"{families.MEMBERS}|MORE"}
 
 
@@ -140,11 +142,11 @@ class Commands:
 
     def _spoil(self, words: Words) -> Words:
         rng = self._rng
-        if words[0].upper() == b"SPOP":
+        if words[0].upper() in {b"SPOP", b"FUNCTION"}:
             return words
         if rng.random() < 0.04:
             words = words[:-1] or words
-        elif rng.random() < 0.03:
+        elif rng.random() < 0.03 and words[0].upper() not in _CHANGED:
             words.append(b"MORE")
         return [words[0].lower(), *words[1:]] if rng.random() < 0.2 else words
 

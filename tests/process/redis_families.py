@@ -163,7 +163,7 @@ _STREAMS = (
     *["XADD key NOMKSTREAM? trimming? entry member element"] * 6,
     *["XRANGE key id id pop-option?", "XREVRANGE key id id pop-option?"],
     *["XLEN key", "XTRIM key trimming", "XDEL key entry entry*"],
-    *["XREAD pop-option? STREAMS key id", "XREAD STREAMS key key 0 id"],
+    *["XREAD pop-option? STREAMS key after", "XREAD STREAMS key key 0 after"],
 )
 _CONSUMER_GROUPS = (
     *["XADD key entry member element", "XGROUP CREATE key team 0 MKSTREAM"] * 5,
@@ -179,7 +179,38 @@ _CONSUMER_GROUPS = (
     "XCLAIM key team worker 0 entry entry* FORCE? JUSTID?",
     "XAUTOCLAIM key team worker 0 id pop-option? JUSTID?",
 )
+# They have keys of their own.  Each member has its own places, so no distances tie.
+_PLACES = (
+    *["GEOADD map geo-option? located located*"] * 6,
+    *["GEOSEARCH map centre shape by-distance detail*"] * 3,
+    "GEOSEARCH map centre? shape? centre? shape? by-distance",
+    "GEOSEARCHSTORE found map centre shape by-distance detail?",
+    *[
+        f"GEORADIUS{form} length unit by-distance detail? to-found?"
+        for ro in ("", "_RO")
+        for form in (f"{ro} map point", f"BYMEMBER{ro} map town")
+    ],
+    *["GEOPOS map town*", "GEOHASH map town*", "GEODIST map town town unit?"],
+    *["ZRANGE found 0 -1 WITHSCORES", "ZRANGE map 0 -1 WITHSCORES", "GEOPOS key town"],
+)
+_SUBSEQUENCES = "SET key letters", "APPEND key letters", "LCS key key lcs-option*"
+_FUNCTIONS = (
+    *["FUNCTION LOAD REPLACE? library", "FCALL function 1 key value"] * 4,
+    *["FCALL_RO function picks key?", "FUNCTION DELETE team", "FUNCTION STATS"],
+    "FUNCTION LIST WITHCODE? LIBRARYNAME team",
+)
+NEWER = (
+    *["SET key digits", "HSET key member digits member digits", "ZADD key 1 member"],
+    *["SET key digits IFEQ digits set-option?", "DELIFEQ key digits", "DEL key"] * 2,
+    *["HGETDEL key FIELDS 2 member member", "HGETDEL key FIELDS digits member"],
+    *["HSCAN key 0 NOVALUES", "ZSCAN key 0 NOSCORES", "XADD key entry member digits"],
+    *["XDEL key entry", "XREAD pop-option? STREAMS key key + +"],
+)
+"""Redis 7.2 lacks these, so they are compared with Valkey."""
 FAMILIES = (
+    _PLACES,
+    _SUBSEQUENCES,
+    _FUNCTIONS,
     _CONSUMER_GROUPS,
     _LISTS,
     _LISTS,
@@ -197,6 +228,19 @@ FAMILIES = (
 )
 
 CHOICES = {
+    "located": "8.54 47.37 1|8.5401 47.3702 2|7.45 46.95 3|179.9 -16.8 4|-179.8 -17 5|"
+    "15.6 78.2 6|-68.3 -54.8 1|0 0 2|8 86 3",
+    "point": "8.5 47.4|8.5 47.4|-180 -16|20 70|181 0|X 0",
+    "town": "1|2|3|4|5|6",
+    "centre": "FROMMEMBER town|FROMLONLAT point",
+    "shape": "BYRADIUS length unit|BYBOX length length unit",
+    "length": "0|30|100|100|4000|4000|30000|30000|-1|X",
+    "unit": "KM|KM|KM|KM|MI|M|FT|YD",
+    "by-distance": "ASC|DESC|COUNT picks|DESC COUNT 2|COUNT 9 ANY ASC",
+    "detail": "WITHDIST|WITHHASH|WITHCOORD",
+    "to-found": "STORE found",
+    "geo-option": "NX|XX|CH|NX XX",
+    "lcs-option": "IDX|IDX|LEN|WITHMATCHLEN|MINMATCHLEN picks",
     "blocking": (
         "BLPOP key key* wait|BRPOP key wait|BLMOVE key key side side wait|BRPOPLPUSH "
         "key key wait|BLMPOP wait sources side pop-option?|BZPOPMIN key key? wait|"
@@ -229,7 +273,26 @@ CHOICES = {
 }
 _ODD = "inf|-inf|+Infinity|nan|x|| 1|1 |1e|."
 _SCORES = "0|1|1|2|3|-1|1.5|0.1|-2.7e-3|1e3|+2|.5|010|-0|1e15|1.7e308|5e-324"
+_LIBRARY = (
+    "#!lua name={}\nredis.register_function{{function_name='{}', flags={{{}}},"
+    "callback=function(keys, args) return redis.pcall({}) end}}"
+)
 LITERALS = {
+    "map": "map|map|map|map|found",
+    "letters": "|a|ab|ba|abcab|bbacb|cabbage|abracadabra",
+    "function": "put|PUT|look",
+    "library": "|".join(
+        [
+            _LIBRARY.format(name, *function)
+            for name in ("g", "h", "no-name")
+            for function in [
+                ("put", "", "'append', keys[1], args[1]"),
+                ("look", "'no-writes'", "'get', keys[1] or 'a'"),
+                ("look", "'allow-oom', 'no-writes'", "'del', 'a'"),
+                ("put", "'odd'", ""),
+            ]
+        ]
+    ),
     "lookup": "*|*|*->1|*->|x*",
     "offset": "|".join([*["0|1|2|7|8|13|100"] * 4, "#0|#3|-1|x"]),
     "bit": "0|1|0|1|0|1|1|2",
@@ -241,6 +304,7 @@ LITERALS = {
     "wait": "0.01|0.01|0.01|-1|x",
     "entry": "1|1-1|1-*|1-*|2-*|2-*|2-5|3-*|3-*|3-1|0-0|0-*|x",
     "id": "-|+|-|+|0|1|2|(1|(2-0|3-1|(0-0|(-|$|x",
+    "after": "-|0|1|2|(1|3-1|$|x",
     "member": MEMBERS,
     "digits": "0|1|2|3",
     "amount": "0|1|2|-3|10|4611686018427387904|-9223372036854775807",

@@ -33,14 +33,15 @@ def converse(at: Address, commands: Sequence[Sequence[Any]]) -> bytes:
 class RedisServersCase(ProcessCase):
     """Starts servers that speak the Redis protocol."""
 
-    def start_redis(self, name: str, *more: str) -> Address:
+    def start_redis(
+        self, name: str, *more: str, program: str = "redis-server"
+    ) -> Address:
         """Start a Redis that keeps nothing on disk."""
-        program = shutil.which("redis-server")
-        self.assertIsNotNone(program, "this test needs redis-server 7.0")
+        self.assertIsNotNone(shutil.which(program), f"this test needs {program}")
         host, port = name.split(":")
         options = ["--bind", host, "--port", port, "--save", "", *more]
         server = subprocess.Popen(
-            [str(program), *options, "--protected-mode", "no"],
+            [program, *options, "--protected-mode", "no"],
             cwd=self.directory,
             stdout=subprocess.DEVNULL,
         )

@@ -85,6 +85,9 @@ class Server(NamedTuple):
         only a backup keeps, and those that end with "ms" are times.
         """
         found: Facts = {}
+        [libraries] = self._read(0, [["FUNCTION", "LIST", "WITHCODE"]])
+        for _, name, _, _, _, functions, _, code in libraries:
+            found[-1, name, "library"] = code, sorted(functions)
         for db in DATABASES:
             [names] = self._read(db, [["KEYS", "*"]])
             kinds = self._read(db, [["TYPE", name] for name in names])

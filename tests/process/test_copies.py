@@ -39,6 +39,27 @@ roles = st.sampled_from([PROXY, REPLICA, PRIMARY])
 damages = st.none() | st.sampled_from(
     ["FLUSHDB", "DEL K", "SET stray W", "EXPIRE K 500000", "RENAME K W"]
 )
+LIBRARY = (
+    b"#!lua name=%b\nredis.register_function{function_name='%b', description='%b', "
+    b"flags={'allow-oom', 'no-writes'}, callback=function() return 1 end}"
+)
+LIBRARIES = {
+    BEFORE: [
+        ["LOAD", LIBRARY % (b"kept", b"one", "\u20ac".encode())],
+        ["LOAD", LIBRARY % (b"deleted", b"two", b"")],
+        ["LOAD", LIBRARY % (b"replaced", b"three", b"")],
+    ],
+    AFTER: [
+        ["DELETE", "deleted"],
+        ["LOAD", "REPLACE", LIBRARY % (b"replaced", b"two", b"\xff")],
+    ],
+}
+
+
+def change_libraries(server: Server, moment: int) -> None:
+    """Load and delete the libraries of one moment."""
+    replies = server.run(0, [["FUNCTION", *words] for words in LIBRARIES[moment]])
+    assert all(isinstance(one, bytes) for one in replies), replies
 
 
 class Command:
@@ -119,9 +140,10 @@ class CopyTests(FollowingCase):
         return wait_until("it is read", lambda: [server.facts()])[0]
 
     def empty(self, server: Server) -> None:
-        """Delete all keys of a store."""
+        """Delete all keys and libraries of a store."""
         self.settle()
-        wait_until("it is empty", lambda: server.run(0, [["FLUSHALL"]]) == [b"OK"])
+        flushes = [["FLUSHALL"], ["FUNCTION", "FLUSH"]]
+        wait_until("it is empty", lambda: server.run(0, flushes) == [b"OK"] * 2)
         self.settle()
 
     def compare(self, way: str, copy: Server, *, is_backup: bool = False) -> None:
@@ -153,6 +175,7 @@ class CopyTests(FollowingCase):
         )
         yield
         source.change(self.keys, AFTER)
+        change_libraries(source, AFTER)
         if self.damage:
             target.run(self.keys[0].db, list(self.keys[0].commands(self.damage)))
         command.process.send_signal(signal.SIGINT)
@@ -196,6 +219,7 @@ class CopyTests(FollowingCase):
     def copy_cluster(self, writer: Server, old: Server, new: Server) -> None:
         """Send the keys of a cluster along each way."""
         writer.change(self.keys, BEFORE)
+        change_libraries(writer, BEFORE)
         with self.piping(old, new):
             first = self.start(old, "export", "--output", "first")
             with self.following("export", old, writer):
@@ -222,6 +246,7 @@ class CopyTests(FollowingCase):
     def copy_redis(self, new: Server) -> None:
         """Send the keys of a Redis along each way."""
         self.other.change(self.keys, BEFORE)
+        change_libraries(self.other, BEFORE)
         with self.following("import", new, self.other):
             pass
         self.disturb(self.other, self.start(new, "import", self.url))

@@ -346,14 +346,14 @@ class CheckTests(FollowingCase):
                 *("KVS_DATA_BYTES_MAX=1024MiB", "KVS_EVICTION_POLICY=allkeys-lru"),
             ):
                 self.assertIn(part, text)
-            theirs.geoadd("places", [1, 2, "home"])
+            theirs.swapdb(14, 15)
             theirs.setrange("huge", 16 * MIB, "x")
             changes = theirs.info()["rdb_changes_since_last_save"]
             found = json.loads(
                 self.kvs("import", "--check", "--json", url(redis), status=5)
             )
             self.assertEqual(theirs.info()["rdb_changes_since_last_save"], changes)
-        self.assertEqual(found["missing_commands"], {"GEOADD": 1})
+        self.assertEqual(found["missing_commands"], {"SWAPDB": 1})
         self.assertEqual([*found["left_out"].values()], [["'huge' in database 3"]])
 
 

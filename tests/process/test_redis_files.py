@@ -84,15 +84,19 @@ class StatisticsTests(FollowingCase):
     """``--check``."""
 
     def test_commands_of_operators(self) -> None:
-        """A look at the functions is no obstacle; their use is one."""
+        """Of the commands for functions, only RESTORE is an obstacle."""
         self.environ, redis = {}, self.server()
         code = "#!lua name=a\nredis.register_function('f', function() return 1 end)"
         looks = [["FUNCTION", one] for one in ("LIST", "STATS", "DUMP", "FLUSH")]
-        uses = [["FUNCTION", "LOAD", code], ["FCALL", "f", "0"]]
+        uses = [
+            ["FUNCTION", "LOAD", code],
+            ["FCALL", "f", "0"],
+            ["FUNCTION", "RESTORE", ""],
+        ]
         converse(redis, [*looks, ["CLIENT", "UNPAUSE"], *uses])
         address = url(redis).replace("redis", "valkey")
         found = json.loads(self.kvs("import", "--check", "--json", address, status=5))
-        self.assertEqual(found["missing_commands"], {"FUNCTION LOAD": 1, "FCALL": 1})
+        self.assertEqual(found["missing_commands"], {"FUNCTION RESTORE": 1})
         self.assertEqual(found["speed_settings"], ["KVS_REDIS_COMMIT_MS=50"])
 
     def test_early_answers(self) -> None:

@@ -14,9 +14,11 @@ import socket
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing
 from itertools import product
+from pathlib import Path
 from random import Random
 from typing import Any
 
+from twisted_kvs.resp.commands import introspection
 from twisted_kvs.simulation.world.redis_client import encode_command
 
 from .asking import early_count
@@ -40,6 +42,7 @@ _LAST = (
     "LRANGE {} 0 -1",
     "XRANGE {} - +",
 )
+REFERENCE = Path(__file__).parents[2] / "docs/reference/redis-compatibility.md"
 OK = "+", b"OK"
 _NO_SHORTCUTS = "from twisted_kvs.requests import door; door.SHORTCUTS = False\n"
 _ALL_LONG = """
@@ -111,6 +114,8 @@ def _comparable(words: Words, reply: tuple[str, Any]) -> Any:
     if mark == "-":
         # Redis 7.0 and 7.2 word this error differently.
         content = re.sub(rb"(?<=Unbalanced) .*", b"", content)
+        # Redis repeats the name of the command as the client has spelled it.
+        content = re.sub(rb"(?<=can be specified) .*", b"", content)
         # Without the name of a subcommand.
         return mark, re.sub(rb"\|[a-z]+'", b"'", content).decode(errors="replace")
     if mark == "+":
@@ -149,6 +154,8 @@ def _unordered(name: bytes, words: Words, reply: tuple[str, Any]) -> Any:
             return mark, sorted(zip(content[::2], content[1::2], strict=True))
         case b"SCAN" | b"SSCAN":
             return mark, content[0], sorted(content[1][1])
+        case b"HSCAN" | b"ZSCAN" if words[-1].upper().startswith(b"NO"):
+            return _unordered(b"SSCAN", words, reply)
         case b"HSCAN" | b"ZSCAN":
             return mark, content[0], _unordered(b"HGETALL", words, content[1])
         case b"SPOP" | b"SRANDMEMBER" | b"HRANDFIELD" | b"ZRANDMEMBER":
@@ -187,7 +194,7 @@ def history(rng: Random) -> Iterator[tuple[int, list[Words]]]:
     def draw(most: int) -> list[Words]:
         return [one for _ in range(rng.randint(0, most)) for one in commands.draw()]
 
-    yield 0, [[b"FLUSHALL"]]
+    yield 0, [[b"FLUSHALL"], [b"FUNCTION", b"FLUSH"]]
     for client in (0, 1):
         yield client, [commands.fill("HELLO protocol")]
     for _ in range(STEPS):
@@ -220,7 +227,26 @@ def _described(line: Line) -> dict[bytes, list[Any]]:
     return {row[0][1]: [row[1], *row[3:6]] for _, row in rows}
 
 
-class OracleTests(RedisServersCase):
+def _listed(line: Line, *filters: bytes) -> set[str]:
+    """Return the names of commands and subcommands."""
+    [(_, names)] = line.ask([[b"COMMAND", b"LIST", *filters]])
+    return {name.decode().upper().replace("|", " ") for _, name in names}
+
+
+class OracleCase(RedisServersCase):
+    """Compares a node with a real server."""
+
+    def beside(self, program: str = "redis-server") -> list[Line]:
+        """Return connections to a real server, and to a node."""
+        name, spare = free_names(2)
+        addresses = self.start_redis(spare, program=program), *self.start_nodes([name])
+        lines = list(map(Line, addresses))
+        for line in lines:
+            self.addCleanup(line.close)
+        return lines
+
+
+class OracleTests(OracleCase):
     """Three replicas and a proxy, beside a Redis."""
 
     def test_same_replies(self) -> None:
@@ -280,9 +306,57 @@ class OracleTests(RedisServersCase):
                 self.assertEqual(ours[command], theirs[command], command)
                 arity, first, *_ = theirs[command]
                 words = [b"2"] * arity[1] if arity[1] > 0 else [b"2"] * 9
+                if command == b"bitfield":
+                    words[2:] = b"GET u8 0 SET u8 0 1".split()
                 if first[1] or command.startswith((b"z", b"sinter", b"eval")):
                     asked = [b"COMMAND", b"GETKEYS", command, *words[1:]]
                     self.assertEqual(node.ask([asked]), redis.ask([asked]), command)
+                    asked[1] = b"GETKEYSANDFLAGS"
+                    if command != b"watch":  # It has no flag before 7.2.
+                        self.assertEqual(node.ask([asked]), redis.ask([asked]), command)
+
+    def test_missing_commands(self) -> None:
+        """The reference names exactly the commands and subcommands that nodes lack."""
+        theirs, ours = map(_listed, self.beside())
+        lacking = theirs - ours | {"CLUSTER MYSHARDID"}  # That is new in 7.2.
+        section = REFERENCE.read_text().split("### Missing commands")[1].split("\n#")[0]
+        named = set()
+        for cell in re.findall(r"^\| (`.*?) \|", section, re.MULTILINE):
+            first, *others = names = re.findall("`(.*?)`", cell)
+            named |= {f"{first} {x}" for x in others} if " with " in cell else {*names}
+        whole = {one for one in lacking if " " not in one}
+        self.assertEqual(named, whole | {x for x in lacking if x.split()[0] in ours})
+
+    def test_categories(self) -> None:
+        """COMMAND LIST sorts the commands into the categories that Redis does."""
+        redis, node = self.beside()
+        both = _listed(redis) & _listed(node)
+        for category in introspection._CATEGORIES:
+            words = b"FILTERBY", b"ACLCAT", category
+            self.assertEqual(
+                _listed(node, *words) & both, _listed(redis, *words) & both
+            )
+
+    def test_places(self) -> None:
+        """Searches in a set with pages find the same members at the same distances."""
+        (redis, node), rng = self.beside(), Random(SEED)
+
+        def point() -> str:
+            return f"{rng.uniform(-180, 180)} {rng.uniform(-85, 85)}"
+
+        texts = ["GEOADD map " + " ".join(f"{point()} {n}" for n in range(5000))]
+        for number in range(200):
+            one, other = rng.uniform(0, 900), rng.uniform(0, 900)
+            shape = rng.choice([f"BYRADIUS {one}", f"BYBOX {one} {other}"])
+            centre = f"FROMLONLAT {rng.uniform(-180, 180)} {rng.uniform(-70, 70)}"
+            texts += [
+                f"GEOSEARCH map {centre} {shape} km ASC WITHDIST WITHHASH WITHCOORD",
+                f"GEOSEARCHSTORE found map {centre} {shape} mi STOREDIST",
+                "ZRANGE found 0 -1",
+                f"GEOHASH map {number}",
+            ]
+        for words in [text.encode().split() for text in texts]:
+            self.assertEqual(node.ask([words]), redis.ask([words]), words[:12])
 
     def test_hyperloglogs(self) -> None:
         """Both servers give the same estimates, and read each other's bytes."""

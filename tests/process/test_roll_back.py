@@ -8,11 +8,12 @@ import subprocess
 from unittest import SkipTest
 from zipfile import ZipFile
 
+from tests.resp.test_functions import library
 from twisted_kvs.client import Client
 
 from .commands import CommandCase
 from .harness import MIB, PROJECT, free_names, start_all
-from .redis_servers import RedisServersCase
+from .redis_servers import RedisServersCase, converse
 from .released import ReleasedCase
 from .test_moving import connect
 
@@ -75,6 +76,17 @@ class RollBackTests(CommandCase, ReleasedCase, RedisServersCase):
         self.assertTrue(all(client.get(key) == x for key, x in SESSIONS.items()))
         self.assertEqual(client.read("wide") is None, "wide" in left_out)
         return client
+
+    def test_functions(self) -> None:
+        """The last release gets the keys, and the import names the library."""
+        new, old = free_names(2)
+        [port], self.environ = self.start_nodes([new]), {}
+        converse(port, [["FUNCTION", "LOAD", library("f")], ["SET", "k", "v"]])
+        self.kvs("export", "--node", new, "--output", "monday")
+        self.start_released(self.node(old))
+        self.kvs("import", "--node", old, "monday", status=5)
+        self.assertIn("left out the library f", self.said)
+        self.assertIn('"key":"k"', self.kvs("export", "--node", old))
 
     def test_0_5_0(self) -> None:
         """Nothing is left out."""

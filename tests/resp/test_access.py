@@ -9,6 +9,7 @@ from twisted.logger import capturedLogs
 from twisted_kvs.core.auth.access_tokens import AccessToken, decode_header, encode_token
 
 from .redis_case import OneNodeCase
+from .test_functions import library
 
 SECRET = b"s" * 32
 
@@ -66,6 +67,23 @@ class AccessTests(OneNodeCase):
         self.assert_refused(self.ask("MSET", "cart/1", "y", "other", "y"), "NOPERM")
         self.assertEqual(self.ask("DEL", "cart/1"), 1)
         self.assert_refused(self.ask("CLIENT", "LIST"), "right admin")
+
+    def test_functions(self) -> None:
+        """Only a token for all keys changes them; they run with that of the caller."""
+        code = library("f", "return redis.call('incr', args[1])")
+        self.ask("AUTH", self.token("read", "write"))
+        self.assertEqual(self.ask("FUNCTION", "LOAD", code), b"f")
+        for token in self.token("read"), self.token("read", "write", prefix="cart/"):
+            self.ask("AUTH", token)
+            for words in (
+                ["LOAD", "REPLACE", code],
+                ["DELETE", "f"],
+                ["FLUSH"],
+                ["KILL"],
+            ):
+                self.assert_refused(self.ask("FUNCTION", *words), "NOPERM")
+            self.assert_refused(self.ask("FCALL", "f", 0, "other"), "NOPERM")
+        self.assertEqual(self.ask("FCALL", "f", 0, "cart/1"), 1)
 
     def test_lists(self) -> None:
         """Blocking commands and moves need their rights, for all of their keys."""

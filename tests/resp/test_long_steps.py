@@ -25,6 +25,7 @@ from twisted_kvs.simulation.world.redis_client import (
 )
 
 from .redis_case import RedisCase
+from .test_functions import library
 from .test_sites import SitesCase
 
 SCRIPTS = {
@@ -343,6 +344,20 @@ class EndTests(LongStepCase):
         self.assertEqual(self.lines[1].ask("SCRIPT", "KILL"), "OK")
         self.cluster.advance(1)
         self.assert_ended("SCRIPT KILL")
+
+    def test_function_kill(self) -> None:
+        """The same for a function, which FUNCTION STATS names until then."""
+        ask, body = self.lines[1].ask, "redis.call('set', 'k', 'new') while 1 do end"
+        ask("FUNCTION", "LOAD", library("f", body))
+        self.patch(slices, "REST_S", 0.1)
+        self.patch(slices, "SLICE_S", 0)
+        self.long.send("FCALL", "f", 1, "k")
+        self.cluster.advance(1)
+        self.assertIn("[b'fcall', b'f', b'1', b'k']", str(ask("FUNCTION", "STATS")))
+        self.assert_refused(ask("SCRIPT", "KILL"), "NOTBUSY")
+        self.assertEqual(ask("FUNCTION", "KILL"), "OK")
+        self.cluster.advance(1)
+        self.assert_ended("killed by user")
 
 
 @slow

@@ -1,6 +1,10 @@
-"""The commands that Redis 7.2 has added, and sharded pub/sub."""
+"""The commands of Redis 7.2 and later, and sharded pub/sub."""
 
 from __future__ import annotations
+
+from functools import partial
+
+from twisted_kvs.simulation.model.linearizability import LUA
 
 from .redis_case import OneNodeCase, RedisCase
 
@@ -20,6 +24,72 @@ class CommandTests(OneNodeCase):
         )
         self.assert_refused(self.ask("ZRANK", "z", "a", "WITHSCORES"), "syntax error")
         self.assert_refused(self.ask("WAITAOF", 2, 0, 0), "out of range")
+        self.assert_refused(
+            self.ask("LPOS", "l", "a", "RANK", -(2**63)), "out of range"
+        )
+
+    def test_after_7_2(self) -> None:
+        """``tests/apps/test_newer_commands.py`` compares these with Valkey."""
+        self.assert_replies(
+            ("SET k 1 IFEQ 1", None),
+            ("INCR k", 1),
+            ("SET k 2 IFEQ 1", "OK"),
+            ("DELIFEQ k 1", 0),
+            ("DELIFEQ k 2", 1),
+            ("HSET h a 1 b 2", 2),
+            ("HGETDEL h FIELDS 3 a a c", [b"1", None, None]),
+            ("HSCAN h 0 NOVALUES", [b"0", [b"b"]]),
+            ("XADD s 1 f v", b"1-0"),
+            ("XADD s 2 f w", b"2-0"),
+            ("XREAD STREAMS s none + +", [[b"s", [[b"2-0", [b"f", b"w"]]]]]),
+        )
+
+    def test_scripts_do_not_block(self) -> None:
+        """A pop takes what is there, and WAIT returns at once."""
+        self.ask("RPUSH", "l", "a")
+        for popped in [b"l", b"a"], None:
+            script = "return {redis.call('blpop', 'l', 0), redis.call('wait', 1, 0)}"
+            self.assertEqual(self.ask("EVAL", script, 0), [popped, 0])
+
+    def test_monitor(self) -> None:
+        """It shows only the commands that could run."""
+        (monitor := self.connect()).ask("MONITOR")
+        for name in "JUGGLE", "GET", "PING":
+            self.ask(name)
+        self.assertIn('"PING"', str(monitor.answer()))
+
+
+class BlockedTests(RedisCase):
+    """A client of the second of three nodes waits."""
+
+    def setUp(self) -> None:
+        self.start(3)
+        self.ask, self.waiting = self.connect(1).ask, self.connect(1)
+        self.ask("EXISTS", "k")
+
+    def test_counted_when_blocked(self) -> None:
+        """A new connection misses no entry that is added after INFO has counted it."""
+        self.cluster.network.partition(self.names[:2], self.names[2:])
+        self.waiting.send("XREAD", "BLOCK", 0, "STREAMS", "k", "$")
+        self.cluster.advance(
+            2, until=lambda: "flags=b" in str(self.ask("CLIENT", "LIST"))
+        )
+        self.assertIn("blocked_clients:1", str(self.ask("INFO", "clients")))
+        self.ask("XADD", "k", 1, "f", "v")
+        self.assertEqual(self.waiting.answer(), [[b"k", [[b"1-0", [b"f", b"v"]]]]])
+
+    def test_expired_meanwhile(self) -> None:
+        """An element that expires during its transaction is not handed out."""
+        later = partial(self.cluster.set_skew, self.names[0], 20_000)
+        self.patch(self.node(0).lua, "_work", lambda _: later())
+        self.waiting.send("BLPOP", "k", 0)
+        self.cluster.advance(0.5)
+        for command in "MULTI", "RPUSH k stale", "PEXPIRE k 1":
+            self.ask(*command.split())
+        self.ask("EVAL", LUA["add"], 1, "n", 20)
+        self.ask("EXEC")
+        self.ask("RPUSH", "k", "fresh")
+        self.assertEqual(self.waiting.answer(), [b"k", b"fresh"])
 
 
 class ShardChannelTests(RedisCase):

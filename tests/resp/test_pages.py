@@ -413,7 +413,7 @@ class SummaryTests(PagesCase):
         self.begin()
         self.fill()
         failing = SCRIPT.replace(
-            "return", "redis.call('GEOADD', 'g', 0, 0, 'x') return"
+            "return", "redis.call('SWAPDB', 'g', 0, 0, 'x') return"
         )
         self.assertIsInstance(self.ask("EVAL", failing, 1, "k", 5, "x"), RefusedCommand)
         self.assertEqual(self.ask("ZRANGE", "k", 0, 0), [b"299"])

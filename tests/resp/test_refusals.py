@@ -27,21 +27,21 @@ class RefusalTests(OneNodeCase):
     def test_info(self) -> None:
         """INFO has the formats of Redis, and tells refusals from failures."""
         self.ask("SET", "k", "v")
-        for command in "GEOADD g 1 2 a", "geoadd g", "LPUSH k a", "CLIENT PAUSE 1":
+        for command in "SWAPDB g 1 2 a", "swapdb g", "LPUSH k a", "CLIENT PAUSE 1":
             self.ask(*command.split())
         form = "calls={1},usec=0,usec_per_call=0.00,rejected_calls={0},failed_calls={1}"
         self.assertEqual(
             self.info("commandstats", "errorstats"),
             {
                 "cmdstat_client|pause": form.format(1, 0),
-                "cmdstat_geoadd": form.format(2, 0),
+                "cmdstat_swapdb": form.format(2, 0),
                 "cmdstat_lpush": form.format(0, 1),
                 "errorstat_ERR": "count=3",
                 "errorstat_WRONGTYPE": "count=1",
             },
         )
         self.assertEqual(self.info()["total_error_replies"], "4")
-        self.assertNotIn("cmdstat_geoadd", self.info())
+        self.assertNotIn("cmdstat_swapdb", self.info())
 
     def test_logged_once(self) -> None:
         """The log has one line for a name, with the reason and without arguments."""
@@ -63,14 +63,14 @@ class RefusalTests(OneNodeCase):
 
     def test_transactions_and_limits(self) -> None:
         """A command counts under its own name, also in a transaction."""
-        for command in "MULTI", "CONFIG SET save 1", "EXEC", "MULTI", "LCS a b", "EXEC":
+        for command in "MULTI", "CONFIG SET save 1", "EXEC", "MULTI", "DUMP a", "EXEC":
             self.ask(*command.split())
         self.ask("SETRANGE", "k", 2**28, "x")
         self.assertEqual(
             self.counts(),
             {
                 ("config|set", "unsupported"): 1,
-                ("lcs", "unsupported"): 1,
+                ("dump", "unsupported"): 1,
                 ("setrange", "too_large"): 1,
             },
         )
@@ -78,16 +78,16 @@ class RefusalTests(OneNodeCase):
     def test_names_are_limited(self) -> None:
         """Odd names and too many count as one; those of Redis still have their own."""
         odd: tuple[str | bytes, ...] = "<b>", "a\r\nb:c", "x" * 100, b"\xff", ""
-        for name in *odd, *[f"made.up{n}" for n in range(NAMES_MAX + 2)], "GEOADD":
+        for name in *odd, *[f"made.up{n}" for n in range(NAMES_MAX + 2)], "SWAPDB":
             self.ask(name)
         counts = self.counts()
         self.assertEqual(counts["other", "unsupported"], len(odd) + 2)
-        self.assertEqual(counts["geoadd", "unsupported"], 1)
+        self.assertEqual(counts["swapdb", "unsupported"], 1)
         self.assertEqual(len(counts), NAMES_MAX + 2)
 
     def test_codes_are_limited(self) -> None:
         """Errors with too many codes count as ERR."""
-        self.ask("GEOADD")
+        self.ask("SWAPDB")
         for n in range(CODES_MAX + 1):
             self.ask("EVAL", "return redis.error_reply(ARGV[1])", 0, f"E{n} text")
         codes = self.info("errorstats")

@@ -140,7 +140,7 @@ class StringTests(OneNodeCase):
             ("SET a 1 EX 99999999999999999", "invalid expire time"),
             ("MSET a 1 b", "wrong number of arguments for 'mset'"),
             ("EXPIRE a 1 SOON", "Unsupported option"),
-            ("FCALL f 0", "use a script with EVAL"),
+            ("MODULE LIST", "use a Lua script"),
             ("NONSENSE a", "unknown command 'NONSENSE'"),
             ("GET " + "k" * 4097, "the limit is 4096"),
         ):

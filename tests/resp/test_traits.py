@@ -27,7 +27,7 @@ class CopyTests(CappedCase):
         self.assertEqual(self.ask(self.copy(b"HDEL"), "hash", "a"), 1)
 
     def test_in_a_script(self) -> None:
-        """A script may not call a copy of BLPOP."""
+        """A script may not call a copy of EVAL."""
         self.start_capped("noeviction")
-        script = f"return redis.call('{self.copy(b'BLPOP')}', 'k', 0)"
+        script = f"return redis.call('{self.copy(b'EVAL')}', 'k', 0)"
         self.assert_refused(self.ask("EVAL", script, 0), "not allowed from script")

@@ -17,7 +17,7 @@ BULK_SEALS = (
         "a split leaves foreign keys in a bulk seal",
         'key if place == part else ""',
         "key",
-        "tests.storage.sqlite.test_split_copy.BulkSealTests.test_each_half_lists_its_keys",
+        "tests.storage.sqlite.test_split_copy.SharedKeyTests.test_bulk_seal",
     ),
     _broken(
         "a bulk seal in a delta removes nothing",

@@ -32,6 +32,7 @@ from tests.simulation.broken_direct_reads import DIRECT_READS
 from tests.simulation.broken_early_answers import EARLY_ANSWERS
 from tests.simulation.broken_evictions import ABSENCES, EVICTIONS
 from tests.simulation.broken_full_disks import FULL_DISKS
+from tests.simulation.broken_functions import FUNCTIONS
 from tests.simulation.broken_groups import GROUPS
 from tests.simulation.broken_hiding import HIDING
 from tests.simulation.broken_journal import JOURNAL
@@ -72,6 +73,7 @@ MUTATIONS = (
     *PAGES,
     *HIDING,
     *BULK_SEALS,
+    *FUNCTIONS,
     *GROUPS,
     *SITES,
     *SITE_KEYS,

@@ -114,10 +114,10 @@ class RefusedCommandTests(MetricsCase):
         """The metrics and the report for the web UI count them by name and cause."""
         self.open(1)
         redis = RedisPort(self.node(0), state=self.port.state)
-        SimulatedRedisClient(self.cluster, redis).ask("GEOADD")
+        SimulatedRedisClient(self.cluster, redis).ask("SWAPDB")
         refused = self.samples("kvs_redis_commands_refused_total")
-        self.assertEqual(refused, {("unsupported", "geoadd"): 1})
-        self.assertIn(b'"command":"geoadd"', self.ask(b"GET", b"/kvs/activity").body)
+        self.assertEqual(refused, {("unsupported", "swapdb"): 1})
+        self.assertIn(b'"command":"swapdb"', self.ask(b"GET", b"/kvs/activity").body)
 
 
 class FormatTests(MetricsCase):

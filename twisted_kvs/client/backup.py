@@ -6,6 +6,7 @@ Rule: R55, early answers.
 
 from __future__ import annotations
 
+import math
 import warnings
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
@@ -15,7 +16,7 @@ from typing import NamedTuple, cast
 from twisted_kvs.core.errors import BadRequest, KVSError, Unanswered
 
 from .blocking import BlockingConnection, Client, WatchStream
-from .copying import catch_up
+from .copying import catch_up, libraries
 from .http1 import BadResponse
 from .pool import reason
 from .results import (
@@ -45,6 +46,8 @@ PAGE_S = 15.0
 """The additional timeout for a page of a large value, which may have 8 MiB."""
 RETRY_S = 1.0
 """The pause before ``follow`` reads a value again whose page no node has sent."""
+LIBRARIES_S = 1.0
+"""The feed lacks functions, so ``follow`` reads them at most at this interval."""
 RESET = b'{"type":"reset"}'
 POSTPONED_MAX = 5000
 """An export reads large values last, since the feed names a busy one again
@@ -77,7 +80,7 @@ def export(
     Yield a backup of a prefix in all databases, in pieces of whole lines.
 
     ``load`` reads them.  The last line is a checkpoint.  If the iterator ends, the
-    backup is complete.
+    backup is complete.  Without a prefix, it also has the libraries of functions.
 
     :param since: a checkpoint: only what has changed after it.
     :param everything: False: only what reads show, without concurrent versions.  Nodes
@@ -113,7 +116,7 @@ def export(
                     )
             since, live = changes.checkpoint, changes.live
             yield from pages.pieces(changes)
-    if changes.stale or not is_current:
+    if changes.stale or pages.is_stale or not is_current:
         warn(
             "the backup may lack acknowledged writes: a member does not answer in "
             "time, or cannot commit; see kvs status, and export again"
@@ -161,6 +164,11 @@ class _Pages:
         self._client, self._prefix, self._warn = client, prefix, warn
         self._fetches, self._is_patient = fetches, is_patient
         self._postponed: dict[tuple[int, str], _KeyLine] = {}
+        self._libraries: dict[str, bytes] = {}
+        """The last line about each library."""
+        self._is_full = self.is_stale = False
+        has_all = fetches and not prefix and client._session.db is None
+        self._libraries_due = -math.inf if has_all else math.inf
 
     def feed(self, since: str | None, more: dict[str, str]) -> ChangeFeed:
         """Return a feed whose changes ``pieces`` takes."""
@@ -184,6 +192,7 @@ class _Pages:
         lines, postponed = [], self._postponed
         if changes.reset:
             lines.append(RESET)
+            self._libraries, self._is_full = {}, True
             postponed.clear()
         for line in cast(dict[str, _KeyLine], changes.keys).values():
             if line.is_partial:
@@ -196,6 +205,9 @@ class _Pages:
                 yield b"\n".join([*lines, part, b""])
                 lines = []
             postponed.clear()
+        if changes.live and self._client._now() >= self._libraries_due:
+            self._libraries_due = self._client._now() + LIBRARIES_S
+            lines += self._patiently(self._library_lines)
         # A reader that resumed at this checkpoint would miss the postponed values.
         if not postponed:
             end = {"checkpoint": changes.checkpoint, "live": changes.live}
@@ -204,11 +216,22 @@ class _Pages:
         if lines:
             yield b"\n".join([*lines, b""])
 
+    def _library_lines(self) -> Iterator[bytes]:
+        found, self.is_stale = libraries(self._client)
+        for one in found:
+            line, before = encode_fields(one), self._libraries.get(one["name"])
+            self._libraries[one["name"]] = line
+            if line != before and (one["code"] or before or not self._is_full):
+                yield line
+
     def _fetch(self, line: _KeyLine) -> Iterator[bytes]:
+        # The first line replaces what an earlier try has written.
+        return self._patiently(lambda: self._parts(line))
+
+    def _patiently(self, read: Callable[[], Iterator[bytes]]) -> Iterator[bytes]:
         while True:
             try:
-                # The first line replaces what an earlier try has written.
-                yield from self._parts(line)
+                yield from read()
             except KVSError as error:
                 if not self._is_patient or error.status not in (503, 504):
                     raise

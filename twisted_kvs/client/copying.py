@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing
 from typing import NamedTuple, cast
 
-from twisted_kvs.core.errors import Unanswered
+from twisted_kvs.core.errors import BadRequest, NotFound, Unanswered
 
 from .blocking import Client, WatchStream
 from .results import Value, decode_key, decode_value, encode_fields, to_base64
@@ -67,6 +67,16 @@ def names(client: Client, db: int, after: str) -> tuple[list[bytes], str]:
     path += f"&after={quote(after)}" if after else ""
     fields = _ask(client, Call("GET", path, extra_s=READ_S)).fields
     return [_name(one) for one in fields["keys"]], fields["next"] or ""
+
+
+def libraries(client: Client) -> tuple[list[dict[str, Value]], bool]:
+    """Return the libraries of functions, also deleted ones; and the stale mark."""
+    call = Call("GET", "/v1/functions", extra_s=READ_S)
+    try:
+        answer = client._run(client._session.request(call))
+    except (NotFound, BadRequest):
+        return [], False  # A node or replica of an earlier release has answered.
+    return answer.fields["libraries"], answer.stale
 
 
 def has_groups(client: Client) -> bool:

@@ -92,6 +92,7 @@ def _line(angle: float, limit: float) -> int:
 
 
 def _lines(angle: float, reach: float, limit: float) -> range:
+    reach += limit / _SIDE  # A margin for rounding.
     low, high = max(angle - reach, -limit), min(angle + reach, limit)
     return range(_line(low, limit), _line(high, limit) + 1) if low <= high else range(0)
 

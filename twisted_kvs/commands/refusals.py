@@ -11,7 +11,7 @@ _MOVING = (
     "kvs export --follow redis://HOST"
 )
 _DUMPS = f"values are not stored in the format of Redis; {_MOVING}"
-_SCRIPTS = "there are no functions or modules; use a script with EVAL"
+_MODULES = "there are no modules; use a Lua script or function"
 _ART = "nodes draw no pictures; INFO has the version"
 _SAVING = "a node syncs each write to its disk; for a backup, use kvs export --output"
 _STOPPING = "stop the node with SIGTERM"
@@ -26,7 +26,7 @@ _GROUPS = {
         b"HPERSIST HGETEX HSETEX"
     ),
     _DUMPS: b"DUMP RESTORE RESTORE-ASKING MIGRATE",
-    _SCRIPTS: b"FUNCTION FCALL FCALL_RO MODULE",
+    _MODULES: b"MODULE",
     _ART: b"LOLWUT",
     _SAVING: b"SAVE BGSAVE BGREWRITEAOF LASTSAVE",
     _STOPPING: b"SHUTDOWN",

@@ -163,3 +163,11 @@ def unpack_reply(packed: bytes) -> Reply:
         return Unanswered("the command was executed, but its reply was lost")
     reply: Reply = _unpack(packed)
     return reply
+
+
+def only_reply(outcome: Reply) -> Reply:
+    """Return the reply in the outcome of a step with one command; raise an error."""
+    reply = outcome[0] if isinstance(outcome, list) else outcome
+    if isinstance(reply, KVSError):
+        raise reply
+    return reply

@@ -3,16 +3,18 @@ The internal keys of the store, which clients neither see nor name.
 
 A *row* holds a part of a long value, whose own key is the *head* (R42).  A *receipt*
 holds popped elements until their client has got them (R43).  Both are ordinary versions
-for replication, and belong to the hash slot of their head.  Bulk seals (R9) have
-internal keys, too.
+for replication, and belong to the hash slot of their head.  Bulk seals (R9) and the
+catalog of functions (R61) have internal keys, too; they belong to no slot.
 
-Rules: R9, delete; R42, sequences and rows; R43, pops.
+Rules: R9, delete; R42, sequences and rows; R43, pops; R61, functions.
 """
 
 from __future__ import annotations
 
-ROWS, RECEIPTS, BULK_SEALS, AFTER_INTERNAL = "\x11", "\x12", "\x13", "\x14"
-"""The first character of each kind of internal key, and a key that sorts after all."""
+ROWS, RECEIPTS, BULK_SEALS = "\x11", "\x12", "\x13"
+"""The first character of each kind of internal key."""
+CATALOG, AFTER_INTERNAL = "\x14", "\x15"
+"""The key of the catalog, and a key that sorts after all internal ones."""
 INTERNAL_VALUE = b"\2"
 """The first byte of the value of an internal key; MessagePack follows."""
 ADDED_MAX = 64
@@ -21,7 +23,7 @@ _LENGTH_DIGITS, _TAG_DIGITS = 4, 32
 
 
 def is_internal(key: str) -> bool:
-    """Return whether a stored key is that of a row, a receipt or a bulk seal."""
+    """Return whether a stored key is an internal one."""
     return ROWS <= key < AFTER_INTERNAL
 
 

@@ -16,6 +16,7 @@ from typing import NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from twisted_kvs.core.errors import Overloaded, TooLarge
+from twisted_kvs.core.functions import Library
 from twisted_kvs.core.messages.requests import (
     Hidden,
     Operation,
@@ -30,6 +31,7 @@ from twisted_kvs.requests.api import NodeApi
 from twisted_kvs.slots import SlotRange, slot_of_key
 from twisted_kvs.web.bulk.target import BatchResult, NodeTarget
 
+from .catalogs import spread_catalog
 from .links import Links, Procedure, gather
 from .parts import GroupParts
 
@@ -51,6 +53,9 @@ LOOK: Procedure[tuple[str, RequestOptions], tuple[Listed, str]] = Procedure(
 LOAD: Procedure[LoadedBatch, tuple[BatchResult, str, bool]] = Procedure(
     "load", LoadedBatch, tuple[BatchResult, str, bool]
 )
+IMPORT: Procedure[tuple[Library, bool], bool] = Procedure(
+    "import", tuple[Library, bool], bool
+)
 
 
 def serve_lists(links: Links, node: NodeApi) -> None:
@@ -71,6 +76,12 @@ def serve_lists(links: Links, node: NodeApi) -> None:
         written = await target.change(batch.writes, batch.hidden, batch.name)
         return written, target.token(), target.stale
 
+    async def import_(asked: tuple[Library, bool]) -> bool:
+        is_stored = await NodeTarget(node, EMPTY_PAYLOAD).put_library(*asked)
+        await spread_catalog(links, node)
+        return is_stored
+
+    links.serve(IMPORT, import_)
     links.serve(LOOK, look)
     links.serve(LOAD, load)
 
@@ -139,6 +150,10 @@ class AllGroups:
         self._advance(group, batch.token, token)
         self.stale |= stale
         return written
+
+    async def put_library(self, library: Library, only_new: bool) -> bool:
+        own = self._links.slot_range.number
+        return await self._links.call(own, IMPORT, (library, only_new))
 
 
 def _by_group(

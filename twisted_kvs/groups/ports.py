@@ -21,6 +21,7 @@ from twisted_kvs.web.feed import LINES
 from twisted_kvs.web.port.request import HttpRequest
 from twisted_kvs.web.port.site import Site
 
+from .catalogs import serve_catalog
 from .feeds import GroupFeeds, MergedFeed
 from .links import Links
 from .lists import AllGroups, serve_lists
@@ -79,6 +80,7 @@ def make_ports(node: NodeApi, site: Site, links: Links) -> tuple[Site, Site]:
     """
     serve_relayed(links, site)
     serve_lists(links, node)
+    serve_catalog(links, node)
     GroupFeeds(links, node)
     router = GroupRouter(links, site.match, machine_operations(links))
     line = f"{GROUPS_HEADER}: {links.slot_range.groups}; {node.me}"

@@ -26,6 +26,7 @@ from twisted_kvs.requests.steps.session import RedisSession
 from twisted_kvs.resp.master import PROBE_KEPT_S, QUESTION_S, Address, Master
 from twisted_kvs.resp.shards import Shard, Shards
 
+from .catalogs import spread_catalog
 from .links import Links, Procedure, gather
 
 SHARD: Procedure[Address, Shard] = Procedure("shard", Address, Shard)
@@ -116,6 +117,9 @@ class LinkedShards(Shards):
         for told in await self._ask_all(SUBSCRIBERS, lambda _: question, wait_s=wait_s):
             total.update(told)
         return total
+
+    async def spread_catalog(self) -> None:
+        await spread_catalog(self._links, self._node)
 
     def _ask_all(
         self,

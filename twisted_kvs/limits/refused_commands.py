@@ -32,8 +32,8 @@ OTHER = "other"
 UNSUPPORTED = "unsupported"
 _WORD = re.compile(rb"[A-Za-z_][\w.-]{0,30}")
 _CONTAINERS = frozenset(
-    b"CLIENT CLUSTER COMMAND CONFIG LATENCY MEMORY OBJECT PUBSUB SCRIPT SENTINEL "
-    b"SLOWLOG XGROUP XINFO".split()
+    b"CLIENT CLUSTER COMMAND CONFIG FUNCTION LATENCY MEMORY OBJECT PUBSUB SCRIPT "
+    b"SENTINEL SLOWLOG XGROUP XINFO".split()
 )
 """The commands that may lack only some subcommands."""
 _PROBE = "client|maint_notifications"

@@ -156,7 +156,9 @@ class LuaProcess:
         """That of the long step which uses this process."""
         self._child: _Child | None = None
         self._others: list[LuaProcess] = []
-        self._is_running = self._is_killed = False
+        self._script: Sequence[object] = ()
+        """The running script, since ``_began``."""
+        self._began, self._is_killed = 0.0, False
 
     def for_long_steps(self) -> LuaProcess:
         """Return a further process, for one long step at a time."""
@@ -170,11 +172,22 @@ class LuaProcess:
         """Run the scripts of the long step with this ``pause``; None: it has ended."""
         self.pause, self._is_killed = pause, False
 
-    def kill(self) -> int:
-        """End the scripts of long steps; return how many there are."""
-        is_long = self._is_running and self.pause is not None
-        self._is_killed |= is_long
-        return is_long + sum([other.kill() for other in self._others])
+    def kill(self, *, functions: bool = False) -> int:
+        """End the scripts, or the functions, of long steps; return how many run."""
+        is_meant = self._is_long() and bool(self._script[4:]) == functions
+        self._is_killed |= is_meant
+        return is_meant + sum([one.kill(functions=functions) for one in self._others])
+
+    def functions(self) -> list[tuple[list[bytes], float]]:
+        """Return the command of each running function, and its seconds so far."""
+        match self._is_long() and self._script:
+            case _, bytes(name), list(keys), list(rest), bytes(command):
+                words = [command, name, b"%d" % len(keys), *keys, *rest]
+                return [(words, time.monotonic() - self._began)]
+        return [found for one in self._others for found in one.functions()]
+
+    def _is_long(self) -> bool:
+        return bool(self._script) and self.pause is not None
 
     def close(self) -> None:
         """Kill the Lua child processes that are running."""
@@ -217,14 +230,14 @@ class LuaProcess:
 
         ``Lua.run`` in ``commands/store_view.py`` describes the parameters.
         """
-        self._is_running = True
+        self._script, self._began = script, time.monotonic()
         try:
             if self.pause or self._child is None or self._child.has_ended:
                 return self._talk(["run", *script], call, since_s)
             with sharing_core(self._child.pid):
                 return self._talk(["run", *script], call, since_s)
         finally:
-            self._is_running = False
+            self._script = ()
 
     def _talk(
         self,

@@ -6,8 +6,11 @@
 
 local modules = ...
 local encode, decode = modules.cmsgpack.encode, modules.cmsgpack.decode
-local SCRIPT, READ_ONLY = "@user_script", "Attempt to modify a readonly table"
+local SCRIPT, FUNCTION = "@user_script", "@user_function"
+local READ_ONLY = "Attempt to modify a readonly table"
 local KEPT_KB = 4096
+-- The CPU time in which a library must register its functions, as in Redis.
+local LOAD_S = 0.5
 -- The message by which the node aborts a script, in place of the answer to a call.
 local END = encode({})
 
@@ -19,6 +22,8 @@ local receive, send, out_of_memory, main
 -- State of the running script: its globals and libraries, the current coroutine,
 -- whether the node has aborted it, and whether it has set the seed of `math.random`.
 local globals, views, natives, thread, ended, seeded
+-- Whether it is a SCRIPT or a FUNCTION; while a library loads, its functions so far.
+local origin, registered
 
 -- Passes on the results of a protected call, but does not let a script catch an
 -- out-of-memory error or an abort by the node.
@@ -41,13 +46,13 @@ end
 local function place()
   for level = 2, 20 do
     local frame = debug.getinfo(level, "Sl")
-    if not frame or frame.source == SCRIPT then return frame and frame.currentline end
+    if not frame or frame.source == origin then return frame and frame.currentline end
   end
 end
 
 local function where()
   local line = place()
-  return line and ("user_script:%d: "):format(line) or ""
+  return line and ("%s:%d: "):format(origin:sub(2), line) or ""
 end
 
 -- Wraps `f` in a C function.  After the tail call `return f()`, Lua would have
@@ -127,7 +132,7 @@ end
 
 -- Bytecode is not verified, and could read and write any memory.
 local function compile(source)
-  local f, why = loadstring((source:gsub("^\27", "?")), SCRIPT)
+  local f, why = loadstring((source:gsub("^\27", "?")), origin)
   passed(f, why)
   return f, why
 end
@@ -203,22 +208,36 @@ function base.rawget(from, key)
   return rawget(from, key)
 end
 
+local function missing(name)
+  error(("Script attempted to access nonexistent global variable '%s'"):format(tostring(name)), 3)
+end
+
+-- While a library loads, it sees only this part of `redis`.
+local loading = copy(modules.redis.library, [[
+  LOG_DEBUG LOG_VERBOSE LOG_NOTICE LOG_WARNING REDIS_VERSION REDIS_VERSION_NUM log
+]])
+
+function loading.register_function(...) modules.registry(registered, ...) end
+
+local LOADING = guard(function(_, name) return loading[name] or missing(name) end)
+
 local GLOBALS = guard(function(_, name)
-  return views[name] or base[name] or global(name)
-    or error(("Script attempted to access nonexistent global variable '%s'"):format(tostring(name)), 2)
+  if registered then return name == "redis" and setmetatable({}, LOADING) or missing(name) end
+  return views[name] or base[name] or global(name) or missing(name)
 end)
 
 -- Running scripts.
 
 -- The compiled scripts, by source.  To compile a library's script takes longer than to
 -- run it.  They count against each script's memory, so they are dropped above 2 MiB.
-local compiled = {}
+local compiled = {[SCRIPT] = {}, [FUNCTION] = {}}
 
 local function prepare(source)
-  local script, why = compiled[source]
+  local script, why = compiled[origin][source]
   if not script then script, why = compile(source) end
-  compiled[source] = script
-  return script, why and "ERR Error compiling script (new function): " .. why
+  compiled[origin][source] = script
+  local what = origin == SCRIPT and "script (new function): " or "function: "
+  return script, why and "ERR Error compiling " .. what .. why
 end
 
 local function with_place(why)
@@ -231,18 +250,45 @@ local function with_place(why)
   return {text = why, line = place()}
 end
 
-local function run(source, name, keys, args)
+-- Runs the code of a library, anew for each call, and then its function `name`.
+local function call_function(library, name, keys, args)
+  local functions, limit = {}, name == "" and os.clock() + LOAD_S
+  if limit then
+    debug.sethook(function()
+      if os.clock() > limit then debug.sethook(); error({err = "ERR FUNCTION LOAD timeout"}) end
+    end, "", 100000)
+  end
+  registered = functions
+  library()
+  registered = nil
+  if limit then return functions end
+  return (functions[name:lower()] or error({err = "ERR Function not found"})).callback(keys, args)
+end
+
+local function loaded(ok, result)
+  if not ok then return {err = "ERR Error registering functions: " .. (result.text or result)} end
+  local entries = {}
+  for _, entry in pairs(result) do entries[#entries + 1], entry.callback = entry, nil end
+  return entries
+end
+
+local function run(source, name, keys, args, is_function)
+  origin = is_function and FUNCTION or SCRIPT
   local script, why = prepare(source)
   if not script then return {"result", {err = why}} end
   globals, natives = setmetatable({}, GLOBALS), {}
-  views = {KEYS = keys, ARGV = args, _G = globals}
+  views = is_function and {_G = globals} or {KEYS = keys, ARGV = args, _G = globals}
   modules.cjson.reset()
   modules.redis.reset(ask)
-  local ok, result = xpcall(setfenv(script, globals), with_place)
+  setfenv(script, globals)
+  local ok, result = xpcall(
+    is_function and function() return call_function(script, name, keys, args) end or script, with_place)
+  debug.sethook()
   setfenv(script, {})
   local flushed, failure = pcall(modules.redis.finish)
   if ended then return {"limit", "the script was ended"} end
   assert(passed(flushed, failure))
+  if is_function and name == "" then return {"result", loaded(passed(ok, result))} end
   if passed(ok, result) then
     ok, result = passed(pcall(modules.redis.reply, result))
     return {ok and "result" or "limit", result}
@@ -251,7 +297,7 @@ local function run(source, name, keys, args)
   if type(result) == "string" then
     return {"limit", "the script calls functions too deeply (stack overflow)"}
   end
-  local where = result.line and (" script: %s, on %s:%d."):format(name, SCRIPT, result.line)
+  local where = result.line and (" script: %s, on %s:%d."):format(name, origin, result.line)
   return {"result", {err = result.text .. (where or "")}}
 end
 
@@ -266,14 +312,14 @@ return function(receiving, sending, seed, status)
   main = coroutine.create(function()
     while true do
       if seeded then seed = seed + 1; math.randomseed(seed) end
-      thread, ended, seeded = main, false, false
+      thread, ended, seeded, origin = main, false, false, SCRIPT
       send(encode(answer(decode(receive()))))
-      globals, views, natives = nil, nil, nil
+      globals, views, natives, registered = nil, nil, nil, nil
       -- Lua 5.1 does not collect when it runs out of memory.
       if collectgarbage("count") > KEPT_KB then
         collectgarbage()
         if collectgarbage("count") > KEPT_KB / 2 then
-          compiled = {}
+          compiled = {[SCRIPT] = {}, [FUNCTION] = {}}
           collectgarbage()
         end
       end

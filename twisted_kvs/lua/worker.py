@@ -24,7 +24,7 @@ node sends the seconds that are left, the process those that it has used.
 MEMORY_BYTES = 32 * 2**20
 OUT_OF_MEMORY = 3
 """The exit status of the Lua process when a script exceeds its memory."""
-_MODULES = ("numbers", "bit", "cjson", "cmsgpack", "struct", "redis", "sandbox")
+_MODULES = "numbers bit cjson cmsgpack struct redis registry sandbox"
 
 
 class _Line:
@@ -72,7 +72,7 @@ def load_sandbox(memory_bytes: int = MEMORY_BYTES) -> Callable[..., object]:
     )
     # Each Lua module gets the modules that were loaded before it.
     modules = lua.table()
-    for name in _MODULES:
+    for name in _MODULES.split():
         with open(f"{os.path.dirname(__file__)}/{name}.lua", "rb") as file:
             modules[name.encode()] = lua.execute(file.read(), modules, name="=sandbox")
     sandbox: Callable[..., object] = modules[b"sandbox"]

@@ -37,6 +37,7 @@ from twisted_kvs.core.messages.results import (
     VersionsResult,
 )
 from twisted_kvs.core.payload import Payload
+from twisted_kvs.core.rows import CATALOG
 from twisted_kvs.core.values import DAMAGED
 from twisted_kvs.core.versions import visible
 from twisted_kvs.core.wire import WireVector
@@ -86,7 +87,7 @@ class Door:
 
     def may_use(self, key: str) -> bool:
         """Whether this node may read or write a key at all: its group holds it (G2)."""
-        return self._holds is None or self._holds(key)
+        return self._holds is None or self._holds(key) or key == CATALOG
 
     def check_key(self, key: str) -> None:
         """Refuse a key that a port should have sent elsewhere; it would seem absent."""

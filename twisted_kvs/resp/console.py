@@ -43,7 +43,7 @@ def run_command(
             f"{name.decode()} needs a connection that lasts, and the console opens one "
             "for each command; use redis-cli"
         )
-    if name.startswith((b"EVAL", b"SCRIPT")):
+    if name.startswith((b"EVAL", b"SCRIPT", b"FCALL", b"FUNCTION")):
         # An operator may shield the Lua sandbox by who can reach the Redis port.
         raise BadRequest("scripts run only over the Redis port; use redis-cli")
     connection = port.connect()

@@ -9,12 +9,17 @@ from msgspec import Struct
 from twisted_kvs.commands.args import SYNTAX
 from twisted_kvs.commands.replies import RedisError
 
+from .fast_path import Answered
+from .wire import TRYAGAIN
+
 _POSTPONED_BYTES_MAX = 2 * 2**20
 
 
 class Output(Struct):
     """The filter for what one connection sends."""
 
+    is_answered: bool = True
+    """Whether the last reply was for the last command that had arrived."""
     unwanted: float = 0
     """How many of the next replies the client has turned off with CLIENT REPLY."""
     postponed: bytearray | None = None
@@ -27,20 +32,39 @@ class Output(Struct):
             raise RedisError(SYNTAX)
         self.unwanted = counts[mode.upper()]
 
-    def replies(self, replies: bytes, args: list[bytes] | None) -> bytes:
-        """Return what to send for a command, or for some that have run together."""
-        if self.unwanted and replies:
+    def replies(
+        self, answered: Answered, args: list[bytes] | None, has_input: bool
+    ) -> bytes:
+        """
+        Return what to send for a command, or for some that have run together.
+
+        A pipeline begins with ``TRYAGAIN`` only if none of it runs, because some
+        clients then send all of it again; else it gets ``BUSY``.
+        """
+        replies, results = answered.replies, answered.results
+        if not replies:
+            return replies
+        is_first, self.is_answered = self.is_answered, not has_input
+        if self.unwanted:
             self.unwanted -= 1
             # As in Redis, the confirmations of subscriptions count as messages.
             is_message = args and args[0].upper().endswith(b"SUBSCRIBE")
             replies = replies if is_message and replies[:1] in b"*>" else b""
-        postponed, self.postponed = self.postponed, None
-        return replies + postponed if postponed else replies
+        elif (
+            is_first
+            and replies.startswith(TRYAGAIN)
+            and not (self.is_answered and all(one == 503 for _, one in results))
+        ):
+            replies = b"-BUSY " + replies[len(TRYAGAIN) :]
+        return replies if self.postponed is None else replies + self._release()
 
     def message(self, encoded: bytes) -> bytes:
         """Return what to send now for a message."""
         if self.postponed is None:
             return encoded
         self.postponed += encoded
-        is_full = len(self.postponed) > _POSTPONED_BYTES_MAX
-        return self.replies(b"", None) if is_full else b""
+        return self._release() if len(self.postponed) > _POSTPONED_BYTES_MAX else b""
+
+    def _release(self) -> bytes:
+        postponed, self.postponed = self.postponed, None
+        return bytes(postponed or b"")

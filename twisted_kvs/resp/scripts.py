@@ -26,7 +26,7 @@ KEPT_BYTES_MAX = 16 * 2**20
 _ENTRY_BYTES = 300
 _BY_HASH = {"evalsha": b"EVAL", "evalsha_ro": b"EVAL_RO"}
 _BY_SOURCE = {"eval": b"EVALSHA", "eval_ro": b"EVALSHA_RO"}
-_NAMES = frozenset({"script", *_BY_SOURCE, *_BY_HASH})
+_NAMES = frozenset({"script", "function", "fcall", "fcall_ro", *_BY_SOURCE, *_BY_HASH})
 
 
 class KnownScripts:
@@ -68,7 +68,7 @@ class KnownScripts:
             if (source := self.find(first)) is not None:
                 command = KEY_COMMANDS[_BY_HASH[name]]
                 return replace(call, command=command, words=[source, *rest])
-        elif name != "script":
+        elif name in _BY_SOURCE:
             self.add(first)
         return call
 

@@ -50,3 +50,6 @@ class Shards:
     async def count(self, question: CountSubscribers) -> Counter[bytes]:
         """Count the subscribers at all nodes, by channel or pattern."""
         return await self._node.pubsub.count(question)
+
+    async def spread_catalog(self) -> None:
+        """Bring the libraries of functions to the other groups, if there are any."""

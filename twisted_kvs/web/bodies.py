@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from twisted_kvs.core.causality import Dot
 from twisted_kvs.core.crdt.consumer_groups import count_groups
+from twisted_kvs.core.functions import Library
 from twisted_kvs.core.messages.results import Entry, FateName, Listed, VersionsResult
 from twisted_kvs.core.values import unpack
 
@@ -268,6 +269,13 @@ class Loaded(Success, frozen=True, kw_only=True):
     """How many losing concurrent versions in a bulk load were not written, because some
     members still ran an older release.  This release never sets the field."""
     causal_payload: str
+
+
+class Libraries(Success, frozen=True):
+    """The answer of ``GET /v1/functions``."""
+
+    libraries: list[Library]
+    """Each is valid as a line of a bulk load."""
 
 
 class NodeDetails(Success, frozen=True):

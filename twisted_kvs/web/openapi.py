@@ -355,6 +355,7 @@ BY_ROUTE: Mapping[str, RouteFacts] = {
     "POST /v1/commands": RouteFacts(
         {200: bodies.Ran}, ("KVS-Max-Staleness",), {JSON: Commands}
     ),
+    "GET /v1/functions": RouteFacts({200: bodies.Libraries}),
     "POST /v1/bulk": RouteFacts({200: bodies.Loaded}, bodies={LINES: None}),
     "GET /v1/versions/{key}": RouteFacts({200: bodies.Versions}, ("dot", "db")),
     "GET /v1/raw/{key}": RouteFacts({200: f"{BINARY} */*", 304: ""}, ("db",)),

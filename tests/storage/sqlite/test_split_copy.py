@@ -32,8 +32,9 @@ from tests.storage.test_agreement import (
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.gc.bulk_seals import BulkSeal, bulk_key, bulk_value
 from twisted_kvs.core.replica.state import GraveyardChanges
+from twisted_kvs.core.rows import CATALOG
 from twisted_kvs.core.values import DAMAGED
-from twisted_kvs.core.versions import SEAL_TS
+from twisted_kvs.core.versions import SEAL_TS, Version
 from twisted_kvs.storage.sqlite import schema, split_copy
 from twisted_kvs.storage.sqlite.directory import DATABASE_FILE
 from twisted_kvs.storage.sqlite.split_copy import narrow_database
@@ -156,23 +157,32 @@ class HalvesTests(SynchronousTestCase):
         )
 
 
-class BulkSealTests(SynchronousTestCase):
-    """A bulk seal lists keys of both halves."""
+class SharedKeyTests(SynchronousTestCase):
+    """Some internal keys concern both halves."""
 
-    def test_each_half_lists_its_keys(self) -> None:
-        """The seals keep their dots, so other replicas can still pull them."""
-        value, key = bulk_value({}, ["a", "b", "c"]), bulk_key((A, 4))
+    def split(self, stored: Version) -> list[Version]:
         store = store_in(whole := Path(self.mktemp()))
         store.open()
-        bulk = replace(version(A, 4, key, value=value), ts=SEAL_TS)
-        store.commit(Commits().of(insert=[bulk]))
+        store.commit(Commits().of(insert=[stored]))
         store.close()
-        places, found = [Path(self.mktemp()), Path(self.mktemp())], []
+        places, found = [Path(self.mktemp()), Path(self.mktemp())], list[Version]()
         for half in narrowed(whole, places, frozenset("b")):
             half.open()
             self.addCleanup(half.close)
-            found += [BulkSeal.of(one).changes() for one in half.versions(key)]
+            found += half.versions(stored.key)
+        return found
+
+    def test_bulk_seal(self) -> None:
+        """Each half lists its own keys, with the dots that they had."""
+        value, key = bulk_value({}, ["a", "b", "c"]), bulk_key((A, 4))
+        bulk = replace(version(A, 4, key, value=value), ts=SEAL_TS)
+        found = [BulkSeal.of(one).changes() for one in self.split(bulk)]
         self.assertEqual(found, [[((A, 1), "a"), ((A, 3), "c")], [((A, 2), "b")]])
+
+    def test_catalog(self) -> None:
+        """Each half has all functions."""
+        catalog = version(A, 1, CATALOG)
+        self.assertEqual([x.value for x in self.split(catalog)], [catalog.value] * 2)
 
 
 class DamagedOriginalTests(SynchronousTestCase):

@@ -37,7 +37,7 @@ from twisted_kvs.cli.transfer.backup_files import (
 )
 from twisted_kvs.cli.transfer.backup_output import replace_file
 from twisted_kvs.cli.transfer.capped_restore import GONE, CappedRestore
-from twisted_kvs.cli.transfer.earlier_releases import RELEASES, Downgrade
+from twisted_kvs.cli.transfer.earlier_releases import Downgrade
 from twisted_kvs.cli.transfer.foreign_exports import read_export
 from twisted_kvs.cli.transfer.foreign_files import (
     HEAD_BYTES,
@@ -57,6 +57,7 @@ from twisted_kvs.client import Client, KVSError, backup
 from twisted_kvs.client.copying import expiries
 from twisted_kvs.client.results import Loaded
 from twisted_kvs.core.errors import BadRequest, Unanswered
+from twisted_kvs.core.functions import FUNCTIONS_PROTOCOL
 
 from .moving import Moving, parse_tls, tls_options
 
@@ -124,7 +125,7 @@ def export(
     Print or save a backup of the keys that begin with PREFIX.
 
     To save it: kvs export --output monday.  Without PREFIX, it has all keys, in all
-    databases.  Clients can go on meanwhile.
+    databases, and all functions.  Clients can go on meanwhile.
 
     To keep a Redis up to date: kvs export --follow redis://HOST.
     """
@@ -345,7 +346,7 @@ class _Import:
         send = partial(backup.load, self._client, only_new=self._keeps, warn=warn)
         with closing(self._progress):
             pieces = self._progress.counted(pieces, self._lines)
-            if (protocol := self._target().protocol) <= max(RELEASES):
+            if (protocol := self._target().protocol) < FUNCTIONS_PROTOCOL:
                 pieces = Downgrade(protocol, self._move.leave_out).pieces(pieces)
             return load_patiently(send, pieces, keeps=self._keeps, warn=warn)
 

@@ -17,6 +17,7 @@ from twisted_kvs.cli.transfer.cluster_store import ClusterStore
 from twisted_kvs.cli.transfer.comparison import Comparison
 from twisted_kvs.cli.transfer.earlier_releases import RELEASES
 from twisted_kvs.cli.transfer.following import Follower
+from twisted_kvs.cli.transfer.libraries import library_changes
 from twisted_kvs.cli.transfer.migration import NAMED_MAX, LeftOut, Move
 from twisted_kvs.cli.transfer.progress import Progress
 from twisted_kvs.cli.transfer.redis_connection import RedisTls, RedisUrl
@@ -120,6 +121,9 @@ class Moving(NamedTuple):
         """Compare all keys; raise ``Incomplete`` if some differ."""
         with self._opened("verifying", writes=False) as (comparison, progress):
             lacking = comparison.source.settle()
+            stores = comparison.source, comparison.target
+            for library in library_changes(*stores, self.url.database):
+                lacking.append(LeftOut(f"the library {library.name}", "differs", 0))
             result = Verification(comparison, progress).run(self.url.database)
         found = [LeftOut.key(*key, how) for key, how in result.different.items()]
         for one in lacking + found[: None if self.verbose else NAMED_MAX]:

@@ -21,6 +21,7 @@ import apsw
 import msgspec
 
 from twisted_kvs.client import KVSError
+from twisted_kvs.core.functions import Library
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.web.bulk.lines import check_line_nesting, parse_line
 
@@ -150,13 +151,19 @@ class BackupIndex:
         return missing
 
 
-def _rows(pieces: Iterable[bytes]) -> Iterator[tuple[int, bytes, int, int, float, int]]:
+def _rows(
+    pieces: Iterable[bytes],
+) -> Iterator[tuple[int, bytes, int, int, float | None, int]]:
     first, size, key = 0, 0, None
     for number, text in enumerate(chain.from_iterable(map(BytesIO, pieces)), 1):
         try:
             list(check_line_nesting(text))
             one = parse_line(text, first=number == 1, value_bytes_max=VALUE_BYTES_MAX)
             if one is None:
+                continue
+            if isinstance(one, Library):
+                # In no database, and without an end: it is never deleted or missed.
+                yield -1, one.name.encode(), number, number, None, len(text)
                 continue
             line = _decode(text.removeprefix(BOM_UTF8))
             ends = 0 if line.deleted else float(line.expires or math.inf)

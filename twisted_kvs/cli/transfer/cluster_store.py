@@ -10,9 +10,12 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from twisted_kvs.client import Client, copying
+import msgspec
+
+from twisted_kvs.client import Client, backup, copying
 from twisted_kvs.commands.sequences.stream_ids import ID_BYTES, id_text, parse_id
-from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge
+from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge, Unanswered
+from twisted_kvs.core.functions import Library
 from twisted_kvs.slots import slot_of
 from twisted_kvs.web.commands import COMMANDS_MAX
 
@@ -99,6 +102,15 @@ class ClusterStore:
         if facts.get(b"name") != group:
             return last
         return min(last, parse_id(facts[b"last_delivered_id"]))
+
+    def libraries(self) -> list[Library] | None:
+        found, is_stale = copying.libraries(self._client)
+        if is_stale:
+            raise Unanswered("the node lacks writes, and reaches no node with them")
+        return [msgspec.convert(one, Library) for one in found if one["code"]]
+
+    def put_libraries(self, libraries: list[Library]) -> None:
+        backup.load(self._client, [msgspec.json.Encoder().encode_lines(libraries)])
 
     def has_field_ttls(self) -> bool:
         return False

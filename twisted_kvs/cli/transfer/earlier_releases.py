@@ -15,6 +15,7 @@ import msgspec
 from twisted_kvs.core.crdt.draft import ITEMS_MAX
 from twisted_kvs.core.databases import is_marked
 from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.functions import Library
 from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.values import OCTETS
 from twisted_kvs.web.bulk.lines import LINE_BYTES_MAX, LineSplitter
@@ -22,7 +23,7 @@ from twisted_kvs.web.bulk.lines import LINE_BYTES_MAX, LineSplitter
 from .migration import LeftOut
 
 RELEASES = {3: "0.1.0", 4: "0.2.0", 5: "0.3.0", 6: "0.4.0"}
-"""The releases that hold less than this one, by their protocol version."""
+"""The releases that cannot hold all keys, by their protocol version."""
 _CRDTS, _SEQUENCES = 5, 6
 """The first protocol versions with CRDTs, databases and hidden versions; with lists."""
 _LINE_BYTES = {4: 2**24 + 128 * 1024}
@@ -66,7 +67,11 @@ class Downgrade:
         yield b"".join(map(self._take, splitter.end())) + self._release_held(None)
 
     def _take(self, text: bytes) -> bytes:
-        line = _parse(text)
+        if name := _library_in(text):
+            why = "releases before 0.7.0 have no functions"
+            self._leave_out(LeftOut(f"the library {name}", why, 0))
+        text = text if name is None else _NOTHING[:-1]
+        line = _parse(text) if self._protocol <= max(RELEASES) else None
         before = self._release_held(line)
         if line is None:
             return before + text + b"\n"
@@ -138,6 +143,15 @@ class Downgrade:
                 why = f"{self._release} cannot import them; reads do not show them"
                 self._leave_out(LeftOut(f"concurrent versions of {key}", why, 0))
         return msgspec.json.encode(fields) + b"\n"
+
+
+def _library_in(text: bytes) -> str | None:
+    """Return the name of a library; empty for a deleted one, None for another line."""
+    try:
+        library = msgspec.json.decode(text, type=Library)
+    except (ValueError, RecursionError):
+        return None
+    return library.name if library.code else ""
 
 
 def _parse(text: bytes) -> _Line | None:

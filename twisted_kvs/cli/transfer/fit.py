@@ -43,7 +43,6 @@ _OF_OPERATORS = re.compile(
     r"acl|bg.*|save|lastsave|debug|failover|lolwut|module|pfselftest|p?sync|replconf"
     r"|replicaof|slaveof|shutdown|config|memory|latency|commandlog|cluster|post|host"
     r"|pfdebug|restore-asking"
-    r"|function\|(list|stats|dump|help|kill|flush|delete)"
 )
 """Commands of operators, replicas and monitoring, on which no application depends."""
 _REFUSED_PARTS = {"function|restore"}
@@ -184,7 +183,7 @@ def _measure(fit: Fit, redis: RedisLink, fields: dict[str, str]) -> None:
             if not any(map(_OF_OPERATORS.fullmatch, (first, name))):
                 fit.missing[name.upper().replace("|", " ")] += count
         # The commands of a script are counted themselves.
-        elif command.writes and not first.startswith("eval"):
+        elif command.writes and not first.startswith(("eval", "fcall")):
             fit.writes_per_s += rate
 
 

@@ -22,6 +22,7 @@ from attrs import define
 from twisted_kvs import clock
 from twisted_kvs.core.databases import DATABASES
 from twisted_kvs.core.errors import BadRequest, KVSError
+from twisted_kvs.core.functions import Library
 
 from .audit import Audit
 from .comparison import (
@@ -35,6 +36,7 @@ from .comparison import (
     rest_s,
 )
 from .key_reader import KeyChanged, KeyRefused, Repairs, checked
+from .libraries import library_changes
 from .migration import NAMED_MAX, LeftOut, Move
 from .progress import Progress
 from .redis_connection import Words
@@ -49,6 +51,8 @@ QUIET_S, FINISH_S = 0.25, 5.0
 GROUPS_S, STREAM_S = 1.0, 0.05
 """Consumer groups are compared at this interval, and later for each stream, even if the
 source names no change: a node of 0.5.0 names none for a new consumer."""
+LIBRARIES_S = 5.0
+"""No store names a change of its functions, so they are compared at this interval."""
 RETRY_S, GIVE_UP_S = 1.0, 600.0
 """The pause after a store has failed, and for how long it may fail."""
 QUEUE_BYTES_MAX, _KEY_BYTES = 64 * 2**20, 200
@@ -107,8 +111,9 @@ class Follower:
         self._streams: dict[Key, int | None] = {}
         """Each with the ``groups_hash`` of the target after its last copy."""
         self._heard_at, self._has_heard_all = self._now(), False
-        self._groups_due_at = 0.0
+        self._groups_due_at = self._libraries_due_at = 0.0
         self._is_ready = self._was_ready = self._is_ending = False
+        self._refused_libraries: list[Library] = []
         self.written = 0
         """How many times a key was written or deleted."""
         self.left_out: dict[Key, None] = {}
@@ -131,6 +136,12 @@ class Follower:
                     f"{self._target} is not empty: it has keys in database {db}; with "
                     "--replace they are overwritten or deleted"
                 )
+        own = [] if replaces else self._target.libraries() or []
+        if lost := {x.name for x in own} & {x.name for x in self._library_changes()}:
+            raise BadRequest(
+                f"{self._target} is not empty: it has the library {min(lost)}; with "
+                "--replace that is overwritten or deleted"
+            )
         # Raises for a replica that has never reached its master, and so has no keys.
         self._source.settle()
         self._source.watch()
@@ -176,6 +187,8 @@ class Follower:
         if not self._walk.has_ended and len(self._large) < TRACKED_MAX:
             self._enqueue(self._walk.next() if len(self._changed) < WALK_AHEAD else ())
             self._walked_at = self._heard_at if self._walk.has_ended else None
+        if self._now() >= self._libraries_due_at:
+            self._copy_libraries()
         self._copy_small()
         is_due |= self._copy_large()
         if not self._is_ready and self._is_close():
@@ -225,9 +238,11 @@ class Follower:
             if began > until and (waits or not is_quiet):
                 return [f"{self._source} still changes; stop all its clients first"]
             self._sleep(QUIET_S / 5)
+        self._copy_libraries()
         for one in lacking:
             self._move.leave_out(one)
         flaws = [f"it lacks {one.what}" for one in lacking]
+        flaws += [f"the library {x.name} differs" for x in self._library_changes()]
         flaws += [f"keys left out: {len(self.left_out)}"] if self.left_out else []
         if evictions := self._target.evictions():
             return [*flaws, evictions]
@@ -337,6 +352,21 @@ class Follower:
         self._copied_at = None
 
     # Copying.
+
+    def _library_changes(self) -> list[Library]:
+        return library_changes(self._source, self._target, self._database)
+
+    def _copy_libraries(self) -> None:
+        changes = self._library_changes()
+        try:
+            if changes and changes != self._refused_libraries:
+                self._target.put_libraries(changes)
+        except KVSError as error:
+            if error.status in (503, 504):
+                raise
+            self._refused_libraries = self._library_changes()
+            self._move.leave_out(LeftOut("functions", str(error), 0))
+        self._libraries_due_at = self._now() + LIBRARIES_S
 
     def _copy_small(self) -> None:
         keys = list(islice(self._changed, BATCH_KEYS))

@@ -16,6 +16,7 @@ from typing import NamedTuple, TypeAlias
 from twisted_kvs.core.causality import COUNTER_MAX
 from twisted_kvs.core.databases import NAME_BYTES_MAX, in_words, marked_key
 from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.functions import Library
 from twisted_kvs.core.keys import stored_key
 from twisted_kvs.core.messages.results import Entry
 from twisted_kvs.web.bodies import KeyLine, state_of, to_json
@@ -69,7 +70,7 @@ class LeftOut(NamedTuple):
         return cls(in_words(marked_key(database, name)), why)
 
 
-Outcome: TypeAlias = Moved | LeftOut
+Outcome: TypeAlias = Moved | Library | LeftOut
 
 
 class Move:
@@ -145,6 +146,8 @@ class Move:
 
     def _line(self, outcome: Outcome) -> bytes:
         self._has_found = True
+        if isinstance(outcome, Library):
+            return to_json(outcome)
         if isinstance(outcome, Moved):
             database, name, value, expires, offset, self._goes_on, group = outcome
             try:

@@ -15,6 +15,7 @@ from twisted_kvs.commands.sequences.stream_ids import ID_BYTES, id_at, id_text
 from twisted_kvs.core.crdt.contents import ONLY, ValueKind, content_of
 from twisted_kvs.core.databases import database_and_name
 from twisted_kvs.core.errors import Unanswered
+from twisted_kvs.core.functions import Library
 from twisted_kvs.core.messages.requests import Write
 from twisted_kvs.core.values import VALUE_BYTES_MAX, from_stored
 from twisted_kvs.web.bulk.lines import parse_line
@@ -41,23 +42,26 @@ def as_commands(pieces: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def _lines(
-    pieces: Iterable[bytes],
+    pieces: Iterable[bytes], libraries: list[Library]
 ) -> Iterator[tuple[int, Write, Excerpt | Portion | None]]:
-    """Yield the parsed lines, each with the number of the value that it belongs to."""
+    """Yield the lines of keys, each with the number of its value; keep libraries."""
     values = 0
     for number, piece in enumerate(pieces):
         if number and piece.startswith(RESET):
             raise Unanswered("the node has begun the export anew; run it again")
         for line in piece.split(b"\n"):
-            if found := parse_line(line, first=True, value_bytes_max=VALUE_BYTES_MAX):
+            found = parse_line(line, first=True, value_bytes_max=VALUE_BYTES_MAX)
+            if isinstance(found, Library):
+                libraries.append(found)
+            elif found:
                 part = part_of(found.write.value)
                 values += part is None or not part.before
                 yield values, found.write, part
 
 
 def _commands(pieces: Iterable[bytes]) -> Iterator[Words]:
-    selected = None
-    for _, lines in groupby(_lines(pieces), key=lambda line: line[0]):
+    selected, libraries = None, list[Library]()
+    for _, lines in groupby(_lines(pieces, libraries), key=lambda line: line[0]):
         _, write, first = next(rest := iter(lines))
         database, name = database_and_name(write.key)
         if database != selected:
@@ -78,6 +82,7 @@ def _commands(pieces: Iterable[bytes]) -> Iterator[Words]:
                 yield from commands
             yield from [[b"PEXPIREAT", name, at_ms]] if write.expires else []
             yield [b"EXEC"]
+    yield from map(Library.command, libraries)
 
 
 def _additions(

@@ -27,6 +27,7 @@ from twisted_kvs.core.values import VALUE_BYTES_MAX, to_stored
 from twisted_kvs.slots import SLOTS
 from twisted_kvs.web.bulk.group_lines import GroupPart
 
+from .libraries import read_libraries
 from .migration import LeftOut, Moved, Outcome
 from .redis_collections import SourceCollection, items_of
 from .redis_connection import RedisLink, RedisTls, RedisUrl, Refusal, Words
@@ -87,9 +88,11 @@ TYPES = {
 def read_redis(url: RedisUrl, tls: RedisTls) -> Iterator[Outcome]:
     """
     Yield the keys of a Redis server or cluster: of all databases, or the URL's one.
+    Its libraries of functions come last.
 
     :raises KVSError: if a server fails or refuses, or may lack the data.
     """
+    libraries: list[Outcome] = []
     for redis, info in masters(url, tls):
         with answering(redis.url):
             for one in databases_in(redis.url, info):
@@ -99,6 +102,10 @@ def read_redis(url: RedisUrl, tls: RedisTls) -> Iterator[Outcome]:
                 if one:
                     redis.ask(b"SELECT", b"%d" % one)
                 yield from _scan(redis, one)
+            # Each master of a cluster has them.
+            found = [x for x in read_libraries(redis, info) if x not in libraries]
+            libraries += found
+    yield from libraries
 
 
 def masters(url: RedisUrl, tls: RedisTls) -> Iterator[tuple[RedisLink, str]]:

@@ -15,7 +15,9 @@ from typing import Any
 
 from twisted_kvs.core.databases import DATABASES
 from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge, Unanswered
+from twisted_kvs.core.functions import Library
 
+from .libraries import read_libraries
 from .migration import LeftOut
 from .redis_connection import RedisLink, RedisTls, RedisUrl, Refusal, Words
 from .redis_source import FIELDS_EXPIRE, SCAN_COUNT, databases_in, fields_of, logged_in
@@ -96,6 +98,23 @@ class RedisStore:
     def delivered(self, key: Key, group: bytes, last: int) -> int:
         return last
 
+    def libraries(self) -> list[Library] | None:
+        found = self._libraries()
+        readable = [one for one in found if isinstance(one, Library)]
+        return readable if readable == found else None
+
+    def _libraries(self) -> list[Library | LeftOut]:
+        with self._connected() as link:
+            return list(read_libraries(link, self._info(b"server", b"memory")))
+
+    def put_libraries(self, libraries: list[Library]) -> None:
+        with self._connected() as link:
+            # First, as a function may have moved to another library.
+            list(link.pipeline([Library(x.name, None).command() for x in libraries]))
+            for one in libraries:
+                if one.code:
+                    _ask(link, *one.command())
+
     def has_field_ttls(self) -> bool:
         return self._has_field_ttls
 
@@ -127,7 +146,7 @@ class RedisStore:
         return News(keys, is_all, groups, upset)
 
     def settle(self) -> list[LeftOut]:
-        found = databases_in(self._url, self._info(b"default"))
+        found = *databases_in(self._url, self._info(b"default")), *self._libraries()
         return [one for one in found if isinstance(one, LeftOut)]
 
     def evictions(self) -> str:

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from twisted_kvs.core.errors import KVSError
+from twisted_kvs.core.functions import Library
 
 from .migration import LeftOut
 from .redis_connection import Words
@@ -65,6 +66,12 @@ class Store(Protocol):
 
     def delivered(self, key: Key, group: bytes, last: int) -> int:
         """Return the id up to which a consumer group has got all entries."""
+
+    def libraries(self) -> list[Library] | None:
+        """Return its libraries of functions; None if it refuses that."""
+
+    def put_libraries(self, libraries: list[Library]) -> None:
+        """Load libraries, and delete those without code."""
 
     def has_field_ttls(self) -> bool:
         """Whether a field of some hash had a TTL at the last ``news`` or ``scan``."""

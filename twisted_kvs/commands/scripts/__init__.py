@@ -1,1 +1,1 @@
-"""EVAL and the commands that Lua scripts call; ``lua/`` has the interpreter."""
+"""Lua scripts and functions, and their commands; ``lua/`` has the interpreter."""

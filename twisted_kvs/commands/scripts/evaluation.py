@@ -1,5 +1,5 @@
 """
-EVAL: runs a Lua script atomically, with all its commands on one ``Keyspace`` (R57).
+EVAL and FCALL: run Lua atomically, with all its commands on one ``Keyspace`` (R57).
 
 The script can handle an error that Redis would raise too, and its earlier writes stay.
 It can also catch the refusal of a command that this store lacks.  Any other error, or a
@@ -12,16 +12,17 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from twisted_kvs.commands.args import Args
+from twisted_kvs.commands.args import NO_INTEGER, Args, integer
 from twisted_kvs.commands.command import Command, Trait
 from twisted_kvs.commands.keyspace import Keyspace, run_command
 from twisted_kvs.commands.refusals import REASONS, unknown
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.errors import BadRequest
 
+from .catalog import read_catalog
 from .conversions import from_lua, to_lua
 from .extras import EXTRAS
-from .source import parse_script, script_hash
+from .source import library_code, parse_script, script_hash
 
 _Commands = Mapping[bytes, Command[Keyspace, Reply]]
 
@@ -36,15 +37,36 @@ def evaluate(
     The client's node turns EVALSHA into EVAL, unless it lacks the script or an earlier
     command of the step has it.
     """
-    return _Script(keyspace, args, commands, may_write=may_write).run()
+    request, writes = _read_request(args, keyspace.scripts.sources)
+    return _Script(keyspace, args, commands, may_write=may_write and writes).run(
+        request
+    )
+
+
+def fcall(
+    keyspace: Keyspace, args: Args, *, commands: _Commands, may_write: bool
+) -> Reply:
+    """FCALL, FCALL_RO: run a function of a library as a script."""
+    found = read_catalog(keyspace).functions.get(args.take().lower())
+    if found is None:
+        raise RedisError("ERR Function not found")
+    library, function = found
+    keys, rest = _split(args, "ERR Bad number of keys provided")
+    if (writes := "no-writes" not in function.flags) and not may_write:
+        raise RedisError(
+            "ERR Can not execute a script with write flag using *_ro command."
+        )
+    code = library_code(library.raw(library.code) or b"")
+    request = code, function.name.encode(), keys, rest, args.name.encode()
+    return _Script(keyspace, args, commands, may_write=writes).run(request)
 
 
 def kill(keyspace: Keyspace, args: Args) -> Reply:
-    """KVS.KILL: end the scripts of this node's long steps; return how many run."""
+    """KVS.KILL: end this node's long scripts, with an argument its long functions."""
     if token := keyspace.access.token:
         token.check_right("write")
         token.check_key("")
-    return keyspace.scripts.lua.kill()
+    return keyspace.scripts.lua.kill(functions=bool(args))
 
 
 class _Script:
@@ -54,11 +76,10 @@ class _Script:
         self, keyspace: Keyspace, args: Args, commands: _Commands, *, may_write: bool
     ) -> None:
         self._keyspace, self._args, self._commands = keyspace, args, commands
-        self._request, writes = _read_request(args, keyspace.scripts.sources)
-        self._may_write = may_write and writes
+        self._may_write = may_write
         self._refusals: set[str] = set()
 
-    def run(self) -> Reply:
+    def run(self, request: Sequence[object]) -> Reply:
         scripts, access = self._keyspace.scripts, self._keyspace.access
 
         def serve(words: list[bytes], protocol: int) -> object:
@@ -68,7 +89,7 @@ class _Script:
 
         access.has_written = False
         try:
-            value = scripts.run(self._request, serve)
+            value = scripts.run(request, serve)
         finally:
             access.has_written = None
         result, refusals = from_lua(value, scripts.meter), tuple(self._refusals)
@@ -112,8 +133,8 @@ def _read_request(
     return (script.code, name, keys, rest), script.may_write
 
 
-def _split(args: Args) -> tuple[list[bytes], list[bytes]]:
-    count, rest = args.integer(), args.rest()
+def _split(args: Args, error: str = NO_INTEGER) -> tuple[list[bytes], list[bytes]]:
+    count, rest = integer(args.take(), error), args.rest()
     if count > len(rest):
         raise RedisError("ERR Number of keys can't be greater than number of args")
     if count < 0:

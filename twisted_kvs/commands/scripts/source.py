@@ -1,16 +1,17 @@
-"""The source of a Lua script: its SHA-1 hash, and the flags in its shebang line."""
+"""The source of a Lua script or library: its SHA-1 hash, and its shebang line."""
 
 from __future__ import annotations
 
 import hashlib
+import re
 from typing import NamedTuple
 
 from twisted_kvs.commands.args import quoted
 from twisted_kvs.commands.replies import RedisError
+from twisted_kvs.core.functions import FLAGS
 
 SOURCE_BYTES_MAX = 2**20
 _FIRST_LINE_BYTES_MAX = 1024
-_FLAGS = b"no-writes allow-oom allow-stale no-cluster allow-cross-slot-keys".split()
 
 
 class Script(NamedTuple):
@@ -47,6 +48,39 @@ def parse_script(source: bytes) -> Script:
             raise RedisError(f"ERR Unknown lua shebang option: {quoted(option)}")
         flags += option.removeprefix(b"flags=").split(b",")
     for flag in flags:
-        if flag and flag not in _FLAGS:
+        if flag and quoted(flag) not in FLAGS:
             raise RedisError(f"ERR Unexpected flag in script shebang: {quoted(flag)}")
     return Script(source[end:], b"no-writes" not in flags)
+
+
+def library_name(source: bytes) -> bytes:
+    """Return the name in a library's first line, ``#!lua name=NAME``, or raise."""
+    if len(source) > SOURCE_BYTES_MAX:
+        raise RedisError(f"ERR the limit for a library is {SOURCE_BYTES_MAX} bytes")
+    if not source.startswith(b"#!"):
+        raise RedisError("ERR Missing library metadata")
+    if (end := source.find(b"\n", 0, _FIRST_LINE_BYTES_MAX)) < 0:
+        raise RedisError("ERR Invalid library metadata")
+    engine, *options = re.sub(rb"""(["'])(\S*)\1""", rb"\2", source[:end]).split()
+    for option in options:
+        if not option.lower().startswith(b"name="):
+            raise RedisError(f"ERR Invalid metadata value given: {quoted(option)}")
+    if not options:
+        raise RedisError("ERR Library name was not given")
+    if options[1:]:
+        raise RedisError(
+            "ERR Invalid metadata value, name argument was given multiple times"
+        )
+    if not re.fullmatch(rb"\w+", name := options[0].partition(b"=")[2]):
+        raise RedisError(
+            "ERR Library names can only contain letters, numbers, or underscores(_) "
+            "and must be at least one character long"
+        )
+    if engine.lower() != b"#!lua":
+        raise RedisError(f"ERR Engine '{quoted(engine[2:])}' not found")
+    return name
+
+
+def library_code(source: bytes) -> bytes:
+    """Return a library with an empty first line, so that errors name the right one."""
+    return source[source.find(b"\n") :]

@@ -1,17 +1,19 @@
-"""SCRIPT; the commands that run scripts are in ``commands/scripts/``."""
+"""SCRIPT and FUNCTION; the commands that run Lua are in ``commands/scripts/``."""
 
 from __future__ import annotations
 
 from twisted_kvs.commands.args import Args
 from twisted_kvs.commands.command import RedisCall
-from twisted_kvs.commands.replies import OK, RedisError, Reply, Status
+from twisted_kvs.commands.replies import OK, RedisError, Reply, Status, only_reply
 from twisted_kvs.commands.scripts.source import parse_script
 from twisted_kvs.commands.steps import plan
-from twisted_kvs.commands.table import KILL
+from twisted_kvs.commands.table import FUNCTION, KILL
 from twisted_kvs.core.errors import Forbidden
 from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.requests.steps.sending import Routing, StepBatch
 from twisted_kvs.resp.client import Later, RedisClient
+
+from .introspection import help_of
 
 _HELP = (
     "SCRIPT <subcommand> [<arg> ...]. Subcommands are:",
@@ -26,8 +28,8 @@ _HELP = (
 )
 
 
-async def _kill(client: RedisClient) -> Reply:
-    node, call = client.shared.node, RedisCall(KILL, [], 0, 0)
+async def _kill(client: RedisClient, *what: bytes) -> Reply:
+    node, call = client.shared.node, RedisCall(KILL, [*what], 0, 0)
     batch = StepBatch.of(plan([call], {}, client.token()))
     sites = dict.fromkeys([node.members.sites.own, ""])
     # Scripts run at any of the primaries, or after READONLY at the client's node.
@@ -70,3 +72,30 @@ def script(client: RedisClient, args: Args) -> Reply | Later:
         "ERR unknown subcommand or wrong number of arguments for 'script'; see "
         "SCRIPT HELP"
     )
+
+
+async def function(client: RedisClient, args: Args) -> Reply:
+    """FUNCTION: manage the libraries of functions, in all groups."""
+    match (words := args.rest())[0].upper(), words[1:]:
+        case b"KILL", []:
+            return await _kill(client, b"functions")
+        case b"HELP", []:
+            return help_of("function")
+        case ((b"DUMP" | b"RESTORE") as name, _):
+            raise RedisError(
+                f"ERR FUNCTION {name.decode()} is not supported: use FUNCTION LIST "
+                "WITHCODE and FUNCTION LOAD, or kvs export and kvs import"
+            )
+    shards, token = client.shared.shards, client.token()
+    call = RedisCall(FUNCTION, [b"%d" % (shards.slot_range.groups > 1), *words], 0, 0)
+    writes = call.needs() is not StepKind.READS
+    if token is not None:
+        token.check_right("read")
+        if writes:
+            # Other clients will run this code, with their own tokens.
+            token.check_right("write")
+            token.check_key("")
+    reply = only_reply(await client.run_step([call]))
+    if writes:
+        await shards.spread_catalog()
+    return reply

@@ -60,6 +60,7 @@ _OF_CLIENTS: dict[bytes, Command[RedisClient, Reply | Later]] = by_name(
     Command("spublish", 3, publish.publish),
     Command("pubsub", -2, publish.pubsub),
     Command("script", -2, scripts.script),
+    Command("function", -2, scripts.function, Kind.BATCH),
     Command("time", 1, server.time),
     Command("info", -1, report.info),
     Command("slowlog", -2, tracing.slowlog),

@@ -68,7 +68,7 @@ class SimulatedLua(LuaProcess):
         Run a script.  ``add`` takes as many milliseconds as its argument says, and
         ``slow`` as many seconds of a long step.
         """
-        source, _, _, arguments = script
+        source, _, _, arguments, *_ = script
         if source not in _SOURCES:
             return super().run(script, call, since_s=since_s)
         self.check_enabled()

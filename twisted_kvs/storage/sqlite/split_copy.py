@@ -4,7 +4,8 @@ Copy a store with only some of its keys, to split it into groups.
 The copy has the whole state record: all version vectors, the view, retired actors and
 cuts.  Of its own keys it has the versions and the graves.  It keeps the valid stages
 and their fences.  To its replica the writes of other keys look like writes that were
-overwritten.  Each copy has all bulk seals, which then list only its own keys.
+overwritten.  Each copy has the catalog of functions, and all bulk seals, which then
+list only its own keys.
 
 Invariants: checksum and counts of the copy match its rows (R17).  Damage is never
 hidden: a row keeps its hash, and a database whose keys or checksum are wrong is not
@@ -28,7 +29,7 @@ from twisted_kvs.core.errors import StoreRefused, ValueDamaged
 from twisted_kvs.core.gc.bulk_seals import split_value
 from twisted_kvs.core.gc.fence import Fence
 from twisted_kvs.core.replica.state import ReplicaState
-from twisted_kvs.core.rows import BULK_SEALS
+from twisted_kvs.core.rows import BULK_SEALS, CATALOG
 from twisted_kvs.core.versions import key_hash
 from twisted_kvs.storage.faults import explain
 from twisted_kvs.storage.tally import ActiveFence, Tally
@@ -224,6 +225,9 @@ def _fill(
                 values = split_value(value, place_of, len(copies))
                 for copy, own in zip(copies, values, strict=True):
                     copy.add_bulk_seal(dot, stage, own)
+            elif key == CATALOG:
+                for copy in copies:
+                    copy.add_row(dot, stage, hash_)
             else:
                 copies[place_of(key)].add_row(dot, stage, hash_)
         for copy in copies:

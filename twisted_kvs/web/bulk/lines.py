@@ -18,6 +18,7 @@ import msgspec
 
 from twisted_kvs.commands.list_chunks import Excerpt
 from twisted_kvs.core.errors import BadRequest, KVSError, TooLarge, UnsupportedBody
+from twisted_kvs.core.functions import Library
 from twisted_kvs.core.messages.requests import HIDDEN_MAX, Hidden, Write
 from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.web import parsing
@@ -101,9 +102,11 @@ def check_line_nesting(text: bytes) -> Iterator[None]:
         yield from parsing.check_nesting(b"[%b]" % bytes(members.get("value", b"")))
 
 
-def parse_line(text: bytes, *, first: bool, value_bytes_max: int) -> KeyVersions | None:
+def parse_line(
+    text: bytes, *, first: bool, value_bytes_max: int
+) -> KeyVersions | Library | None:
     """
-    Parse a line of a bulk load; None if it is empty or not about a key.
+    Parse a line of a bulk load; None if it is empty or writes nothing.
 
     :param text: ``check_line_nesting`` has accepted it.
     :param first: whether it is the first line.
@@ -124,8 +127,8 @@ def parse_line(text: bytes, *, first: bool, value_bytes_max: int) -> KeyVersions
             "a reset makes all lines before it obsolete; send only what follows the "
             "last reset"
         )
-    if kind != b'"key"':
-        raise BadRequest("type must be key, reset or checkpoint")
+    if kind not in {b'"key"', b'"library"'}:
+        raise BadRequest("type must be key, library, reset or checkpoint")
     if "group_count" in members:
         raise BadRequest(
             "the line lacks the consumer groups of its stream; kvs export copies them, "
@@ -134,6 +137,8 @@ def parse_line(text: bytes, *, first: bool, value_bytes_max: int) -> KeyVersions
     if (size := len(members.get("group", b""))) > GROUP_BYTES_MAX:
         raise TooLarge(f"group has {size} bytes; the limit is {GROUP_BYTES_MAX}")
     try:
+        if kind == b'"library"':
+            return msgspec.json.decode(text, type=Library)
         item = _LINE.decode(text)
     except msgspec.ValidationError as error:
         raise BadRequest(str(error)) from None

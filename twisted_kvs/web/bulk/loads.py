@@ -39,6 +39,7 @@ from twisted_kvs.core.errors import (
     Overloaded,
     TooLarge,
 )
+from twisted_kvs.core.functions import Library
 from twisted_kvs.core.messages.requests import (
     KEYS_MAX,
     WRITES_MAX,
@@ -196,6 +197,9 @@ class Load:
                 first=number == 1,
                 value_bytes_max=self._settings.value_bytes_max,
             )
+            if isinstance(parsed, Library):
+                await self._put_library(parsed)
+                return
             if self._token is not None and parsed is not None:
                 self._token.check_key(parsed.write.key)
             appends = parsed is not None and self._follow(parsed.write)
@@ -213,6 +217,16 @@ class Load:
         taken = LoadLine(number, len(line), write, hidden, begun, appends)
         self._window.add(taken, self._clock.seconds())
         self._number = number
+
+    async def _put_library(self, library: Library) -> None:
+        if self._token is not None:
+            # As for FUNCTION LOAD: other clients will run this code.
+            self._token.check_right("read")
+            self._token.check_key("")
+        is_stored = await self._target.put_library(library, self._only_new)
+        self._number += 1
+        self._written += is_stored
+        self._skipped += not is_stored
 
     def _follow(self, write: Write) -> bool:
         """Whether a line continues a value; raise if its offset is wrong."""

@@ -3,12 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
+import msgspec
 from attrs import define
 
+from twisted_kvs.commands.command import Command, RedisCall
 from twisted_kvs.commands.list_chunks import needs_rows
+from twisted_kvs.commands.replies import Reply, only_reply, unpack_reply
+from twisted_kvs.commands.scripts.catalog import decode_records
+from twisted_kvs.commands.steps import plan
+from twisted_kvs.commands.table import CATALOG, IMPORT
 from twisted_kvs.core.causality import actor_name
+from twisted_kvs.core.functions import Library
 from twisted_kvs.core.messages.requests import (
     NOTHING_TO_DELETE,
     Hidden,
@@ -16,7 +23,7 @@ from twisted_kvs.core.messages.requests import (
     RequestOptions,
     Write,
 )
-from twisted_kvs.core.messages.results import Listed, Rejected, WriteOutcome
+from twisted_kvs.core.messages.results import Listed, Rejected, Replied, WriteOutcome
 from twisted_kvs.core.payload import Payload, join_payloads
 from twisted_kvs.requests.api import NodeApi
 
@@ -55,6 +62,9 @@ class LoadTarget(Protocol):
         """
         Write a batch with ``name`` as idempotency key; raise ``KVSError`` on failure.
         """
+
+    async def put_library(self, library: Library, only_new: bool) -> bool:
+        """Store or delete a library of functions; return False if it was skipped."""
 
 
 @define(eq=False, repr=False, slots=False)
@@ -107,3 +117,26 @@ class NodeTarget:
         number = node.members.view.numbers.get(actor_name(done.first[0]), 0)
         versions = len(writes) - done.statuses.count(NOTHING_TO_DELETE)
         return BatchResult(versions, (number, done.ts))
+
+    async def put_library(self, library: Library, only_new: bool) -> bool:
+        words = [msgspec.json.encode(library), *[b"NX"] * only_new]
+        return bool(await self._run(IMPORT, words))
+
+    async def libraries(self) -> list[Library]:
+        """Return the libraries of functions, also deleted ones, the oldest first."""
+        records = await self._run(CATALOG, [])
+        assert isinstance(records, bytes), records
+        return [one.library for one in decode_records(records)]
+
+    async def _run(self, command: Command[Any, Any], words: list[bytes]) -> Reply:
+        step, steps = (
+            plan([RedisCall(command, words, 0, 0)], {}, None),
+            self._node.steps,
+        )
+        result, _ = await steps.run_one(step, (), self._payload, RequestOptions())
+        if isinstance(result, Rejected):
+            raise result.error
+        assert isinstance(result, Replied | WriteOutcome), result
+        self.stale |= not result.fresh
+        self._payload = join_payloads([self._payload, result.payload])
+        return only_reply(unpack_reply(result.replies[0]))

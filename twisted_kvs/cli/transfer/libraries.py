@@ -1,0 +1,50 @@
+"""Reads the libraries of functions from a Redis, and compares those of two stores."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any
+
+from twisted_kvs.core.functions import Library
+
+from .migration import LeftOut
+from .redis_connection import RedisLink
+from .stores import Store
+
+
+def read_libraries(redis: RedisLink, info: str) -> Iterator[Library | LeftOut]:
+    """Yield the libraries of a server, if its ``INFO`` shows that it may have any."""
+    if not re.search("^number_of_libraries:[1-9]|^server_name:twisted-kvs", info, re.M):
+        return
+    [reply] = redis.pipeline([[b"FUNCTION", b"LIST", b"WITHCODE"]])
+    if not isinstance(reply, list):
+        # A node of 0.6.0, or one without scripts, has no functions.
+        if not re.search("is not supported|turned off|does not know", str(reply)):
+            yield LeftOut("the functions", "the server refuses FUNCTION LIST", 0)
+        return
+    for one in map(_fields, reply):
+        functions = map(_fields, one[b"functions"])
+        found = [(x[b"name"], x[b"description"], x[b"flags"]) for x in functions]
+        yield Library.of(one[b"library_name"], one[b"library_code"], found)
+
+
+def _fields(flat: Any) -> dict[bytes, Any]:
+    return dict(zip(flat[::2], flat[1::2], strict=True))
+
+
+def library_changes(
+    source: Store, target: Store, database: int | None
+) -> list[Library]:
+    """
+    Return the libraries to load into a target, and without code those to delete.
+
+    :param database: the only one that is copied.  The target then keeps its other
+        libraries, since they may belong to other applications.
+    """
+    wanted, found = source.libraries(), target.libraries() or []
+    if wanted is None:
+        return []  # ``settle`` says so.
+    others = {one.name for one in found} - {one.name for one in wanted}
+    deleted = [Library(name, None) for name in sorted(others) if database is None]
+    return deleted + [one for one in wanted if one not in found]

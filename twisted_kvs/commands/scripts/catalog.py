@@ -1,0 +1,121 @@
+"""
+The *catalog*: all libraries of functions, as the value of one internal key (R61).
+
+It is a CRDT: a map in which the latest record of each library wins, also a deletion.
+So siblings, and the catalogs of several groups, merge in any order.
+
+Rule: R61, functions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import lru_cache
+from itertools import chain
+from typing import NamedTuple
+
+import msgspec
+
+from twisted_kvs.commands.args import Args
+from twisted_kvs.commands.keyspace import Keyspace
+from twisted_kvs.commands.replies import RedisError, Reply
+from twisted_kvs.core.errors import TooLarge
+from twisted_kvs.core.functions import FUNCTIONS_PROTOCOL, Library
+from twisted_kvs.core.rows import CATALOG
+
+LIBRARIES_MAX, CATALOG_BYTES_MAX = 1000, 4 * 2**20
+"""Each change writes the whole catalog.  It remembers as many deleted libraries."""
+
+
+class Record(NamedTuple):
+    """The last change of a library."""
+
+    stamp: int
+    """The wall clock in microseconds, but above the stamp of the change before."""
+    library: Library
+
+
+decode_records = msgspec.json.Decoder(list[Record]).decode
+_decode_stored = msgspec.msgpack.Decoder(list[Record]).decode
+
+
+class Catalog:
+    """The merge of some records; do not modify it."""
+
+    def __init__(self, records: Iterable[Record]) -> None:
+        self.records: dict[str, Record] = {}
+        for one in sorted(records, key=_order):
+            self.records.pop(one.library.name, None)
+            self.records[one.library.name] = one
+        self.libraries = {x.name: x for _, x in self.records.values() if x.code}
+        self.functions = {
+            one.name.lower().encode(): (library, one)
+            for library in self.libraries.values()
+            for one in library.functions
+        }
+        """By name in lower case.  If concurrent loads share one, the later has it."""
+
+
+def _order(record: Record) -> tuple[int, str, str]:
+    return record.stamp, record.library.name, record.library.code or ""
+
+
+@lru_cache(maxsize=2)  # The durable state, and the applied one.
+def _decoded(*values: bytes) -> Catalog:
+    return Catalog(chain(*[_decode_stored(value[1:]) for value in values]))
+
+
+def read_catalog(keyspace: Keyspace) -> Catalog:
+    """Return the catalog as it was before this step; raise during a rolling update."""
+    if keyspace.rows.store_view.node.protocol() < FUNCTIONS_PROTOCOL:
+        raise RedisError(
+            "ERR FUNCTION is not supported: functions need 0.7.0 or later at all "
+            "members; kvs status names those to upgrade, start or remove"
+        )
+    return _decoded(*keyspace.rows.stored(CATALOG))
+
+
+def change(keyspace: Keyspace, libraries: list[Library]) -> None:
+    """Store libraries, and delete those without code; a step may call this once."""
+    known = read_catalog(keyspace)
+    kept = known.libraries | {one.name: one for one in libraries}
+    size = len(msgspec.msgpack.encode(kept))
+    is_large = len(kept) > LIBRARIES_MAX or size > CATALOG_BYTES_MAX
+    if is_large and any(one.code for one in libraries):
+        raise TooLarge(
+            f"the limits are {LIBRARIES_MAX} libraries, with {CATALOG_BYTES_MAX} bytes "
+            "together"
+        )
+    stamps = [known.records.get(one.name, (0,))[0] + 1 for one in libraries]
+    _merge(keyspace, map(Record, [max(x, keyspace.wall_us) for x in stamps], libraries))
+
+
+def _merge(keyspace: Keyspace, records: Iterable[Record]) -> None:
+    known = read_catalog(keyspace).records
+    merged = Catalog([*known.values(), *records]).records
+    deleted = [name for name, (_, library) in merged.items() if not library.code]
+    for name in deleted[:-LIBRARIES_MAX]:
+        del merged[name]
+    if merged != known:
+        keyspace.rows.put(CATALOG, list(merged.values()))
+
+
+def records(keyspace: Keyspace, args: Args) -> Reply:
+    """KVS.CATALOG: return all records, as JSON."""
+    catalog = _decoded(*keyspace.rows.stored(CATALOG))
+    return msgspec.json.encode(list(catalog.records.values()))
+
+
+def merge(keyspace: Keyspace, args: Args) -> Reply:
+    """KVS.MERGE: add the records of another group."""
+    _merge(keyspace, decode_records(args.take()))
+    return None
+
+
+def import_(keyspace: Keyspace, args: Args) -> Reply:
+    """KVS.IMPORT: store a line of a backup, with NX only a new library; 1 if stored."""
+    library = msgspec.json.decode(args.take(), type=Library)
+    exists = library.name in read_catalog(keyspace).libraries
+    is_due = not args if exists else bool(library.code)
+    change(keyspace, [library] * is_due)
+    return int(is_due)

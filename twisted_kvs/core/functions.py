@@ -1,0 +1,81 @@
+"""
+A *library* of Lua functions, as nodes store it and as a line of a backup (R61).
+
+It lists its functions, so neither an import nor ``FUNCTION LIST`` runs its code.
+
+Rules: R29, protocol version; R61, functions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Annotated, Literal, TypeAlias
+
+from msgspec import Meta, Struct
+
+FUNCTIONS_PROTOCOL = 9
+"""The first protocol version with libraries (R29)."""
+FLAGS = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"]
+"""Those of scripts and functions, in the order in which Redis lists them."""
+_Name: TypeAlias = Annotated[str, Meta(pattern="^[A-Za-z0-9_]+$")]
+_Encoding: TypeAlias = Literal["utf-8", "latin-1"]
+Registered: TypeAlias = tuple[bytes, bytes | None, Iterable[bytes]]
+"""The name, description and flags of a function, as Lua or a Redis gives them."""
+
+
+class Function(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """A function of a library."""
+
+    name: _Name
+    description: str | None = None
+    flags: tuple[str, ...] = ()
+
+
+class Library(
+    Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, tag="library"
+):
+    """A library of Lua functions."""
+
+    name: _Name
+    code: str | None
+    """With its first line; null if the library was deleted."""
+    functions: tuple[Function, ...] = ()
+    encoding: _Encoding = "utf-8"
+    """Gives the bytes of the code and of the descriptions."""
+
+    def __post_init__(self) -> None:
+        if bool(self.code) != bool(self.functions):
+            raise ValueError("a library needs both code and functions, or neither")
+        self.raw(self.code)
+        for one in self.functions:
+            self.raw(one.description)
+            if not set(one.flags) <= set(FLAGS):
+                raise ValueError(f"expected flags among {', '.join(FLAGS)}")
+
+    @classmethod
+    def of(cls, name: bytes, code: bytes, registered: list[Registered]) -> Library:
+        def decoded(encoding: _Encoding) -> Library:
+            functions = [
+                Function(
+                    function.decode(),
+                    None if text is None else text.decode(encoding),
+                    tuple(flag for flag in FLAGS if flag.encode() in flags),
+                )
+                for function, text, flags in sorted(registered)
+            ]
+            return cls(name.decode(), code.decode(encoding), (*functions,), encoding)
+
+        with suppress(UnicodeDecodeError):
+            return decoded("utf-8")
+        return decoded("latin-1")
+
+    def raw(self, text: str | None) -> bytes | None:
+        """Return the code or a description as the client has sent it."""
+        return None if text is None else text.encode(self.encoding)
+
+    def command(self) -> list[bytes]:
+        """Return the Redis command that loads or deletes the library."""
+        if code := self.raw(self.code):
+            return [b"FUNCTION", b"LOAD", b"REPLACE", code]
+        return [b"FUNCTION", b"DELETE", self.name.encode()]

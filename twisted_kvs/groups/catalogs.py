@@ -1,0 +1,47 @@
+"""
+Brings the libraries of functions from one group of a machine to the others (R61).
+
+Rule: R61, functions.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted_kvs.commands.command import Command
+from twisted_kvs.commands.replies import Reply, only_reply
+from twisted_kvs.commands.table import CATALOG, MERGE
+from twisted_kvs.core.errors import KVSError, Unanswered
+from twisted_kvs.requests.api import NodeApi
+
+from .links import Links, Procedure
+
+# Its limit outlasts a failover.
+_MERGE: Procedure[str, None] = Procedure("merge", str, None, limit_s=15)
+
+
+def serve_catalog(links: Links, node: NodeApi) -> None:
+    """Let all processes add to the catalog of this group."""
+
+    async def merge(records: str) -> None:
+        await _run(node, MERGE, records)
+
+    links.serve(_MERGE, merge)
+
+
+async def spread_catalog(links: Links, node: NodeApi) -> None:
+    """Merge the whole catalog of this group into those of all groups."""
+    try:
+        records = await _run(node, CATALOG)
+        assert isinstance(records, bytes), records
+        await links.call_all(_MERGE, records.decode())
+    except KVSError as error:
+        raise Unanswered(
+            f"some groups may lack this change of functions, so send it again: {error}"
+        ) from None
+
+
+async def _run(node: NodeApi, command: Command[Any, Any], *words: str) -> Reply:
+    site = node.members.sites.deciding
+    [outcome] = await node.steps.run_own(command, [[*words]], site=site)
+    return only_reply(outcome)
