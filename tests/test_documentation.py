@@ -38,6 +38,7 @@ ELSEWHERE = {
     "Allow",
     "Dockerfile",
     "LoopingCall",
+    "MALLOC-STATS",
     "NODE_EXTRA_CA_CERTS",
     "TWINE_PASSWORD",
     "client_max_body_size",

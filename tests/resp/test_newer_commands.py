@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from functools import partial
+from collections.abc import Callable
+from typing import Any
 
-from twisted_kvs.simulation.model.linearizability import LUA
+from twisted_kvs.commands.store_view import NodeParts
+from twisted_kvs.requests.local import store_views
 
 from .redis_case import OneNodeCase, RedisCase
 
@@ -80,14 +82,18 @@ class BlockedTests(RedisCase):
 
     def test_expired_meanwhile(self) -> None:
         """An element that expires during its transaction is not handed out."""
-        later = partial(self.cluster.set_skew, self.names[0], 20_000)
-        self.patch(self.node(0).lua, "_work", lambda _: later())
+
+        def after_20_ms(wall_us: Callable[[], int], **others: Any) -> NodeParts:
+            return NodeParts(wall_us=lambda: wall_us() + 20_000, **others)
+
+        # A simulated clock stands still during a request.
+        self.patch(store_views, "NodeParts", after_20_ms)
+        self.setUp()
         self.waiting.send("BLPOP", "k", 0)
         self.cluster.advance(0.5)
-        for command in "MULTI", "RPUSH k stale", "PEXPIRE k 1":
+        for command in "MULTI", "RPUSH k stale", "PEXPIRE k 1", "EXEC":
             self.ask(*command.split())
-        self.ask("EVAL", LUA["add"], 1, "n", 20)
-        self.ask("EXEC")
+        self.cluster.advance(0.02)
         self.ask("RPUSH", "k", "fresh")
         self.assertEqual(self.waiting.answer(), [b"k", b"fresh"])
 

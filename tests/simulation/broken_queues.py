@@ -12,6 +12,23 @@ def _broken(
 
 
 QUEUES = (
+    Mutation(
+        "R44",
+        "a client counts as blocked before its first try",
+        (
+            (
+                "client.interrupt = self.interrupt",
+                "client.interrupt, client.is_blocked = self.interrupt, True",
+            ),
+        ),
+        test="tests.resp.test_newer_commands.BlockedTests.test_counted_when_blocked",
+    ),
+    Mutation(
+        "R44",
+        "a blocked client gets what has expired during the request",
+        (("self.store_view.node.wall_us()", "self.store_view.wall_us"),),
+        test="tests.resp.test_newer_commands.BlockedTests.test_expired_meanwhile",
+    ),
     _broken(
         "R42",
         "a join drops the elements that a sibling has not seen",
