@@ -86,7 +86,7 @@ class RollBackTests(CommandCase, ReleasedCase, RedisServersCase):
         self.start_released(self.node(old))
         self.kvs("import", "--node", old, "monday", status=5)
         self.assertIn("left out the library f", self.said)
-        self.assertIn('"key":"k"', self.kvs("export", "--node", old))
+        self.assertIn(b'"key":"k"', self.kvs("export", "--node", old))
 
     def test_0_5_0(self) -> None:
         """Nothing is left out."""

@@ -71,11 +71,9 @@ class BlockedTests(RedisCase):
 
     def test_counted_when_blocked(self) -> None:
         """A new connection misses no entry that is added after INFO has counted it."""
-        self.cluster.network.partition(self.names[:2], self.names[2:])
         self.waiting.send("XREAD", "BLOCK", 0, "STREAMS", "k", "$")
-        self.cluster.advance(
-            2, until=lambda: "flags=b" in str(self.ask("CLIENT", "LIST"))
-        )
+        self.assertIn("blocked_clients:0", str(self.ask("INFO", "clients")))
+        self.cluster.advance(0.5)
         self.assertIn("blocked_clients:1", str(self.ask("INFO", "clients")))
         self.ask("XADD", "k", 1, "f", "v")
         self.assertEqual(self.waiting.answer(), [[b"k", [[b"1-0", [b"f", b"v"]]]]])

@@ -30,8 +30,8 @@ REPLY_BYTES_MAX = 32 * 2**20
 _ITEM_BYTES = 50
 """The estimated overhead of one item of a reply; counts towards ``REPLY_BYTES_MAX``."""
 _LINE_BYTES_MAX = _PIECE_BYTES = 2**16
-_DEPTH_MAX = 4
-"""Limit for the nesting of a Redis reply; ``CLUSTER SLOTS`` needs this depth."""
+_DEPTH_MAX = 5
+"""Limit for the nesting of a Redis reply; ``FUNCTION LIST`` needs this depth."""
 _FORM = "expected redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], or rediss://"
 _SCHEME = re.compile("(?:redis|valkey)(s?)")
 _URL = re.compile(rf"\s*{_SCHEME.pattern}:/", re.IGNORECASE)
