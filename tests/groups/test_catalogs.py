@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from tests.resp.test_functions import library
+from tests.web.bulk.test_libraries import line_of
 
+from .machines import key_in
 from .redis_clients import GroupClient, GroupClientsCase
+from .test_lists import load
 from .test_shards import silence
 
 
@@ -51,3 +54,23 @@ class CatalogTests(GroupClientsCase):
         silence(self.one, 1, silent=False)
         self.clients[0].ask("FUNCTION", "LOAD", library("g"))
         self.assertEqual(self.ask_all("FCALL", "f", "0"), [1, 1])
+
+    def test_import(self) -> None:
+        """A line of a bulk load reaches all groups, too."""
+        self.assertEqual(load(self.one, [line_of("f")]).fields["written"], 1)
+        self.assertEqual(self.ask_all("FCALL", "f", "0"), [1, 1])
+
+
+class CapTests(GroupClientsCase):
+    """Each group has its own share of the cap."""
+
+    def test_full_group(self) -> None:
+        """It takes what another group has accepted, or the two would differ."""
+        machine = self.alone(2, KVS_DATA_BYTES_MAX="2mb", KVS_VALUE_BYTES_MAX="1mb")
+        full, tag = GroupClient(machine, 1).ask, key_in(1, 2)
+        replies = [full("SET", f"{{{tag}}}{n}", "x" * 300_000) for n in range(6)]
+        self.assertIn("OOM", replies[-1])
+        self.assertEqual(
+            GroupClient(machine).ask("FUNCTION", "LOAD", library("f")), b"f"
+        )
+        self.assertEqual(full("FCALL", "f", 0), 1)

@@ -33,6 +33,7 @@ class FunctionTests(OneNodeCase):
             "local": "Error compiling function",
             "return 1": "No functions registered",
             "redis.call('del', 'k')": "user_function:2: Script attempted to access",
+            "for n=0,5000 do server.register_function(n, redis.log) end": "limits",
             "x = 1": "readonly table",
             "redis.register_function('f', 1)": "second argument",
             "redis.register_function{a = 1}": "unknown argument",

@@ -29,6 +29,7 @@ class OutputTests(OneNodeCase):
         """Exactly one command gets no reply."""
         self.assert_sent("CLIENT REPLY SKIP; SET k 1; SET k 2; GET k", "OK", b"2")
         self.assert_sent("CLIENT REPLY SKIP; INCR k; INCR k", 2)
+        self.assert_sent("CLIENT REPLY SKIP; RESET; PING", "PONG")
 
     def test_unanswered_pop(self) -> None:
         """Its element does not return."""

@@ -74,7 +74,9 @@ def libraries(client: Client) -> tuple[list[dict[str, Value]], bool]:
     call = Call("GET", "/v1/functions", extra_s=READ_S)
     try:
         answer = client._run(client._session.request(call))
-    except (NotFound, BadRequest):
+    except (NotFound, BadRequest) as error:
+        if not (isinstance(error, NotFound) or "runs another release" in str(error)):
+            raise
         return [], False  # A node or replica of an earlier release has answered.
     return answer.fields["libraries"], answer.stale
 

@@ -16,6 +16,8 @@ from msgspec import Meta, Struct
 
 FUNCTIONS_PROTOCOL = 9
 """The first protocol version with libraries (R29)."""
+FUNCTIONS_MAX = 5000
+"""Limit for all libraries together; a node lists them without a pause."""
 FLAGS = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"]
 """Those of scripts and functions, in the order in which Redis lists them."""
 _Name: TypeAlias = Annotated[str, Meta(pattern="^[A-Za-z0-9_]+$")]
@@ -40,7 +42,7 @@ class Library(
     name: _Name
     code: str | None
     """With its first line; null if the library was deleted."""
-    functions: tuple[Function, ...] = ()
+    functions: Annotated[tuple[Function, ...], Meta(max_length=FUNCTIONS_MAX)] = ()
     encoding: _Encoding = "utf-8"
     """Gives the bytes of the code and of the descriptions."""
 

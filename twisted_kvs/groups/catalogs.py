@@ -43,5 +43,6 @@ async def spread_catalog(links: Links, node: NodeApi) -> None:
 
 async def _run(node: NodeApi, command: Command[Any, Any], *words: str) -> Reply:
     site = node.members.sites.deciding
-    [outcome] = await node.steps.run_own(command, [[*words]], site=site)
+    # After a failover, the next primary may have to pull the change first.
+    [outcome] = await node.steps.run_own(command, [[*words]], site=site, recent=True)
     return only_reply(outcome)

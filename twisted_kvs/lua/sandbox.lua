@@ -198,6 +198,9 @@ for name, library in pairs({
   end)
 end
 
+-- Its name in Valkey, from which libraries may be imported.
+GUARDS.server = GUARDS.redis
+
 local function global(name)
   if GUARDS[name] and not views[name] then views[name] = setmetatable({}, GUARDS[name]) end
   return views[name] or base[name]
@@ -222,7 +225,7 @@ function loading.register_function(...) modules.registry(registered, ...) end
 local LOADING = guard(function(_, name) return loading[name] or missing(name) end)
 
 local GLOBALS = guard(function(_, name)
-  if registered then return name == "redis" and setmetatable({}, LOADING) or missing(name) end
+  if registered then return GUARDS[name] == GUARDS.redis and setmetatable({}, LOADING) or missing(name) end
   return views[name] or base[name] or global(name) or missing(name)
 end)
 
@@ -253,15 +256,14 @@ end
 -- Runs the code of a library, anew for each call, and then its function `name`.
 local function call_function(library, name, keys, args)
   local functions, limit = {}, name == "" and os.clock() + LOAD_S
-  if limit then
-    debug.sethook(function()
-      if os.clock() > limit then debug.sethook(); error({err = "ERR FUNCTION LOAD timeout"}) end
-    end, "", 100000)
+  local function check_time()
+    if os.clock() > limit then debug.sethook(); error({err = "ERR FUNCTION LOAD timeout"}) end
   end
+  if limit then debug.sethook(check_time, "", 100000) end
   registered = functions
   library()
   registered = nil
-  if limit then return functions end
+  if limit then check_time(); return functions end
   return (functions[name:lower()] or error({err = "ERR Function not found"})).callback(keys, args)
 end
 

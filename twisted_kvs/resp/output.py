@@ -25,6 +25,11 @@ class Output(Struct):
     postponed: bytearray | None = None
     """The messages that follow the next reply; None if messages need not wait."""
 
+    @property
+    def skips(self) -> bool:
+        """Whether only the next reply is unwanted."""
+        return self.unwanted == 1
+
     def choose(self, mode: bytes) -> None:
         """Take the argument of CLIENT REPLY, whose own reply is the next one."""
         counts = {b"ON": 0, b"OFF": math.inf, b"SKIP": max(self.unwanted, 2)}

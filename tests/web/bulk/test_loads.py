@@ -303,6 +303,11 @@ class TokenTests(SynchronousTestCase):
         headers = {"content_type": TYPE, "if_none_match": "*"}
         received = client.ask(b"POST", PATH, text(put("a/1")), **headers)
         self.assertEqual(received.status, 403)
+        # A library concerns all clients.
+        token = AccessToken("x", frozenset({"read", "write"}), "a/", 10.0)
+        line = text({"type": "library", "name": "a", "code": None})
+        received = RawClient.of(site).ask(b"POST", PATH, line, content_type=TYPE)
+        self.assertEqual(received.status, 403)
 
 
 class RetryTests(SynchronousTestCase):

@@ -111,9 +111,12 @@ class RedisStore:
         with self._connected() as link:
             # First, as a function may have moved to another library.
             list(link.pipeline([Library(x.name, None).command() for x in libraries]))
-            for one in libraries:
-                if one.code:
-                    _ask(link, *one.command())
+            # Of two libraries with the same function, the later one must get it.
+            loads = [one.command() for one in reversed(libraries) if one.code]
+            replies = list(link.pipeline(loads))
+        for reply in replies:
+            if isinstance(reply, Refusal):
+                raise _error(link, b"FUNCTION", reply)
 
     def has_field_ttls(self) -> bool:
         return self._has_field_ttls

@@ -139,6 +139,7 @@ class _Search:
         """:param more: the command's own options, with their numbers of arguments."""
         args, known = self._args, {**_OF_ALL, **more}
         while args:
+            args.meter.charge(_PLACE_US)
             self.options.add(name := args.take().upper())
             has_both = any(pair <= self.options for pair in _CHOICES.values())
             if has_both or name not in known or known[name] > len(args):

@@ -20,8 +20,10 @@ from twisted_kvs.commands.args import Args
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.errors import TooLarge
-from twisted_kvs.core.functions import FUNCTIONS_PROTOCOL, Library
+from twisted_kvs.core.functions import FUNCTIONS_MAX, FUNCTIONS_PROTOCOL, Library
 from twisted_kvs.core.rows import CATALOG
+
+from .source import library_name
 
 LIBRARIES_MAX, CATALOG_BYTES_MAX = 1000, 4 * 2**20
 """Each change writes the whole catalog.  It remembers as many deleted libraries."""
@@ -55,6 +57,13 @@ class Catalog:
         }
         """By name in lower case.  If concurrent loads share one, the later has it."""
 
+    def check_names(self, library: Library) -> None:
+        """Raise an error if another library has one of a library's functions."""
+        for one in library.functions:
+            owner, _ = self.functions.get(one.name.lower().encode(), (library, one))
+            if owner.name != library.name:
+                raise RedisError(f"ERR Function {one.name} already exists")
+
 
 def _order(record: Record) -> tuple[int, str, str]:
     return record.stamp, record.library.name, record.library.code or ""
@@ -80,11 +89,13 @@ def change(keyspace: Keyspace, libraries: list[Library]) -> None:
     known = read_catalog(keyspace)
     kept = known.libraries | {one.name: one for one in libraries}
     size = len(msgspec.msgpack.encode(kept))
-    is_large = len(kept) > LIBRARIES_MAX or size > CATALOG_BYTES_MAX
-    if is_large and any(one.code for one in libraries):
+    count = sum([len(one.functions) for one in kept.values()])
+    if any(one.code for one in libraries) and (
+        len(kept) > LIBRARIES_MAX or count > FUNCTIONS_MAX or size > CATALOG_BYTES_MAX
+    ):
         raise TooLarge(
-            f"the limits are {LIBRARIES_MAX} libraries, with {CATALOG_BYTES_MAX} bytes "
-            "together"
+            f"the limits are {LIBRARIES_MAX} libraries, with {FUNCTIONS_MAX} functions "
+            f"and {CATALOG_BYTES_MAX} bytes together"
         )
     stamps = [known.records.get(one.name, (0,))[0] + 1 for one in libraries]
     _merge(keyspace, map(Record, [max(x, keyspace.wall_us) for x in stamps], libraries))
@@ -115,7 +126,11 @@ def merge(keyspace: Keyspace, args: Args) -> Reply:
 def import_(keyspace: Keyspace, args: Args) -> Reply:
     """KVS.IMPORT: store a line of a backup, with NX only a new library; 1 if stored."""
     library = msgspec.json.decode(args.take(), type=Library)
-    exists = library.name in read_catalog(keyspace).libraries
-    is_due = not args if exists else bool(library.code)
+    known, code, only_new = read_catalog(keyspace), library.raw(library.code), len(args)
+    if code and library_name(code).decode() != library.name:
+        raise RedisError("ERR the first line of the code names another library")
+    is_due = not only_new if library.name in known.libraries else bool(code)
+    if is_due and only_new:
+        known.check_names(library)
     change(keyspace, [library] * is_due)
     return int(is_due)

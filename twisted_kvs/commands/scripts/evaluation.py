@@ -61,12 +61,12 @@ def fcall(
     return _Script(keyspace, args, commands, may_write=writes).run(request)
 
 
-def kill(keyspace: Keyspace, args: Args) -> Reply:
-    """KVS.KILL: end this node's long scripts, with an argument its long functions."""
+def kill(keyspace: Keyspace, args: Args, *, functions: bool = False) -> Reply:
+    """KVS.KILL, KVS.FKILL: end this node's long scripts, or functions; count them."""
     if token := keyspace.access.token:
         token.check_right("write")
         token.check_key("")
-    return keyspace.scripts.lua.kill(functions=bool(args))
+    return keyspace.scripts.lua.kill(functions=functions)
 
 
 class _Script:

@@ -13,7 +13,7 @@ from twisted_kvs.commands.args import Args, quoted
 from twisted_kvs.commands.globs import matcher
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Shape, Shaped, Status
-from twisted_kvs.core.functions import Library
+from twisted_kvs.core.functions import FUNCTIONS_MAX, Library
 from twisted_kvs.core.messages.requests import StepKind
 
 from .catalog import Catalog, change, read_catalog
@@ -42,7 +42,8 @@ def function(keyspace: Keyspace, args: Args) -> Reply:
             old = catalog.libraries.get((name := library_name(source)).decode())
             if old and not (options or (may_repeat and old.raw(old.code) == source)):
                 raise RedisError(f"ERR Library '{old.name}' already exists")
-            change(keyspace, [_loaded(keyspace, catalog, name, source)])
+            catalog.check_names(library := _loaded(keyspace, name, source))
+            change(keyspace, [library])
             return name
         case b"DELETE", [name]:
             known = catalog.records if may_repeat else catalog.libraries
@@ -65,7 +66,7 @@ def function(keyspace: Keyspace, args: Args) -> Reply:
     )
 
 
-def _loaded(keyspace: Keyspace, known: Catalog, name: bytes, source: bytes) -> Library:
+def _loaded(keyspace: Keyspace, name: bytes, source: bytes) -> Library:
     """Run the code of a library, to learn its functions."""
     script = library_code(source), b"", (), (), b"function"
     result: Any = keyspace.scripts.run(script, lambda *_: None)
@@ -73,11 +74,8 @@ def _loaded(keyspace: Keyspace, known: Catalog, name: bytes, source: bytes) -> L
         raise RedisError(result[b"err"].decode(errors="replace"))
     if not result:
         raise RedisError("ERR No functions registered")
+    del result[FUNCTIONS_MAX + 1 :]  # That is enough to be refused.
     found = [(x[b"function_name"], x.get(b"description"), x[b"flags"]) for x in result]
-    for one, _, _ in found:
-        other = known.functions.get(one.lower())
-        if other and other[0].name.encode() != name:
-            raise RedisError(f"ERR Function {quoted(one)} already exists")
     return Library.of(name, source, found)
 
 

@@ -139,7 +139,8 @@ def reset(client: RedisClient, args: Args) -> Reply:
     client.forget_transaction()
     client.protocol, client.name, client.password = 2, b"", b""
     client.readonly, client.database = False, 0
-    client.output.choose(b"ON")
+    if not client.output.skips:
+        client.output.choose(b"ON")
     return Status("RESET")
 
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from twisted_kvs.commands.args import Args
-from twisted_kvs.commands.command import RedisCall
+from twisted_kvs.commands.command import Command, RedisCall
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Status, only_reply
 from twisted_kvs.commands.scripts.source import parse_script
 from twisted_kvs.commands.steps import plan
-from twisted_kvs.commands.table import FUNCTION, KILL
+from twisted_kvs.commands.table import FKILL, FUNCTION, KILL
 from twisted_kvs.core.errors import Forbidden
 from twisted_kvs.core.messages.requests import StepKind
 from twisted_kvs.requests.steps.sending import Routing, StepBatch
@@ -28,8 +30,8 @@ _HELP = (
 )
 
 
-async def _kill(client: RedisClient, *what: bytes) -> Reply:
-    node, call = client.shared.node, RedisCall(KILL, [*what], 0, 0)
+async def _kill(client: RedisClient, command: Command[Any, Any]) -> Reply:
+    node, call = client.shared.node, RedisCall(command, [], 0, 0)
     batch = StepBatch.of(plan([call], {}, client.token()))
     sites = dict.fromkeys([node.members.sites.own, ""])
     # Scripts run at any of the primaries, or after READONLY at the client's node.
@@ -65,7 +67,7 @@ def script(client: RedisClient, args: Args) -> Reply | Later:
             known.clear()
             return OK
         case b"KILL", []:
-            return _kill(client)
+            return _kill(client, KILL)
         case b"HELP", []:
             return [Status(line) for line in _HELP]
     raise RedisError(
@@ -78,7 +80,7 @@ async def function(client: RedisClient, args: Args) -> Reply:
     """FUNCTION: manage the libraries of functions, in all groups."""
     match (words := args.rest())[0].upper(), words[1:]:
         case b"KILL", []:
-            return await _kill(client, b"functions")
+            return await _kill(client, FKILL)
         case b"HELP", []:
             return help_of("function")
         case ((b"DUMP" | b"RESTORE") as name, _):

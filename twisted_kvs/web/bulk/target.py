@@ -10,11 +10,12 @@ from attrs import define
 
 from twisted_kvs.commands.command import Command, RedisCall
 from twisted_kvs.commands.list_chunks import needs_rows
-from twisted_kvs.commands.replies import Reply, only_reply, unpack_reply
+from twisted_kvs.commands.replies import RedisError, Reply, only_reply, unpack_reply
 from twisted_kvs.commands.scripts.catalog import decode_records
 from twisted_kvs.commands.steps import plan
 from twisted_kvs.commands.table import CATALOG, IMPORT
 from twisted_kvs.core.causality import actor_name
+from twisted_kvs.core.errors import BadRequest
 from twisted_kvs.core.functions import Library
 from twisted_kvs.core.messages.requests import (
     NOTHING_TO_DELETE,
@@ -120,7 +121,10 @@ class NodeTarget:
 
     async def put_library(self, library: Library, only_new: bool) -> bool:
         words = [msgspec.json.encode(library), *[b"NX"] * only_new]
-        return bool(await self._run(IMPORT, words))
+        try:
+            return bool(await self._run(IMPORT, words))
+        except RedisError as error:
+            raise BadRequest(str(error).removeprefix("ERR ")) from None
 
     async def libraries(self) -> list[Library]:
         """Return the libraries of functions, also deleted ones, the oldest first."""
