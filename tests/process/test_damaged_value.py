@@ -4,22 +4,25 @@ from __future__ import annotations
 
 import json
 import shutil
+from pathlib import Path
 
+from tests.resp.test_functions import library
 from twisted_kvs.client import Client, KVSError, backup
 
 from . import harness
 from .asking import ask, get, put, scrape, status
+from .redis_servers import RedisServersCase, converse
 
 VALUE = "a value that is in the file once"
 
 
-class DamagedValueTests(harness.ProcessCase):
+class DamagedValueTests(RedisServersCase):
     """No client gets a damaged value, and all others stay readable."""
 
     def damage(self, node: harness.NodeProcess) -> None:
         """Stop a node, change one byte of the value, and start it again."""
         node.stop()
-        database = node.data / "kvs.sqlite"
+        database = Path(node.settings.get("KVS_DATA_DIR", node.data), "kvs.sqlite")
         content = database.read_bytes()
         self.assertEqual(content.count(VALUE.encode()), 1)
         changed = VALUE.replace("once", "onve").encode()
@@ -80,3 +83,15 @@ class DamagedValueTests(harness.ProcessCase):
             lines = b"".join(backup.export(kvs)).splitlines()
         values = {json.loads(line).get("value") for line in lines}
         self.assertLessEqual({"1", "new"}, values)
+
+    def test_functions(self) -> None:
+        """Damaged code never runs, and FUNCTION FLUSH lets clients load it again."""
+        [port] = self.start_nodes(harness.free_names(1))
+        load, call = (
+            ["FUNCTION", "LOAD", library("f") + f"--{VALUE}"],
+            ["FCALL", "f", 0],
+        )
+        converse(port, [load])
+        self.damage(self.nodes[0])
+        replies = converse(port, [call, ["FUNCTION", "FLUSH"], load, call])
+        self.assertRegex(replies, rb"^-.*damaged.*\n-.*deleted now\s+.1\s+f\s+:1")

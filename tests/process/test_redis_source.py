@@ -96,7 +96,7 @@ class SourceTests(SynchronousTestCase):
         """A node of this store is asked for all databases, whatever its INFO says."""
         info = bulk(b"server_name:twisted-kvs\r\n# Keyspace\r\n")
         empty = b"*2\r\n%b*0\r\n+OK\r\n" % bulk(b"0")
-        last = UNTIL_VALUES.removeprefix(INFO) + SET + STRING
+        last = UNTIL_VALUES.removeprefix(INFO) + SET + STRING + b"*0\r\n"
         self.assertEqual(self.run_with(info + empty * 15 + last), (2, ""))
 
     def test_slots_move(self) -> None:

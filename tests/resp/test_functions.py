@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
 from tests.eviction.capped import VALUE, CappedCase
 from twisted_kvs.commands.scripts import catalog
 
 from .redis_case import OneNodeCase, RedisCase
+
+EVENTS = st.sampled_from(["cut", "load a", "load b", "delete a", "crash"])
 
 
 def library(name: str, body: str = "return 1", function: str = "") -> str:
@@ -117,6 +122,31 @@ class ClusterTests(RedisCase):
         self.assert_everywhere(a=1, b=0, left=0, right=1, gone=None, back=1, shared=0)
         self.connect(2).ask("FUNCTION", "DELETE", "y")
         self.assert_everywhere(shared=1, left=0, right=1)
+
+    @settings(max_examples=settings().max_examples // 10 + 1)
+    @given(st.lists(st.tuples(EVENTS, st.integers(0, 2)), min_size=6, max_size=14))
+    def test_convergence(self, history: list[tuple[str, int]]) -> None:
+        """After any cuts and crashes, all nodes have the last change of a library."""
+        self.start()
+        last: dict[str, int | None] = {}
+        for number, (event, at) in enumerate(history):
+            action, _, name = event.partition(" ")
+            if action == "load":
+                self.load(at, name, number)
+                last[name] = number
+            elif action == "delete":
+                if self.connect(at).ask("FUNCTION", "DELETE", name) == "OK":
+                    last[name] = None
+            elif action == "crash":
+                self.cluster.kill(self.names[at])
+                self.cluster.start([self.names[at]])
+            else:
+                self.cluster.network.heal()
+                self.cluster.network.partition(self.names[:at], self.names[at:])
+            self.cluster.advance(0.1 if name else 6)
+        self.cluster.network.heal()
+        self.cluster.advance(10)
+        self.assert_everywhere(**last)
 
     def test_clock_behind(self) -> None:
         """A load replaces the one before it, whatever the clocks say."""

@@ -31,6 +31,10 @@ _EXAMPLES = {
         ("blpop", "brpop", "bzpopmin", "bzpopmax", "brpoplpush"), "k k 0.01"
     ),
     "bitop": "OR k k",
+    "georadius": "k 1 1 1 m STORE k",
+    "georadiusbymember": "k 1 1 m STOREDIST k",
+    "geosearchstore": "k k FROMLONLAT 1 1 BYRADIUS 1 m",
+    "hgetdel": "k FIELDS 1 1",
     "sort": "k STORE k",
     "lmove": "k k LEFT LEFT",
     "blmove": "k k LEFT LEFT 0.01",
@@ -121,6 +125,8 @@ class ForeignKeyTests(RoutingCase):
             self.ask("DEL", OWN)
             if call[0] in ("lmove", "rpoplpush"):
                 self.ask("RPUSH", OWN, "1")
+            elif call[0].startswith("geo"):
+                self.ask(*adds["z"])
             elif call[0] not in ("msetnx", "zmpop", "lmpop", "pfmerge"):
                 self.ask(*adds.get(call[0][0], ["SET", OWN, "1"]))
             before = self.written()

@@ -26,7 +26,7 @@ CHECKERS = {
     "empty_with_dead_member": "convergence",
     "lose_only_copy": "feed",
 }
-RULES = {f"R{number}" for number in range(1, 61)} | {"G2", "G5", "G8"}
+RULES = {f"R{number}" for number in range(1, 62)} | {"G2", "G5", "G8"}
 
 
 @slow

@@ -160,7 +160,7 @@ class CommandTests(test_kinds.KindCase):
             (["INCR n"], "Expected `array`"),
             ([["INCR", None]], "$.commands[0][1]"),
             ([["INCR", {"base64": "?"}]], "base64"),
-            ([INCR, ["GEOPOS", "k"]], "commands[1]: unknown command 'GEOPOS'"),
+            ([INCR, ["SWAPDB", "k"]], "commands[1]: unknown command 'SWAPDB'"),
             ([["EVAL", "return 1", 0]], "unknown command"),
             ([["INCR", {"base64": "/w=="}]], "not valid UTF-8"),
             ([["WATCH", "k"]], "unknown command"),

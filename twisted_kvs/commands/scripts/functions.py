@@ -13,8 +13,10 @@ from twisted_kvs.commands.args import Args, quoted
 from twisted_kvs.commands.globs import matcher
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.replies import OK, RedisError, Reply, Shape, Shaped, Status
+from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.functions import FUNCTIONS_MAX, Library
 from twisted_kvs.core.messages.requests import StepKind
+from twisted_kvs.core.rows import CATALOG
 
 from .catalog import Catalog, change, read_catalog
 from .source import library_code, library_name
@@ -33,8 +35,16 @@ def function(keyspace: Keyspace, args: Args) -> Reply:
     The arguments of FUNCTION follow a flag: whether another group may have made this
     change already, so that a repetition is no error (R61).
     """
-    catalog, may_repeat = read_catalog(keyspace), bool(args.integer())
-    match (word := args.take()).upper(), args.rest():
+    may_repeat, word = bool(args.integer()), args.take()
+    try:
+        catalog = read_catalog(keyspace)
+    except ValueDamaged:
+        if word.upper() != b"FLUSH" or args:
+            raise
+        keyspace.rows.put(CATALOG, [])
+        # No OK: the names are lost, so other groups keep their libraries.
+        return RedisError("ERR the functions were damaged here, and are deleted now")
+    match word.upper(), args.rest():
         case b"LOAD", [*options, source]:
             for option in options:
                 if option.upper() != b"REPLACE":
