@@ -43,7 +43,7 @@ LIBRARY = (
     b"#!lua name=%b\nredis.register_function{function_name='%b', description='%b', "
     b"flags={'allow-oom', 'no-writes'}, callback=function() return 1 end}"
 )
-LIBRARIES = {
+LIBRARIES: dict[int, list[list[str | bytes]]] = {
     BEFORE: [
         ["LOAD", LIBRARY % (b"kept", b"one", "\u20ac".encode())],
         ["LOAD", LIBRARY % (b"deleted", b"two", b"")],

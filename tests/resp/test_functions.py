@@ -59,7 +59,7 @@ class FunctionTests(OneNodeCase):
         code = library("f", "return '\xe9'").replace("\n", "\r\n").encode("latin-1")
         self.ask("FUNCTION", "LOAD", code)
         self.assertEqual(self.ask("FCALL", "f", 0), b"\xe9")
-        self.assertEqual(self.ask("FUNCTION", "LIST", "WITHCODE")[0][-1], code)
+        self.assertIn(repr(code), repr(self.ask("FUNCTION", "LIST", "WITHCODE")))
 
     def test_order_in_a_transaction(self) -> None:
         """Each call runs the version that was loaded before it."""
@@ -164,7 +164,7 @@ class ClusterTests(RedisCase):
             "FUNCTION", "LOAD", library("f", "return redis.call('incr','n')")
         )
         self.cut_off_first()
-        for count, keys in enumerate([[0], [1, "n"]], 1):
+        for count, keys in enumerate([["0"], ["1", "n"]], 1):
             self.assertEqual(self.connect(1).ask("FCALL", "f", *keys), count)
             self.assert_refused(
                 self.connect(0).ask("FCALL", "f", *keys, limit_s=120), "MAJORITY"
@@ -191,7 +191,7 @@ class CapTests(CappedCase):
         self.ask("FUNCTION", "LOAD", library("f"))
         self.fill("k", 150)
         self.cluster.advance(2)
-        self.assertLess(self.ask("DBSIZE"), 150)
+        self.assertIn(self.ask("DBSIZE"), range(150))
         self.assertEqual(self.ask("FCALL", "f", 0), 1)
 
     def test_older_member(self) -> None:
