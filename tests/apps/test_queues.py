@@ -211,8 +211,9 @@ class HealthyTests(QueueCase):
 class FaultTests(QueueCase):
     """No job is lost or stuck, and the workers at live nodes go on."""
 
-    # It exits if another consumer, or its own first try, has acknowledged a message.
-    supervised = ("messenger",)
+    # Messenger exits if another consumer, or its own first try, has acknowledged a
+    # message; streaq if an increment gets UNKNOWN.
+    supervised = ("messenger", "streaq")
 
     def test_kill_and_partition(self) -> None:
         """The primary is killed; then the next one is cut off, with its own workers."""
@@ -279,3 +280,16 @@ class UnknownTests(QueueCase):
         switch.unlink()
         self.run_jobs("next", [0])
         self.assertEqual([c for c in self.clients if "UNKNOWN" in c.printed()], hit)
+
+    def test_streaq(self) -> None:
+        """Its worker exits; the next one runs the job."""
+        if "streaq" not in without():
+            self.skipTest("needs streaq")
+        switch = self.directory / "unsure"
+        self.connect(self.begin(UNSURE_WHILE=str(switch))[0], ["streaq"])
+        [client] = self.clients
+        switch.touch()
+        client.put("plain")
+        wait_until("the worker exits", lambda: "work" in client.exited())
+        switch.unlink()
+        self.wait_for(self.missing, restarts=True)

@@ -92,7 +92,7 @@ class ReportTests(OneNodeCase):
         self.assertIsNone(described[2])
         count, names = self.ask("COMMAND", "COUNT"), self.ask("COMMAND", "LIST")
         assert isinstance(names, list)
-        self.assertEqual(count, len(names))
+        self.assertEqual(count, sum([b"|" not in name for name in names]))
 
     def test_metrics(self) -> None:
         """Commands count as the requests of HTTP clients do."""
