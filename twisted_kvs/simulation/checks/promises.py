@@ -137,14 +137,16 @@ class PromiseChecks:
             self._demand_on("commits", process, had, state.vv)
             for actor, last in state.vv.items():
                 for counter in range(had.get(actor, 0) + 1, last + 1):
-                    self._check_stored(process, (actor, counter), state)
+                    self._check_stored(process, (actor, counter), state.vv)
 
-    def _check_stored(self, process: Process, dot: Dot, state: ReplicaState) -> None:
+    def _check_stored(self, process: Process, dot: Dot, vv: VersionVector) -> None:
         """Check that a disk has a new value, unless it has a write that replaces it."""
-        write, vv = self._oracle.writes.get(dot), state.vv
+        write, replica = self._oracle.writes.get(dot), process.node.replica
         if write is None or write.value is None or write.key in process.foreign:
             return
-        if write.ts < 0 and covered(write, state.floor):
+        # The floor on the disk abbreviates the retired actors.
+        floors = replica.durable.floor, replica.applied.floor
+        if write.ts < 0 and any(covered(write, floor) for floor in floors):
             return  # A bulk seal may have been dropped before a full join.
         is_stored = any(one.dot == dot for one in process.disk.versions(write.key))
         is_kept = is_stored or any(
