@@ -122,22 +122,21 @@ class NodeTarget:
     async def put_library(self, library: Library, only_new: bool) -> bool:
         words = [msgspec.json.encode(library), *[b"NX"] * only_new]
         try:
-            return bool(await self._run(IMPORT, words))
+            return bool(await self._run(IMPORT, words, RequestOptions()))
         except RedisError as error:
             raise BadRequest(str(error).removeprefix("ERR ")) from None
 
-    async def libraries(self) -> list[Library]:
+    async def libraries(self, options: RequestOptions) -> list[Library]:
         """Return the libraries of functions, also deleted ones, the oldest first."""
-        records = await self._run(CATALOG, [])
+        records = await self._run(CATALOG, [], options)
         assert isinstance(records, bytes), records
         return [one.library for one in decode_records(records)]
 
-    async def _run(self, command: Command[Any, Any], words: list[bytes]) -> Reply:
-        step, steps = (
-            plan([RedisCall(command, words, 0, 0)], {}, None),
-            self._node.steps,
-        )
-        result, _ = await steps.run_one(step, (), self._payload, RequestOptions())
+    async def _run(
+        self, command: Command[Any, Any], words: list[bytes], options: RequestOptions
+    ) -> Reply:
+        step = plan([RedisCall(command, words, 0, 0)], {}, None)
+        result, _ = await self._node.steps.run_one(step, (), self._payload, options)
         if isinstance(result, Rejected):
             raise result.error
         assert isinstance(result, Replied | WriteOutcome), result
