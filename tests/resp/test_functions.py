@@ -9,6 +9,7 @@ from tests.eviction.capped import VALUE, CappedCase
 from twisted_kvs.commands.scripts import catalog
 
 from .redis_case import OneNodeCase, RedisCase
+from .test_sites import LOCAL_S, SitesCase
 
 EVENTS = st.sampled_from(["cut", "load a", "load b", "delete a", "crash"])
 
@@ -169,6 +170,22 @@ class ClusterTests(RedisCase):
             self.assert_refused(
                 self.connect(0).ask("FCALL", "f", *keys, limit_s=120), "MAJORITY"
             )
+
+
+class SiteTests(SitesCase):
+    """Each site has its own primary."""
+
+    def test_two_sites(self) -> None:
+        """A load does not wait for the other site, and the later of two wins."""
+        self.spread("aab")
+        for at in 2, 1:
+            self.lines[at].ask("EXISTS", "k")
+        for at in 2, 1:
+            code = library("f", f"return {at}")
+            reply = self.lines[at].ask("FUNCTION", "LOAD", code, limit_s=LOCAL_S)
+            self.assertEqual(reply, b"f")
+        self.cluster.advance(3)
+        self.assertEqual([one.ask("FCALL", "f", 0) for one in self.lines], [1] * 3)
 
 
 class CapTests(CappedCase):
