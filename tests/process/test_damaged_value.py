@@ -93,5 +93,5 @@ class DamagedValueTests(RedisServersCase):
         )
         converse(port, [load])
         self.damage(self.nodes[0])
-        replies = converse(port, [call, ["FUNCTION", "FLUSH"], load, call])
+        replies = converse(port, [call, ["FUNCTION", "FLUSH", "SYNC"], load, call])
         self.assertRegex(replies, rb"^-.*damaged.*\n-.*deleted now\s+.1\s+f\s+:1")

@@ -21,6 +21,8 @@ from twisted_kvs.core.rows import CATALOG
 from .catalog import Catalog, change, read_catalog
 from .source import library_code, library_name
 
+_FLUSHES = b"FLUSH", b"FLUSH SYNC", b"FLUSH ASYNC"
+
 
 def needs_of_function(words: Sequence[bytes]) -> StepKind:
     """Return whether a call of KVS.FUNCTION changes libraries."""
@@ -39,7 +41,7 @@ def function(keyspace: Keyspace, args: Args) -> Reply:
     try:
         catalog = read_catalog(keyspace)
     except ValueDamaged:
-        if word.upper() != b"FLUSH" or args:
+        if b" ".join([word, *args.rest()]).upper() not in _FLUSHES:
             raise
         keyspace.rows.put(CATALOG, [])
         # No OK: the names are lost, so other groups keep their libraries.
