@@ -99,6 +99,12 @@ class SourceTests(SynchronousTestCase):
         last = UNTIL_VALUES.removeprefix(INFO) + SET + STRING + b"*0\r\n"
         self.assertEqual(self.run_with(info + empty * 15 + last), (2, ""))
 
+    def test_libraries_not_counted(self) -> None:
+        """A Redis 7 is asked for its functions although its INFO omits their number."""
+        info = bulk(b"redis_version:7.2.4\r\n# Keyspace\r\n")
+        said = self.run_with(info + b"-NOPERM no permissions\r\n")[1]
+        self.assertIn("refuses FUNCTION LIST", said)
+
     def test_slots_move(self) -> None:
         """A key may have gone to a master that was read before."""
         info = bulk(b"cluster_enabled:1\r\n# Keyspace\r\n")

@@ -12,15 +12,20 @@ from .migration import LeftOut
 from .redis_connection import RedisLink
 from .stores import Store
 
+_HAS_FUNCTIONS = re.compile(
+    r"^redis_version:(?![0-6]\.)|^server_name:twisted-kvs", re.M
+)
+_LACKS_THEM = re.compile("is not supported|turned off|does not know|unknown .*command")
+"""Matches the refusals of servers that offer no functions."""
+
 
 def read_libraries(redis: RedisLink, info: str) -> Iterator[Library | LeftOut]:
-    """Yield the libraries of a server, if its ``INFO`` shows that it may have any."""
-    if not re.search("^number_of_libraries:[1-9]|^server_name:twisted-kvs", info, re.M):
+    """Yield the libraries of a server, unless its ``INFO`` shows that it has none."""
+    if "number_of_libraries:0" in info or not _HAS_FUNCTIONS.search(info):
         return
     [reply] = redis.pipeline([[b"FUNCTION", b"LIST", b"WITHCODE"]])
     if not isinstance(reply, list):
-        # A node of 0.6.0, or one without scripts, has no functions.
-        if not re.search("is not supported|turned off|does not know", str(reply)):
+        if "number_of_libraries" in info or not _LACKS_THEM.search(str(reply)):
             yield LeftOut("the functions", "the server refuses FUNCTION LIST", 0)
         return
     for one in map(_fields, reply):
