@@ -15,6 +15,8 @@ from pathlib import Path
 from threading import Event, Thread
 from typing import Any
 
+from tests.resp.test_functions import library
+
 from .commands import CommandCase
 from .demo import free_port
 from .harness import MIB, clean_environment, free_names, start_all, wait_until
@@ -308,6 +310,19 @@ class FollowTests(FollowingCase):
         self.assertIn("keys left out: 2", said)
         self.assertEqual(list(content(*self.ours)), [(0, b"shrinks")])
 
+    def test_refused_library(self) -> None:
+        """The keys still follow, and the command names the library at its end."""
+        self.begin()
+        redis = self.server()
+        with connect(*self.ours) as ours, connect(*redis) as theirs:
+            theirs.execute_command("ACL", "SETUSER", "default", "-function|load")
+            ours.function_load(library("f"))
+            self.spawn("export", "--follow", url(redis))
+            self.wait_for(READY)
+            ours.set("later", 1)
+        self.assertIn("the library f differs", self.ended(5))
+        self.assertEqual(list(content(*redis)), [(0, b"later")])
+
     def test_verify(self) -> None:
         """Each kind of difference is named, and nothing is written."""
         self.begin()
@@ -380,6 +395,21 @@ class ImportTests(FollowingCase):
         self.environ["PATH"] = ""
         self.kvs("import", "dump.rdb", status=2)
         self.assertIn("install redis-server", self.said)
+
+    def test_source_without_scripts(self) -> None:
+        """A node gives its libraries to an import although it runs none."""
+        self.begin(KVS_REDIS_SCRIPTS="0")
+        redis, source = self.server(), self.ours
+        with connect(*redis) as theirs:
+            theirs.function_load(library("f"))
+        self.kvs("import", url(redis))
+        [name] = free_names(1)
+        [target] = self.prepare_nodes([name])
+        start_all(self.nodes[-1:])
+        self.environ = {"KVS_NODE": name}
+        self.kvs("import", url(source))
+        with connect(*target) as client:
+            self.assertEqual(client.fcall("f", 0), 1)
 
     def test_evicted(self) -> None:
         """An import above the cap is no success."""

@@ -229,6 +229,9 @@ class SettingTests(RedisCase):
         line = self.connect()
         for command in ("EVAL", GET, 0), ("EVALSHA", "x", 0), ("SCRIPT", "LOAD", GET):
             self.assert_refused(line.ask(*command), "KVS_REDIS_SCRIPTS")
+        for command in ("FCALL", "list", 0), ("FUNCTION", "LOAD", GET):
+            self.assert_refused(line.ask(*command), "KVS_REDIS_SCRIPTS")
+        self.assertEqual(line.ask("FUNCTION", "list"), [])
 
     def test_time_limit(self) -> None:
         """The time limit is a setting, which its error names."""

@@ -62,8 +62,10 @@ class KnownScripts:
         name = call.command.name
         if name not in _NAMES:
             return call
-        self._lua.check_enabled()
         first, *rest = call.words
+        # A listing runs no code, and an import needs it.
+        if name != "function" or first.upper() != b"LIST":
+            self._lua.check_enabled()
         if name in _BY_HASH:
             if (source := self.find(first)) is not None:
                 command = KEY_COMMANDS[_BY_HASH[name]]

@@ -15,7 +15,7 @@ from .stores import Store
 _HAS_FUNCTIONS = re.compile(
     r"^redis_version:(?![0-6]\.)|^server_name:twisted-kvs", re.M
 )
-_LACKS_THEM = re.compile("is not supported|turned off|does not know|unknown .*command")
+_LACKS_THEM = re.compile("is not supported|does not know|unknown .*command")
 """Matches the refusals of servers that offer no functions."""
 
 
