@@ -311,12 +311,25 @@ class UpdateTests(ReleasedCase):
         self.replace_disk(first)
         self.assertEqual(status(first.name)["protocol"]["version"], PROTOCOL_VERSION)
         self.assertEqual(put(first.name, "k", "v").status, 201)
+        load = "FUNCTION", "LOAD", library("f")
+        self.assertEqual(ask_redis(self.redis_ports[first.name], *load), b"f")
         self.start_released(*older)
         wait_until("it falls back", lambda: self.uses(PROTOCOL_MIN))
         self.wait_for_value("v")
         first.stop()
         self.start_released(first)
         self.wait_for_value("v")
+        for port in self.redis_ports.values():
+            self.assertEqual(ask_redis(port, "KEYS", "*"), [b"k"])
+        for node in self.nodes:
+            node.stop()
+        self.start_current(*self.nodes)
+        wait_until("all are updated", lambda: self.uses(PROTOCOL_VERSION))
+        for port in self.redis_ports.values():
+            self.assertEqual(ask_redis(port, "FCALL", "f", "0"), 1)
+            # The last release has counted the library as a key of this database.
+            counted = converse(("127.0.0.1", port), [("SELECT", "4"), ("DBSIZE",)])
+            self.assertRegex(counted, rb"^\+OK\r\n:0\r\n")
 
     def replace_disk(self, node: NodeProcess) -> None:
         """Start a node with today's program and an empty data directory."""

@@ -12,13 +12,14 @@ import apsw
 from msgspec.structs import replace
 
 from twisted_kvs.core.gc.usage import measure
+from twisted_kvs.core.rows import CATALOG
 from twisted_kvs.storage.api import VersionSummary, first_outlines
 from twisted_kvs.storage.tally import Tally
 
 from .columns import ActorNumbers
 from .key_counts import ReadableRows
 from .pieces import LENGTH
-from .queries import LIVE_FROM_KEY
+from .queries import LIVE_FROM_KEY, OF_KEY
 from .schema import Record
 from .write_buffer import select_stored
 
@@ -51,6 +52,8 @@ def with_usage(connection: apsw.Connection, record: Record) -> Record:
         for key, length, expires, stage in connection.execute(_SIZES)
         if stage in visible
     )
+    if not record.knows_catalog and list(connection.execute(OF_KEY, (CATALOG,))):
+        record = replace(record, readable=None)
     tally, rows = Tally(), ReadableRows(connection, ActorNumbers(connection))
     tally.recount(lambda _: record.readable or rows.measure())
     readable = None if tally.count_fault else tally.readable
