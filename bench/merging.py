@@ -212,7 +212,7 @@ def _sent(nodes: list[Node], name: str, form: str, plan: Plan) -> Row:
         max(b - a for a, b in zip(before, after, strict=True)) / plan.changes / 1000,
         unit=" kB",
         at_most=SENT_TARGET_KB,
-        besides=f"mean of {plan.changes} changes, compressed",
+        besides=f"mean of {plan.changes} changes",
     )
 
 
