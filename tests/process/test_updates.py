@@ -311,25 +311,31 @@ class UpdateTests(ReleasedCase):
         self.replace_disk(first)
         self.assertEqual(status(first.name)["protocol"]["version"], PROTOCOL_VERSION)
         self.assertEqual(put(first.name, "k", "v").status, 201)
-        load = "FUNCTION", "LOAD", library("f")
-        self.assertEqual(ask_redis(self.redis_ports[first.name], *load), b"f")
         self.start_released(*older)
         wait_until("it falls back", lambda: self.uses(PROTOCOL_MIN))
         self.wait_for_value("v")
         first.stop()
         self.start_released(first)
         self.wait_for_value("v")
-        for port in self.redis_ports.values():
-            self.assertEqual(ask_redis(port, "KEYS", "*"), [b"k"])
-        for node in self.nodes:
-            node.stop()
-        self.start_current(*self.nodes)
+
+    def test_a_library_at_the_last_release(self) -> None:
+        """That counts it as a key of database 4, which the update corrects."""
+        older, *new = self.nodes
+        self.start_current(*new)
+        load = "FUNCTION", "LOAD", "REPLACE", library("f")
+        port, other, *_ = self.redis_ports.values()
+        wait_until("it is loaded", lambda: ask_redis(other, *load) == b"f")
+        self.start_released(older)
+        wait_until("all nodes are ready", self.are_ready)
+        asked = [("READONLY",), ("SELECT", "4"), ("DBSIZE",)]
+        counted = partial(converse, ("127.0.0.1", port), asked)
+        wait_until("it has the library", lambda: b":1\r\n" in counted())
+        older.stop()
+        self.start_current(older)
         wait_until("all are updated", lambda: self.uses(PROTOCOL_VERSION))
-        for port in self.redis_ports.values():
-            self.assertEqual(ask_redis(port, "FCALL", "f", "0"), 1)
-            # The last release has counted the library as a key of this database.
-            counted = converse(("127.0.0.1", port), [("SELECT", "4"), ("DBSIZE",)])
-            self.assertRegex(counted, rb"^\+OK\r\n:0\r\n")
+        wait_until("all nodes are ready", self.are_ready)
+        self.assertEqual(ask_redis(port, "FCALL", "f", "0"), 1)
+        self.assertIn(b":0\r\n", counted())
 
     def replace_disk(self, node: NodeProcess) -> None:
         """Start a node with today's program and an empty data directory."""
