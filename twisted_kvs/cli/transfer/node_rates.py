@@ -2,5 +2,5 @@
 
 from __future__ import annotations
 
-READS_PER_S = 26_700
-WRITES_PER_S = 5_150
+READS_PER_S = 15_300
+WRITES_PER_S = 3_390
