@@ -34,6 +34,8 @@ EDGES = f"""
     PUBLISH {FOREIGN} text; KEYS {FOREIGN}; CONFIG GET cluster-enabled; INFO cluster
 """
 """The commands of one connection in each line."""
+NOT_IN_REDIS = "kvs.", "delifeq", "hgetdel"
+"""Redis 7 lacks the node's own commands, and those of later releases."""
 
 
 class ShardTests(RealMachinesCase, RedisServersCase):
@@ -102,8 +104,7 @@ class ShardTests(RealMachinesCase, RedisServersCase):
         talks: list[Any] = [[x.split() for x in line.split(";")] for line in lines]
         for writes in (True, False):
             calls = [call for call, _ in foreign_calls(writes=writes)]
-            # Redis does not have the node's own commands.
-            talks += [[call] for call in calls if not call[0].startswith("kvs.")]
+            talks += [[call] for call in calls if not call[0].startswith(NOT_IN_REDIS)]
         found = [(talk, converse(ours, talk), converse(theirs, talk)) for talk in talks]
         self.assertEqual([one for one in found if one[1] != one[2]], [])
 
