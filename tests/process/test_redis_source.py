@@ -102,8 +102,14 @@ class SourceTests(SynchronousTestCase):
     def test_libraries_not_counted(self) -> None:
         """A Redis 7 is asked for its functions although its INFO omits their number."""
         info = bulk(b"redis_version:7.2.4\r\n# Keyspace\r\n")
-        said = self.run_with(info + b"-NOPERM no permissions\r\n")[1]
-        self.assertIn("refuses FUNCTION LIST", said)
+        for refusal in (
+            "NOPERM no permissions",
+            "ERR FUNCTION is not supported: functions need 0.7.0 or later",
+            "ERR the replica does not know the command 'kvs.function'",
+        ):
+            said = self.run_with(info + f"-{refusal}\r\n".encode())[1]
+            self.assertIn(f"refuses FUNCTION LIST: {refusal}", said)
+        self.assertEqual(self.run_with(info + b"-ERR unknown command\r\n"), (0, ""))
 
     def test_slots_move(self) -> None:
         """A key may have gone to a master that was read before."""

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import shutil
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from itertools import count, cycle
+from subprocess import run
 from threading import Event, Lock, Thread
 
 from tests.resp.test_functions import library
@@ -319,7 +321,7 @@ class UpdateTests(ReleasedCase):
         self.wait_for_value("v")
 
     def test_a_library_at_the_last_release(self) -> None:
-        """That counts it as a key of database 4, which the update corrects."""
+        """Until the update it counts as a key, and imports say that they lack it."""
         older, *new = self.nodes
         self.start_current(*new)
         load = "FUNCTION", "LOAD", "REPLACE", library("f")
@@ -330,6 +332,10 @@ class UpdateTests(ReleasedCase):
         asked = [("READONLY",), ("SELECT", "4"), ("DBSIZE",)]
         counted = partial(converse, ("127.0.0.1", port), asked)
         wait_until("it has the library", lambda: b":1\r\n" in counted())
+        kvs = [sys.executable, "-m", "twisted_kvs", "import", "--node", new[0].name]
+        verify = [*kvs, "--verify", f"redis://127.0.0.1:{other}"]
+        said = run(verify, capture_output=True, check=False, timeout=60)
+        self.assertIn(b"refuses FUNCTION LIST", said.stdout + said.stderr)
         older.stop()
         self.start_current(older)
         wait_until("all are updated", lambda: self.uses(PROTOCOL_VERSION))

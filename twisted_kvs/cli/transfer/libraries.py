@@ -9,14 +9,15 @@ from typing import Any
 from twisted_kvs.core.functions import Library
 
 from .migration import LeftOut
-from .redis_connection import RedisLink
+from .redis_connection import RedisLink, Refusal
 from .stores import Store
 
 _HAS_FUNCTIONS = re.compile(
     r"^redis_version:(?![0-6]\.)|^server_name:twisted-kvs", re.M
 )
-_LACKS_THEM = re.compile("is not supported|does not know|unknown .*command")
-"""Matches the refusals of servers that offer no functions."""
+_LACKS_THEM = re.compile("is not supported(?!: functions need)|unknown .*command")
+"""Matches the refusals of servers that offer no functions, but not that of a cluster
+in a rolling update, which may have libraries."""
 
 
 def read_libraries(redis: RedisLink, info: str) -> Iterator[Library | LeftOut]:
@@ -25,8 +26,11 @@ def read_libraries(redis: RedisLink, info: str) -> Iterator[Library | LeftOut]:
         return
     [reply] = redis.pipeline([[b"FUNCTION", b"LIST", b"WITHCODE"]])
     if not isinstance(reply, list):
-        if "number_of_libraries" in info or not _LACKS_THEM.search(str(reply)):
-            yield LeftOut("the functions", "the server refuses FUNCTION LIST", 0)
+        why = reply.message if isinstance(reply, Refusal) else "its reply is no list"
+        if "number_of_libraries" in info or not _LACKS_THEM.search(why):
+            yield LeftOut(
+                "the functions", f"the server refuses FUNCTION LIST: {why}", 0
+            )
         return
     for one in map(_fields, reply):
         functions = map(_fields, one[b"functions"])
