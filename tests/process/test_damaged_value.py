@@ -93,5 +93,6 @@ class DamagedValueTests(RedisServersCase):
         )
         converse(port, [load])
         self.damage(self.nodes[0])
+        self.assertNotIn(b"deleted now", converse(port, [["FUNCTION", "FLUSH SYNC"]]))
         replies = converse(port, [call, ["FUNCTION", "FLUSH", "SYNC"], load, call])
-        self.assertRegex(replies, rb"^-.*damaged.*\n-.*deleted now\s+.1\s+f\s+:1")
+        self.assertRegex(replies, rb"^-.*damaged.*\n-.*deleted now.*\n.1\s+f\s+:1")

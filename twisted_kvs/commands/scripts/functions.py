@@ -21,7 +21,7 @@ from twisted_kvs.core.rows import CATALOG
 from .catalog import Catalog, change, read_catalog
 from .source import library_code, library_name
 
-_FLUSHES = b"FLUSH", b"FLUSH SYNC", b"FLUSH ASYNC"
+_FLUSHES = [b"FLUSH"], [b"FLUSH", b"SYNC"], [b"FLUSH", b"ASYNC"]
 
 
 def needs_of_function(words: Sequence[bytes]) -> StepKind:
@@ -41,11 +41,14 @@ def function(keyspace: Keyspace, args: Args) -> Reply:
     try:
         catalog = read_catalog(keyspace)
     except ValueDamaged:
-        if b" ".join([word, *args.rest()]).upper() not in _FLUSHES:
+        if [one.upper() for one in (word, *args.rest())] not in _FLUSHES:
             raise
         keyspace.rows.put(CATALOG, [])
         # No OK: the names are lost, so other groups keep their libraries.
-        return RedisError("ERR the functions were damaged here, and are deleted now")
+        return RedisError(
+            "ERR the functions were damaged here, and are deleted now; with groups, "
+            "send FUNCTION FLUSH to each"
+        )
     match word.upper(), args.rest():
         case b"LOAD", [*options, source]:
             for option in options:
