@@ -7,7 +7,6 @@ from typing import Any
 
 from tests.resp.redis_case import RedisCase
 from twisted_kvs.core.names import parse_name
-from twisted_kvs.core.protocol import PROTOCOL_MIN
 from twisted_kvs.core.settings import Settings
 from twisted_kvs.simulation.world.cluster import SimulatedCluster
 
@@ -19,18 +18,11 @@ VALUE = "v" * 990
 class CappedCase(RedisCase):
     """Fills nodes that have room for a hundred values."""
 
-    def start_capped(
-        self, policy: str, nodes: int = 1, *, older: int = 0, **tuned: Any
-    ) -> None:
-        """
-        Start up to three replicas; further nodes are proxies.
-
-        :param older: how many nodes speak only the protocol of the last release.
-        """
+    def start_capped(self, policy: str, nodes: int = 1, **tuned: Any) -> None:
+        """Start up to three replicas; further nodes are proxies."""
         tuned = {"data_bytes_max": CAP, "eviction_policy": policy, **tuned}
         self.cluster, self.ports = SimulatedCluster(0, settings=Settings(**tuned)), {}
         self.names = [parse_name(f"10.0.0.{n + 1}:8080") for n in range(nodes)]
-        self.cluster.speaks = dict.fromkeys(self.names[nodes - older :], PROTOCOL_MIN)
         self.cluster.start(self.names)
         self.cluster.advance(2)
         self.ask = self.connect().ask

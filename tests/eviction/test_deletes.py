@@ -150,12 +150,3 @@ class DeleteTests(CappedCase):
         self.ask("EXPIRE", "hash", 5)
         self.cluster.advance(1)
         self.assertNotIn("hash", self.left())
-
-    def test_rolling_update(self) -> None:
-        """Beside the last release, joins stay as they were, and no CRDT is renewed."""
-        self.begin(older=1)
-        self.far("TOUCH", *WRITES)
-        self.evict()
-        [version] = self.node(0).replica.antichains.applied("hash")
-        self.assertFalse(has_deferred_delete(version.value))
-        self.assertEqual(self.left(), ["string"])

@@ -78,7 +78,8 @@ class RollBackTests(CommandCase, ReleasedCase, RedisServersCase):
         return client
 
     def test_functions(self) -> None:
-        """The last release gets the keys, and the import names the library."""
+        """Release 0.6.0 gets the keys, and the import names the library."""
+        self.unpack("3a046080")
         new, old = free_names(2)
         [port], self.environ = self.start_nodes([new]), {}
         converse(port, [["FUNCTION", "LOAD", library("f")], ["SET", "k", "v"]])
@@ -88,7 +89,7 @@ class RollBackTests(CommandCase, ReleasedCase, RedisServersCase):
         self.assertIn("left out the library f", self.said)
         self.assertIn(b'"key":"k"', self.kvs("export", "--node", old))
 
-    def test_0_5_0(self) -> None:
+    def test_last_release(self) -> None:
         """Nothing is left out."""
         client = self.roll_back(set())
         sizes = client.run(["HLEN", "wide"], ["LLEN", "jobs"], ["STRLEN", "film"])

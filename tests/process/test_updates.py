@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import shutil
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from itertools import count, cycle
-from subprocess import run
 from threading import Event, Lock, Thread
 
 from tests.resp.test_functions import library
@@ -319,29 +317,6 @@ class UpdateTests(ReleasedCase):
         first.stop()
         self.start_released(first)
         self.wait_for_value("v")
-
-    def test_a_library_at_the_last_release(self) -> None:
-        """Until the update it counts as a key, and imports say that they lack it."""
-        older, *new = self.nodes
-        self.start_current(*new)
-        load = "FUNCTION", "LOAD", "REPLACE", library("f")
-        port, other, *_ = self.redis_ports.values()
-        wait_until("it is loaded", lambda: ask_redis(other, *load) == b"f")
-        self.start_released(older)
-        wait_until("all nodes are ready", self.are_ready)
-        asked = [("READONLY",), ("SELECT", "4"), ("DBSIZE",)]
-        counted = partial(converse, ("127.0.0.1", port), asked)
-        wait_until("it has the library", lambda: b":1\r\n" in counted())
-        kvs = [sys.executable, "-m", "twisted_kvs", "import", "--node", new[0].name]
-        verify = [*kvs, "--verify", f"redis://127.0.0.1:{other}"]
-        said = run(verify, capture_output=True, check=False, timeout=60)
-        self.assertIn(b"refuses FUNCTION LIST", said.stdout + said.stderr)
-        older.stop()
-        self.start_current(older)
-        wait_until("all are updated", lambda: self.uses(PROTOCOL_VERSION))
-        wait_until("all nodes are ready", self.are_ready)
-        self.assertEqual(ask_redis(port, "FCALL", "f", "0"), 1)
-        self.assertIn(b":0\r\n", counted())
 
     def replace_disk(self, node: NodeProcess) -> None:
         """Start a node with today's program and an empty data directory."""

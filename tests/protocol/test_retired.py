@@ -40,15 +40,6 @@ class PushTests(ClusterCase):
         [stored] = self.cluster.disks[self.names[1]].versions("key")
         self.assertEqual(dict(stored.past), retired)
 
-    def test_last_release(self) -> None:
-        """It would take a marker for an actor."""
-        self.older = True
-        self.start(2, k=2)
-        retired = retire_one(self)
-        self.simulation.injector.update(0)
-        self.cluster.advance(3)
-        self.assertEqual(self.pushed(), retired)
-
     def test_restored_backup(self) -> None:
         """A peer that has lost the generation gets the write later, with no warning."""
         self.start(2, k=2)

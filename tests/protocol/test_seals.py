@@ -58,8 +58,8 @@ class ManySealsTests(ClusterCase):
 class BulkSealTests(CappedCase):
     """``KEYS`` expire together."""
 
-    def begin(self, *, older: int = 0) -> None:
-        self.start_capped("noeviction", 3, older=older, data_bytes_max=None)
+    def begin(self) -> None:
+        self.start_capped("noeviction", 3, data_bytes_max=None)
         self.ask("MULTI")
         for key in KEYS:
             self.ask("SET", key, "v", "EX", 1)
@@ -78,11 +78,6 @@ class BulkSealTests(CappedCase):
         self.cluster.advance(6)
         for disk in self.cluster.disks.values():
             self.assertEqual((disk.count(), disk.count_graves()), (0, len(KEYS)))
-
-    def test_older_member(self) -> None:
-        """Each key gets a seal of its own, as that member expects."""
-        self.begin(older=1)
-        self.assertEqual(self.count_rows_after_seals(), [len(KEYS)] * 3)
 
     def test_notifications(self) -> None:
         """Each key has one event, also if it is sealed before that is due."""

@@ -139,17 +139,6 @@ class ReadTests(SpeculationCase):
         self.assertEqual(self.lines[0].ask("GET", "k"), b"new")
 
 
-class OlderTests(SpeculationCase):
-    """The cluster speaks the protocol of the last release."""
-
-    older = True
-
-    def test_none(self) -> None:
-        """Its nodes would not understand them."""
-        self.lines[0].ask("SET", "k", "new")
-        self.assertEqual(self.speculative(), [])
-
-
 class CrashTests(SpeculationCase):
     """The sender dies before its commit."""
 

@@ -67,6 +67,7 @@ BATCH = (
     {"key": "batch/expires", "value": "late", "expires": FAR},
     {"key": "plain/0", "deleted": True},
 )
+LIBRARY = "#!lua name=kept\nredis.register_function('kept', function() return 7 end)"
 REDIS_WRITES: tuple[tuple[str | bytes, ...], ...] = (
     *(("SET", "redis/text", "\u00fc text"), ("SET", "redis/empty", "")),
     *(("SET", "redis/number", "10"), ("SET", "redis/quoted", '"abc"')),
@@ -74,6 +75,7 @@ REDIS_WRITES: tuple[tuple[str | bytes, ...], ...] = (
     *(("SET", "redis/late", "v", "EXAT", FAR), ("SET", "redis/renewed", "v")),
     *(("EXPIREAT", "redis/renewed", FAR), ("MSET", "redis/a", "1", "redis/b", "2")),
     ("DEL", "redis/a"),
+    ("FUNCTION", "LOAD", LIBRARY),
 )
 REDIS_READS = ("GET", "TYPE", "PEXPIRETIME")
 REDIS_KEYS = sorted(
@@ -149,12 +151,15 @@ CRDT_READS = (
     *("ZRANK paged/zset m7", "XPENDING stream/long many", "XPENDING stream/long few"),
     *(f"XINFO GROUPS stream/{name}" for name in ("long", "short", "empty")),
     *("XPENDING stream/short g", "GET id/jobs", "GET pieces/bytes"),
-    "GET freed/expired",
+    *("GET freed/expired", "FCALL kept 0", "4:DBSIZE", "HGETALL cache/hash"),
+    "EXISTS bulk/0",
     *("LRANGE list/late 0 -1", "DBSIZE", "3:DBSIZE", "15:DBSIZE"),
 )
 CACHED = [f"cache/{number:02}" for number in range(20)]
 """Keys that expire in this order, before all others.  The first ones are evicted."""
 CACHED_BYTES = 100_000
+BULK = [f"bulk/{number}" for number in range(40)]
+"""Enough keys for one bulk seal (R9)."""
 UNDELIVERED = "list/undelivered"
 """A list whose element was popped for a client that never read it (R43)."""
 WITH_GROUPS, ASSUMING = "127.0.0.1:21021", "127.0.0.1:21041"
@@ -361,6 +366,7 @@ class Recording:
         self.trim_after_merge(MERGED[1][-1])
         self.merge()
         seals = count_seals()
+        ask_redis(_redis_port(PROXY), "DEL", *BULK)
         self.delete(PROXY, "plain/2")
         wait_until("the delete is sealed", lambda: count_seals() > seals)
         self.wait_equal(REPLICAS)
@@ -469,6 +475,10 @@ class Recording:
         self.keys |= dict.fromkeys(REDIS_KEYS)
         # At one site, so that the commands have one order.
         write_redis(NAMES[1:])
+        # The hash is evicted first, with a deferred delete (R45).
+        for text in "HSET cache/hash a 1", "EXPIRE cache/hash 99000000":
+            send_command(NAMES[1], text)
+        send_command(NAMES[1], "MSET " + " ".join(f"{key} v" for key in BULK))
         ask_redis(_redis_port(PROXY), "RPUSH", UNDELIVERED, "x" * CACHED_BYTES)
         self.wait_equal(REPLICAS)
 

@@ -210,8 +210,3 @@ class CapTests(CappedCase):
         self.cluster.advance(2)
         self.assertIn(self.ask("DBSIZE"), range(150))
         self.assertEqual(self.ask("FCALL", "f", 0), 1)
-
-    def test_older_member(self) -> None:
-        """Functions wait for the end of a rolling update."""
-        self.start_capped("noeviction", 3, older=1, data_bytes_max=None)
-        self.assert_refused(self.ask("FUNCTION", "LOAD", library("f")), "0.7.0")

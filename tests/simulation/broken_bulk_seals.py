@@ -67,12 +67,6 @@ BULK_SEALS = (
         f"{_CLUSTER}.test_only_graves_are_left",
     ),
     _broken(
-        "a bulk seal does not wait for its protocol",
-        "BULK_PROTOCOL = 9",
-        "BULK_PROTOCOL = 0",
-        f"{_CLUSTER}.test_older_member",
-    ),
-    _broken(
         "a bulk seal hides expiries from a slow subscriber",
         "written = *commit.insert, *sealed",
         "written = commit.insert",

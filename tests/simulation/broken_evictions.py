@@ -208,12 +208,6 @@ EVICTIONS = (
         "deletes.DeleteTests.test_after_a_restart",
     ),
     _tested(
-        "deletes are deferred beside the last release",
-        "durable.protocol >= DEFERRING_PROTOCOL",
-        "durable.protocol >= 0",
-        "deletes.DeleteTests.test_rolling_update",
-    ),
-    _tested(
         "a majority key is evicted",
         "return key not in self._majority_keys",
         "return True",
@@ -284,7 +278,7 @@ EVICTIONS = (
         "an eviction removes the items that it has seen",
         (
             (
-                "replica.editor.forgetting(shown, defers=defers_deletes(replica))",
+                "replica.editor.forgetting(shown)",
                 "replica.editor.replacing(siblings, None, 0, below)[0]",
             ),
         ),

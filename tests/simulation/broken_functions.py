@@ -31,12 +31,6 @@ FUNCTIONS = (
         f"{_CLUSTER}.test_clock_behind",
     ),
     _broken(
-        "a library is stored beside an older member",
-        ".protocol() < FUNCTIONS_PROTOCOL",
-        ".protocol() < 0",
-        "tests.resp.test_functions.CapTests.test_older_member",
-    ),
-    _broken(
         "a library stays in its group",
         "await shards.spread_catalog()",
         "pass",

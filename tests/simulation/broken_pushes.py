@@ -61,12 +61,6 @@ SPECULATION = (
     ),
     Mutation(
         "R8",
-        "the last release gets speculative pushes",
-        (("SPECULATING_PROTOCOL = 9", "SPECULATING_PROTOCOL = 0"),),
-        test=f"{_SPECULATION}.OlderTests.test_none",
-    ),
-    Mutation(
-        "R8",
         "a write that may have reached a peer runs again",
         (("self._failed.may_have_spread(dot)", "False"),),
         test=f"{_SPECULATION}.FullDiskTests.test_no_answer",

@@ -232,12 +232,6 @@ REQUESTS = (
     ),
     Mutation(
         "R20",
-        "a past has a marker for the last release",
-        (("pasts = self._protocol.agreed >= MARKING_PROTOCOL", "pasts = True"),),
-        test="tests.protocol.test_retired.PushTests.test_last_release",
-    ),
-    Mutation(
-        "R20",
         "a received past keeps its marker",
         (("message = _with_pasts(message, convert)", "pass"),),
         test="tests.protocol.test_retired.PushTests.test_marker",
@@ -258,12 +252,6 @@ REQUESTS = (
             ),
         ),
         test="tests.protocol.test_retired.JournalTests.test_kill",
-    ),
-    Mutation(
-        "R20",
-        "a store of the last release gets markers",
-        (("MARKING_FORMAT = 9", "MARKING_FORMAT = 8"),),
-        test="tests.storage.sqlite.test_vectors.VectorTests.test_last_release",
     ),
     Mutation(
         "R20",

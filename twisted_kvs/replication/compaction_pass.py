@@ -22,7 +22,6 @@ from twisted.python.failure import Failure
 
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import VersionVector, count_writes, leq
-from twisted_kvs.core.gc.bulk_seals import BULK_PROTOCOL
 from twisted_kvs.core.replica.state import Commit, Pasts
 from twisted_kvs.core.rows import BULK_SEALS
 from twisted_kvs.core.settings import LARGE_BYTES
@@ -181,7 +180,7 @@ class CompactionPasses:
     def _may_seal_in_bulk(self) -> bool:
         """Not if a replica is far behind: it would apply them all in one turn."""
         replica_set, settings = self._replica_set, self._runtime.settings
-        return replica_set.replica.membership.durable.protocol >= BULK_PROTOCOL and all(
+        return all(
             lag <= settings.push_queue_versions_max
             for lag in replica_set.lacked_writes().values()
         )

@@ -24,7 +24,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import CONNECT_TRIPS
 from twisted_kvs.core.causality import Name, VersionVector, leq
 from twisted_kvs.core.errors import PeerError, PeerRefused
-from twisted_kvs.core.gc.retired_actors import MARKING_PROTOCOL, NOTHING
+from twisted_kvs.core.gc.retired_actors import NOTHING
 from twisted_kvs.core.messages.peer import (
     AnnounceView,
     Cap,
@@ -148,19 +148,18 @@ class Messenger:
         retired = self._replica_set.replica.durable.retired
         if not retired.head or isinstance(message, _WITHOUT_MARKERS):
             return message
-        pasts = self._protocol.agreed >= MARKING_PROTOCOL
         known = self._replica_set.of(peer).retired == retired.head
         generation = retired.head if known else NOTHING
         if isinstance(message, Push):
             # The same for all peers, so that its size is known when it is queued.
             generation = self._replica_set.replica.shared_generation
-        return shrink(message, retired, generation, pasts=pasts)
+        return shrink(message, retired, generation)
 
     def as_pushed(self, versions: Sequence[Version]) -> Sequence[Version]:
         """Return versions with the markers that a push gives them, to measure them."""
         replica = self._replica_set.replica
         retired, shared = replica.durable.retired, replica.shared_generation
-        if not shared or self._protocol.agreed < MARKING_PROTOCOL:
+        if not shared:
             return versions
         return convert_pasts(versions, lambda past: retired.pack(past, shared))
 

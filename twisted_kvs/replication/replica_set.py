@@ -32,7 +32,7 @@ from twisted_kvs.core.causality import (
     leq,
 )
 from twisted_kvs.core.cluster.gossip import digest
-from twisted_kvs.core.gc.retired_actors import MARKING_PROTOCOL, NOTHING
+from twisted_kvs.core.gc.retired_actors import NOTHING
 from twisted_kvs.core.messages.peer import (
     Cap,
     DroppedEvictions,
@@ -365,8 +365,7 @@ class ReplicaSet:
         if self.replica.held_back is not None:
             # No peer may find this equal to its own, and so take it for a report (R12).
             vv = including(vv, (Actor(self._members.me), 1))
-        if self.replica.membership.durable.protocol >= MARKING_PROTOCOL:
-            vv = durable.retired.pack(vv, durable.retired.head)
+        vv = durable.retired.pack(vv, durable.retired.head)
         key = (vv, view, count, durable.retired.log, durable.cuts)
         if self._digest is None or self._digest[0] != key:
             made = digest(

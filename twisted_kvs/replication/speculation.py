@@ -5,7 +5,7 @@ waits for two disks at the same time (R8).
 The sender may yet lose these writes.  So they must come after exactly its durable
 state, and a replica takes them only if it has that state, too.
 
-Rules: R8, eager push; R29, protocol version.
+Rule: R8, eager push.
 """
 
 from __future__ import annotations
@@ -19,16 +19,12 @@ from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.versions import Version
 
-SPECULATING_PROTOCOL = 9
-"""The first protocol version with speculative pushes (R29)."""
-
 
 def may_send(replica: Replica, commit: Commit) -> bool:
     """Return whether a commit's writes come after exactly the durable state."""
     had, actor, last = replica.durable.vv, replica.actor, commit.minted[-1]
     return (
-        replica.membership.durable.protocol >= SPECULATING_PROTOCOL
-        and replica.holds_all
+        replica.holds_all
         and last.dot == (actor, had.get(actor, 0) + len(commit.minted))
         and leq(had, commit.minted[0].past)
         and leq(last.past, including(had, last.dot))

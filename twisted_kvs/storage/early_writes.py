@@ -27,7 +27,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_kvs.core.causality import Name
-from twisted_kvs.core.gc.retired_actors import MARKING_PROTOCOL, has_marker
+from twisted_kvs.core.gc.retired_actors import has_marker
 from twisted_kvs.core.messages.retired_markers import convert_pasts
 from twisted_kvs.core.replica.replica import Replica
 from twisted_kvs.core.settings import LARGE_BYTES, MIB, Settings
@@ -121,7 +121,7 @@ class EarlyWrites:
             return Fallback.SIZE
         replica, versions = self._replica, self._unjournaled
         retired = replica.durable.retired
-        if retired.head and replica.membership.durable.protocol >= MARKING_PROTOCOL:
+        if retired.head:
             versions = convert_pasts(versions, retired.shortest)
         try:
             journal.append(JournalRecord(replica.lamport, versions))

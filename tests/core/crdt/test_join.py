@@ -305,9 +305,7 @@ class GenerationTests(SynchronousTestCase):
         world.run([("put", 0, b"a", one), ("pull", 1, 0), ("put", 1, b"c", one)])
         world.run([("put", 0, b"b", one), ("pull", 2, 0), ("put", 2, b"d", one)])
         site = world.sites[0]
-        site.siblings = (
-            sibling(9, site.editor.forgetting(site.siblings[0], defers=True)),
-        )
+        site.siblings = (sibling(9, site.editor.forgetting(site.siblings[0])),)
         world.pull(site, 1)
         world.put(site, b"e", one)
         world.pull(site, 2)

@@ -54,8 +54,8 @@ class ShrinkTests(SynchronousTestCase):
     ) -> None:
         """Rather than read as less than it is."""
         shrunk = shrink(message, RETIRED, RETIRED.head)
-        if shrunk is message:
-            self.assertIs(grow(shrunk, NOBODY), message)
+        if shrunk == message:
+            self.assertIs(grow(shrunk, NOBODY), shrunk)
         elif not isinstance(message, WITH_PAYLOADS):
             self.assertRaises(BadPeerMessage, grow, shrunk, NOBODY)
 

@@ -11,7 +11,6 @@ from tests.storage.commits import NAME, A, version
 from twisted_kvs.core.causality import VersionVector, make_actor
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.core.gc.retired_actors import MARKER, NOBODY
-from twisted_kvs.core.protocol import PROTOCOL_MIN, PROTOCOL_VERSION
 from twisted_kvs.core.replica.state import ReplicaState, Watermark
 
 from .test_files import FilesCase
@@ -24,7 +23,7 @@ OF_MAJORITY = dict.fromkeys(OLD, 3)
 class VectorTests(FilesCase):
     """A store with 2,000 retired actors."""
 
-    protocol, retired = PROTOCOL_VERSION, RETIRED
+    retired = RETIRED
 
     def commit(self, majority: VersionVector = OF_MAJORITY) -> ReplicaState:
         self.written += 1
@@ -36,7 +35,6 @@ class VectorTests(FilesCase):
             vv=self.commits.vv,
             clock={},
             retired=self.retired.encode(),
-            membership=replace(commit.state.membership, protocol=self.protocol),
             majority_writes=(7, {**majority, A: self.written}),
             watermark=Watermark(1, majority),
         )
@@ -63,11 +61,6 @@ class VectorTests(FilesCase):
     def test_small_commit(self) -> None:
         """Neither the record nor the past lists them."""
         self.assertLess(len(self.second_commit()), 1000)
-
-    def test_last_release(self) -> None:
-        """While it may open the store, the record lists all three vectors."""
-        self.protocol = PROTOCOL_MIN
-        self.assertEqual(self.second_commit().count(min(OLD).encode()), 3)
 
     def test_generation_that_is_not_stored(self) -> None:
         """After a rollback, a vector in memory may have such a base."""

@@ -20,7 +20,7 @@ from twisted_kvs.commands.args import Args
 from twisted_kvs.commands.keyspace import Keyspace
 from twisted_kvs.commands.replies import RedisError, Reply
 from twisted_kvs.core.errors import TooLarge
-from twisted_kvs.core.functions import FUNCTIONS_MAX, FUNCTIONS_PROTOCOL, Library
+from twisted_kvs.core.functions import FUNCTIONS_MAX, Library
 from twisted_kvs.core.rows import CATALOG
 
 from .source import library_name
@@ -75,12 +75,7 @@ def _decoded(*values: bytes) -> Catalog:
 
 
 def read_catalog(keyspace: Keyspace) -> Catalog:
-    """Return the catalog as it was before this step; raise during a rolling update."""
-    if keyspace.rows.store_view.node.protocol() < FUNCTIONS_PROTOCOL:
-        raise RedisError(
-            "ERR FUNCTION is not supported: functions need 0.7.0 or later at all "
-            "members; kvs status names those to upgrade, start or remove"
-        )
+    """Return the catalog as it was before this step."""
     return _decoded(*keyspace.rows.stored(CATALOG))
 
 

@@ -16,8 +16,6 @@ from .join import Dated, join_states
 from .lanes import writer_of_lane
 from .state import History, State
 
-DEFERRING_PROTOCOL = 9
-"""From this agreed protocol version on, evictions carry a deferred delete."""
 WRITERS_MAX = 64
 """A deferred delete keeps so many writers, the oldest.  Each eviction adds one while a
 member is away, and that member has the oldest value."""

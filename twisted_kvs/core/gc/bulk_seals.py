@@ -22,8 +22,6 @@ from twisted_kvs.core.errors import ValueDamaged
 from twisted_kvs.core.rows import BULK_SEALS, INTERNAL_VALUE
 from twisted_kvs.core.versions import SEAL_TS, Antichain, Version, is_intact
 
-BULK_PROTOCOL = 9
-"""The first protocol version with bulk seals (R29)."""
 BULK_KEYS_MIN = 16
 """Fewer keys get a seal each, since a bulk seal would save little."""
 RECENT_MAX = 256

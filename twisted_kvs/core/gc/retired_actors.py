@@ -58,8 +58,6 @@ NOTHING = ""
 MARKER = "retired#"
 """The prefix of a marker; the generation's name follows.  Cannot be an actor: the name
 of a node has a port."""
-MARKING_PROTOCOL = 9
-"""From this protocol version on, pasts and the digest of gossip have markers, too."""
 _REMEMBERED_MAX = 8
 _encoder = msgspec.msgpack.Encoder(order="sorted")
 

@@ -38,20 +38,12 @@ class UnknownMarker(BadPeerMessage):
     """A message names a generation that this node has yet to learn."""
 
 
-def shrink(
-    message: _Message, retired: Retired, generation: str, *, pasts: bool = False
-) -> _Message:
-    """
-    Return a message with the marker of ``generation``, which its receiver knows.
-
-    :param pasts: whether the pasts of its versions get the marker, too.
-    """
+def shrink(message: _Message, retired: Retired, generation: str) -> _Message:
+    """Return a message with the marker of ``generation``, which its receiver knows."""
     if not generation or not retired.knows(generation):
         return message
     pack = partial(retired.pack, generation=generation)
-    if pasts:
-        message = _with_pasts(message, pack)
-    return _converted(message, pack, pack)
+    return _converted(_with_pasts(message, pack), pack, pack)
 
 
 def grow(message: _Message, retired: Retired) -> _Message:

@@ -215,20 +215,17 @@ class CrdtEditor:
         writer = writer_of(self._actor(), history.generation)
         return Draft(state, clock.tick, writer, wall_us)
 
-    def forgetting(self, shown: Version, *, defers: bool) -> bytes:
+    def forgetting(self, shown: Version) -> bytes:
         """
         Return the emptied CRDT that evicts a value.  It has seen none of the items,
-        so a concurrent version keeps them all (R45).
-
-        :param defers: whether it carries a deferred delete.
+        so a concurrent version keeps them all (R45).  It carries a deferred delete.
         """
         state = State.of(None)
         with suppress(ValueDamaged):
             old = State.of(shown.value, shown.ts, shown.expires)
             state.kind, state.history.generation = old.kind, old.history.generation
-            if defers:
-                self._sweep(old)
-                state.history.deferred = defer_delete(old, max(shown.ts, 1))
+            self._sweep(old)
+            state.history.deferred = defer_delete(old, max(shown.ts, 1))
         state.history.generation = max(state.history.generation + 1, shown.ts)
         return state.pack()
 

@@ -19,7 +19,6 @@ from typing import TypeAlias
 
 from twisted_kvs.core.causality import VersionVector, join, leq
 from twisted_kvs.core.crdt.contents import is_paged
-from twisted_kvs.core.crdt.evictions import DEFERRING_PROTOCOL
 from twisted_kvs.core.crdt.heads import trees_of
 from twisted_kvs.core.crdt.state import State
 from twisted_kvs.core.errors import ValueDamaged
@@ -117,17 +116,12 @@ def _eviction(replica: Replica, shown: Version, stable: VersionVector) -> _Remov
     key, below = shown.key, max(shown.ts - 1, 0)
     siblings = replica.antichains.applied(key)
     if has_crdt(siblings):
-        emptied = replica.editor.forgetting(shown, defers=defers_deletes(replica))
+        emptied = replica.editor.forgetting(shown)
         return (key, emptied, EMPTIED), below, ()
     # No older write can follow a stable value, so the first phase of R9 is not needed.
     if len(siblings) == 1 and leq(shown.upto, stable):
         return (key, None, EMPTIED), SEAL_TS, ()
     return (key, None, 0), below, _names(siblings)
-
-
-def defers_deletes(replica: Replica) -> bool:
-    """Return whether all members know deferred deletes, which change a join."""
-    return replica.membership.durable.protocol >= DEFERRING_PROTOCOL
 
 
 def _names(siblings: Antichain) -> Evicted:

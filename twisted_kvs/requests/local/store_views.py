@@ -24,7 +24,6 @@ def node_parts(
     replica: Replica,
     *,
     lua: Lua,
-    protocol: Callable[[], int],
     site_rules: SiteRules,
     may_use: Callable[[str], bool],
     has_shortcuts: bool,
@@ -33,7 +32,6 @@ def node_parts(
     return NodeParts(
         rng=runtime.rng,
         wall_us=runtime.wall_us,
-        protocol=protocol,
         lua=lua,
         summaries=replica.antichains.summaries,
         open_values=OpenValues() if has_shortcuts else None,

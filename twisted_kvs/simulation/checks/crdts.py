@@ -194,11 +194,11 @@ class CrdtChecks:
         ):
             demand_replies(before, [one for one in answered if one[0][0] != "KVS.KEEP"])
 
-    def evicted(self, dot: Dot, before: Antichain, *, defers: bool) -> None:
+    def evicted(self, dot: Dot, before: Antichain) -> None:
         """Model an eviction: it has seen no effect, and so removes none (R45)."""
         entry = self._entry(dot)
         entry.is_eviction = True
-        for old in self._joined(before)[0] if defers and has_crdt(before) else ():
+        for old in self._joined(before)[0] if has_crdt(before) else ():
             entry.evicted |= {old, *old.evicted}
 
     def _joined(

@@ -21,7 +21,6 @@ from attrs import define
 
 from twisted_kvs.commands.key_patterns import compiled
 from twisted_kvs.core.causality import VersionVector
-from twisted_kvs.core.crdt.evictions import DEFERRING_PROTOCOL
 from twisted_kvs.core.versions import Antichain, Version, has_crdt, visible
 from twisted_kvs.simulation.excuses.events import Cause
 from twisted_kvs.simulation.excuses.promises import CONVERGE_S
@@ -123,9 +122,8 @@ class EvictionChecks:
                     f"the eviction {eviction} replaces {write}, which its node lacks"
                 )
         if version.key in KEYS:
-            defers = process.node.protocol.agreed >= DEFERRING_PROTOCOL
             with checking("merging"):
-                self._merges.evicted(version.dot, before, defers=defers)
+                self._merges.evicted(version.dot, before)
 
     def check_no_loss(self, siblings: Antichain) -> None:
         """Check that evictions hide no value that has replaced all they removed."""

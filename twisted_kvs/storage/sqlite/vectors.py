@@ -5,8 +5,8 @@ Pasts and VV get a marker.  The two vectors of majority keys cover no generation
 they leave out other writes.  A row of ``meta`` has *earlier* values of them, and the
 record lists what has risen since.
 
-Invariant: a marker is written only after the commits that have stored its generation
-and raised the store's format.  So no rollback leaves a marker that cannot be read.
+Invariant: a marker is written only after the commit that has stored its generation.  So
+no rollback leaves a marker that cannot be read.
 
 Rules: R20, retired actors; R53, majority keys.
 """
@@ -23,7 +23,6 @@ from twisted_kvs.core.gc.retired_actors import NOBODY, Retired, has_marker
 from twisted_kvs.core.replica.state import ReplicaState
 from twisted_kvs.core.wire import WireVector
 
-MARKING_FORMAT = 9
 RISEN_MAX = 16
 """The most entries that a record lists of a vector of majority keys: 800 bytes."""
 _META = "SELECT value FROM meta WHERE name = ?"
@@ -39,18 +38,16 @@ class StoredVectors:
     def __init__(self, connection: apsw.Connection) -> None:
         self._connection = connection
         self._known = self._usable = NOBODY
-        self._packs = False
         self._earlier = self._last = self._risen = _NONE
         self.is_outdated = True
-        """Set by a transaction that may change the format or a row that is cached."""
+        """Set by a transaction that may change a row that is cached."""
 
     def prepare(self) -> None:
         """Learn what is committed; call it before each transaction that packs."""
         if self.is_outdated:
-            if self._connection.pragma("user_version") >= MARKING_FORMAT:
-                self._packs, self._usable = True, self._read(self._usable)
-                self._earlier = self._last = _read_earlier(self._connection)
-                self._risen = _NONE
+            self._usable = self._read(self._usable)
+            self._earlier = self._last = _read_earlier(self._connection)
+            self._risen = _NONE
             self.is_outdated = False
 
     def pack(self, vector: VersionVector) -> VersionVector:
@@ -69,8 +66,6 @@ class StoredVectors:
 
     def pack_state(self, state: ReplicaState) -> ReplicaState:
         """Return a state as the record has it; this may begin the transaction."""
-        if not self._packs:
-            return state
         if (vectors := _of_majority(state)) != self._last:
             risen: list[VersionVector] = [*map(lacking, vectors, self._earlier)]
             has_fallen = not all(map(leq, self._earlier, vectors))

@@ -143,8 +143,8 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
-      # KVS_DRAIN_S, and ample time for the stop itself, which takes less than 4 s.
-      terminationGracePeriodSeconds: 30
+      # KVS_DRAIN_S, and time to hand over much data. Most stops take a few seconds.
+      terminationGracePeriodSeconds: 310
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
