@@ -54,7 +54,7 @@ class ShrinkTests(SynchronousTestCase):
     ) -> None:
         """Rather than read as less than it is."""
         shrunk = shrink(message, RETIRED, RETIRED.head)
-        if shrunk == message:
+        if _encode(shrunk) == _encode(message):
             self.assertIs(grow(shrunk, NOBODY), shrunk)
         elif not isinstance(message, WITH_PAYLOADS):
             self.assertRaises(BadPeerMessage, grow, shrunk, NOBODY)
