@@ -86,13 +86,13 @@ SPECULATION = (
     Mutation(
         "R8",
         "a takeover misses a speculative push that is not durable",
-        (("return not self.of(taken.sender).place", "return False"),),
+        (("return taken.last if is_recent and", "return taken.last if False and"),),
         test=f"{_SPECULATION}.FullDiskTests.test_an_unanswered_trim",
     ),
     Mutation(
         "R8",
         "a read does not wait for its node's own commit",
-        (("if missing and request.waits and", "if False and"),),
+        (("while replica.is_committing(own) and", "while False and"),),
         test=f"{_SPECULATION}.ReadTests.test_a_session_does_not_go_back",
     ),
     Mutation(
@@ -101,6 +101,56 @@ SPECULATION = (
         ((" or self.events.has_readers", ""),),
         test=f"{_SPECULATION}.ReadTests.test_a_notification",
     ),
+)
+
+_SICK = "tests.protocol.test_sick_disks"
+
+SICK_DISKS = tuple(
+    Mutation(rule, what, ((old, new),), test=f"{_SICK}.{test}")
+    for rule, what, old, new, test in (
+        (
+            "R38",
+            "a primary keeps its role after a rollback",
+            "self.primary_order.reconsider()\n        self.members.follow_view()",
+            "self.members.follow_view()",
+            "FailingTests.test_no_read_misses_the_write",
+        ),
+        (
+            "R38",
+            "a stalled replica objects although the next primary has the write",
+            "answer.vectors and covers(answer.vectors.vv, dot)",
+            "False",
+            "StalledReplicaTests.test_handover",
+        ),
+        (
+            "R38",
+            "a takeover waits for a stalled replica without end",
+            "self._runtime.now() < taken.at + limit_s",
+            "True",
+            "StalledReplicaTests.test_only_copy",
+        ),
+        (
+            "R30",
+            "reads wait for the primary's disk",
+            "if is_slow and not",
+            "if False and not",
+            "StalledPrimaryTests.test_reads_go_on",
+        ),
+        (
+            "R30",
+            "the primary shows an older state than a peer has shown in its place",
+            "replica_set.note_shown(found.payload.vector)",
+            "pass",
+            "StalledPrimaryTests.test_no_read_goes_back",
+        ),
+        (
+            "R30",
+            "without a primary, a replica hides the writes that it could not store",
+            "if is_plain and disks",
+            "if False and disks",
+            "FailingTests.test_all_disks_fail",
+        ),
+    )
 )
 
 FRAMES = (

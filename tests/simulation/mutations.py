@@ -41,7 +41,7 @@ from tests.simulation.broken_majority import MAJORITY
 from tests.simulation.broken_pages import PAGES
 from tests.simulation.broken_preloads import PRELOADS
 from tests.simulation.broken_promises import PROMISES
-from tests.simulation.broken_pushes import FRAMES, PACING, SPECULATION
+from tests.simulation.broken_pushes import FRAMES, PACING, SICK_DISKS, SPECULATION
 from tests.simulation.broken_queues import QUEUES
 from tests.simulation.broken_reads import READS
 from tests.simulation.broken_repairs import REPAIRS
@@ -82,6 +82,7 @@ MUTATIONS = (
     *FRAMES,
     *PACING,
     *SPECULATION,
+    *SICK_DISKS,
     *QUEUES,
     *CONSUMER_GROUPS,
     *EVICTIONS,

@@ -449,8 +449,10 @@ class Exchanges:
         replica, before = replica_set.replica, replica_set.replica.applied_vv
         if is_welcome and may_take(replica, versions):
             self._apply_pushed(peer, request, versions)
-            commit = replica.last_commit
-            replica_set.taken = Taken(peer, commit, before, replica.applied_vv)
+            after, last, now = replica.applied_vv, versions[-1].dot, self.runtime.now()
+            replica_set.taken = Taken(
+                peer, replica.last_commit, before, after, last, now
+            )
         if not (versions and covers(replica.applied_vv, dot := versions[-1].dot)):
             return PushAnswer({})
         with suppress(DiskFull):

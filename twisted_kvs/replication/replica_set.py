@@ -173,6 +173,7 @@ class ReplicaSet:
         self._states: dict[Name, PeerState] = {}
         self._digest: tuple[object, bytes] | None = None
         self.taken: Taken | None = None
+        self._shown = EMPTY
         self.clashed = False
         """Whether this node has found foreign writes under its own identity, as after
         cloning a machine, and has not yet repaired that and told its peers (R28)."""
@@ -303,16 +304,29 @@ class ReplicaSet:
         """Return the writes that a node, maybe this one, is known to have on disk."""
         return self.replica.durable.vv if name == self._members.me else self.of(name).vv
 
-    @property
-    def commits_speculation(self) -> bool:
+    def awaited_speculation(self) -> Dot | None:
         """
-        Whether this node still commits a speculative push that its sender may have
-        lost, since that has left the failover order.  The next primary needs it (R38).
+        Return the last write of a speculative push that the next primary should wait
+        for: this node still commits it, and its sender, which has left the failover
+        order, may have lost it (R38).
         """
-        taken = self.taken
+        taken, limit_s = self.taken, 2 * self._runtime.settings.dead_after_s
         if taken is None or taken.commit <= self.replica.durable_commit:
-            return False
-        return not self.of(taken.sender).place
+            return None
+        is_recent = self._runtime.now() < taken.at + limit_s
+        return taken.last if is_recent and not self.of(taken.sender).place else None
+
+    def note_shown(self, vector: VersionVector) -> None:
+        """Record the writes that a peer has shown to a client in this node's place."""
+        self._shown = join(self._shown, vector)
+
+    def shown_by_peers(self) -> VersionVector:
+        """Return those writes for as long as this node commits its own among them."""
+        if self._shown:
+            actor = self.replica.actor
+            if covers(self.replica.durable.vv, (actor, self._shown.get(actor, 0))):
+                self._shown = EMPTY
+        return self._shown
 
     def to_read_at(self, primary: Name | None) -> VersionVector:
         """

@@ -52,6 +52,8 @@ class Taken(NamedTuple):
     before: VersionVector
     """The sender's durable state, which is closed."""
     after: VersionVector
+    last: Dot
+    at: float
 
 
 @dataclass(slots=True, eq=False)

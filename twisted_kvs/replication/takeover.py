@@ -26,7 +26,7 @@ from twisted.logger import Logger
 from twisted_kvs.cluster.members import Members
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.cluster.sites import ANSWER_TRIPS
-from twisted_kvs.core.causality import Name, VersionVector, leq, own_writes
+from twisted_kvs.core.causality import Name, VersionVector, covers, leq, own_writes
 from twisted_kvs.core.messages.peer import Hello
 
 from .deltas import Pulls
@@ -162,7 +162,7 @@ class Takeover:
             self._next_at = self.runtime.now() + settings.busy_wait_s
         objectors = [n for n, one in zip(names, consents, strict=True) if not one]
         self.objector = objectors[0] if objectors else None
-        if not (objectors or self.replica_set.commits_speculation):
+        if not (objectors or self.replica_set.awaited_speculation()):
             self.primary_order.take_over(term)
         if self.primary_order.is_primary:
             self._vacant_since = None
@@ -223,6 +223,10 @@ class Takeover:
     async def objects(self, asker: Name) -> bool:
         """Return whether this node objects to ``asker`` becoming the primary now."""
         primary_order = self.primary_order
+        if (dot := self.replica_set.awaited_speculation()) is not None:
+            answer = await self.probes.ask(asker, Hello(self.messenger.header()))
+            if not (answer and answer.vectors and covers(answer.vectors.vv, dot)):
+                return True
         before = self._before(asker)
         if before is not None and before != self.members.me:
             # The asker has lost contact with that replica.  This node may have, too.
@@ -231,8 +235,6 @@ class Takeover:
         if primary_order.is_first() or before is not None:
             return True
         if primary_order.has_unconfirmed():
-            return True
-        if self.replica_set.commits_speculation:
             return True
         replica, committer = self.replica_set.replica, self.replica_set.committer
         if committer.early.owed:

@@ -79,6 +79,7 @@ class Door:
     def __post_init__(self) -> None:
         self.has_shortcuts = SHORTCUTS
         self._replica, self._owed = self.replica_set.replica, self.early.owed
+        self._committer = self.replica_set.committer
         self._settings, self._holds = self.runtime.settings, self.runtime.holds
         self._own_order = self.primary_order.of(self._settings.site)
         self._ordered_keys = self.site_rules.ordered_keys or ()
@@ -114,6 +115,8 @@ class Door:
         :param seen: the unsettled writes that its clients have seen; None if the
             clients accept no early answers.
         """
+        if self.replica_set.shown_by_peers() or self._committer.falls_behind:
+            return None  # See ``freshness/sick_disks.py``.
         if not self._owed:
             return DURABLE if not seen or leq(seen, self._replica.durable.vv) else None
         applied = None if seen is None else self.early.for_read(site)
@@ -257,7 +260,7 @@ class Door:
         is_late = request.deadline - now < settings.request_s - settings.push_ack_s
         if is_late and not request.waits:
             return False
-        if self.replica_set.committer.refuses_data or self.lacks(request):
+        if self._committer.refuses_data or self.lacks(request):
             return False
         return not request.needs_primary or (
             self.primary_order.of(options.site).is_primary

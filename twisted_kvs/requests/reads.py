@@ -52,6 +52,7 @@ from .door import Door
 from .early_answers.at_primary import LACKS_EARLY, EarlyAnswers
 from .feed.watching import Watches
 from .freshness.causal_fetch import CausalFetch
+from .freshness.sick_disks import SickDisks
 from .freshness.staleness import StalenessBound
 from .in_flight import InFlight
 from .local.listing_throttle import PageThrottle
@@ -84,6 +85,7 @@ class ReadRequests:
     _lost_writes: LostWrites
     _in_flight: InFlight
     _early: EarlyAnswers
+    _sick_disks: SickDisks
 
     def __attrs_post_init__(self) -> None:
         self.reply = self._queries.reply
@@ -160,6 +162,10 @@ class ReadRequests:
 
     async def _query(self, request: KeyRequest) -> Result:
         result = await self._answer(request)
+        options, disks = request.options, self._sick_disks
+        is_plain = request.waits and options.steps and not options.majority
+        if is_plain and disks.lacks_sound_primary(options.site):
+            result = await disks.read_newest(request, self.read) or result
         if not isinstance(result, Replied) or result.replies:
             return result
         if request.options.majority:
@@ -248,15 +254,15 @@ class ReadRequests:
 
     async def _read_here(self, request: KeyRequest) -> Result:
         """Answer a read here, after waiting for the writes of its payload (R14)."""
+        if request.waits:
+            request = self._sick_disks.after_shown(request)
+            if found := await self._sick_disks.read_during_commit(request):
+                return found
         replica, key, payload = self._replica_set.replica, request.key, request.payload
         counts = request.options.selection == COUNTS
         if request.operation is Operation.KEYS and not counts:
             await self._throttle.turn()
-        missing = replica.lacks(key, payload.vector)
-        if missing and request.waits and replica.is_committing(missing):
-            # Another replica has shown them first (R8), and no reply has a stale mark.
-            await self._early.commit(request.starts_by - self._runtime.now())
-        if missing and replica.lacks(key, payload.vector):
+        if replica.lacks(key, payload.vector):
             await self._fetch.for_read(key, payload.vector, request.deadline)
             payload = replica.durable.expand(payload)
             request = msgspec.structs.replace(request, payload=payload)

@@ -48,7 +48,7 @@ NO_ORDER = (
     *TWO_WINNERS,
     Cause.KILL,
     Cause.NEW_REPLICAS,
-    Cause.FULL_DISK,
+    Cause.FULL_OWING,
     # Commands that need no decision wait 0.6 s for a takeover, and 0.4 s for a silent
     # primary.
     Cause.SLOW_TAKEOVER,
@@ -57,7 +57,11 @@ NO_ORDER = (
 )
 """The faults after which Redis commands need not be linearizable."""
 
-FAILOVER = tuple(cause for cause in NO_ORDER if cause is not Cause.NEW_REPLICAS)
+NO_REPLICA = (*NO_ORDER, Cause.FULL_DISK)
+"""The faults after which a node may reach no primary in time, so that a request which
+needs the primary gets 503 or ``TRYAGAIN``."""
+
+FAILOVER = tuple(cause for cause in NO_REPLICA if cause is not Cause.NEW_REPLICAS)
 """The faults after which a node may close its Redis connections, because a replica
 lacks writes that were answered early (R55)."""
 
@@ -76,10 +80,6 @@ NO_ANSWER = (
 )
 """The faults after which a replica may get a request and not answer in time, so that
 the client gets 504 or ``UNKNOWN``."""
-
-NO_REPLICA = NO_ORDER
-"""The faults after which a node may reach no primary in time, so that a request which
-needs the primary gets 503 or ``TRYAGAIN``."""
 
 HANDOVER = (Cause.STOP, Cause.START, Cause.VIEW_CHANGE)
 """The planned events that may change the primary: stops, starts and view changes.
@@ -148,5 +148,5 @@ a second time.  A kill of the client's node counts, too."""
 DELAYS = (Cause.PAUSE, Cause.SLOW_NETWORK, Cause.SLOW_DISK, Cause.BUSY)
 """The faults that only slow down pops, their replies and their confirmations."""
 
-NO_TURN = tuple(cause for cause in NO_ORDER if cause not in DELAYS)
+NO_TURN = tuple(cause for cause in NO_REPLICA if cause not in DELAYS)
 """The faults after which blocked clients may be served out of their order."""

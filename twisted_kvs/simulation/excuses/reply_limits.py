@@ -9,7 +9,7 @@ from __future__ import annotations
 from twisted_kvs.core.causality import Name
 
 from .events import Cause, Timeline, Verdicts
-from .promises import NO_ORDER, SILENT_S
+from .promises import NO_REPLICA, SILENT_S
 
 REPLY_S = 1.0
 """The limit in a healthy cluster.  Reads and unconditional writes of plain values keep
@@ -69,7 +69,7 @@ def reply_limit_s(
         return FAILOVER_S + travel_s
     # The primary of the node's site and that of the cluster may both change (R48).
     primaries = 2 if ordered and timeline.has_sites and not is_steady else 1
-    is_held = unsettled and timeline.find(NO_ORDER, since=sent - _RECENT_S)
+    is_held = unsettled and timeline.find(NO_REPLICA, since=sent - _RECENT_S)
     return primaries * (REPLY_S + travel_s) + (SILENT_S if is_held else 0)
 
 

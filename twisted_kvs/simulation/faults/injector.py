@@ -20,7 +20,7 @@ from twisted_kvs.node import Node
 from twisted_kvs.requests.view_changes import ViewResult
 from twisted_kvs.simulation.checks.monitor import ANSWER_S, SLACK_S
 from twisted_kvs.simulation.excuses.events import Cause
-from twisted_kvs.simulation.excuses.promises import DELAYS, NO_ORDER, SETTLED_S
+from twisted_kvs.simulation.excuses.promises import DELAYS, NO_REPLICA, SETTLED_S
 from twisted_kvs.simulation.excuses.reply_limits import BUSY_S
 from twisted_kvs.simulation.fault_kinds import NEW_NODES_MAX
 from twisted_kvs.simulation.testbed import DISK_S, Testbed, operation
@@ -275,7 +275,7 @@ class FaultInjector:
         work()
         self.cluster.wait(stopped, limit_s=BUSY_S + STOPPED_S)
         # The node stays for its successor and its clients, which faults may hold up.
-        excuse = timeline.find((*NO_ORDER, *DELAYS), since=began - SETTLED_S)
+        excuse = timeline.find((*NO_REPLICA, *DELAYS), since=began - SETTLED_S)
         limit_s, view = STOPPED_S, process.node.members.view.members
         staying = view.intersection(self.cluster.nodes) - {process.name}
         if self.cluster.settings.majority_keys and 2 * len(staying) <= len(view):

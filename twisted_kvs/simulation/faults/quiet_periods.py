@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from twisted_kvs.simulation.excuses.promises import NO_ORDER, SETTLED_S
+from twisted_kvs.simulation.excuses.promises import NO_REPLICA, SETTLED_S
 from twisted_kvs.simulation.testbed import LOOK_S, Testbed, operation
 
 from .injector import FaultInjector
@@ -29,6 +29,6 @@ class QuietPeriods:
         """Wait until Redis commands must have an order; give up if a fault lasts."""
         cluster, find = self._testbed.cluster, self._testbed.timeline.find
         for _ in range(round(2 * SETTLED_S / LOOK_S)):
-            if not find(NO_ORDER, since=cluster.clock.seconds() - SETTLED_S):
+            if not find(NO_REPLICA, since=cluster.clock.seconds() - SETTLED_S):
                 return
             cluster.advance(LOOK_S)

@@ -1,0 +1,119 @@
+"""R30, R38: a disk that stalls or fails harms only its own node."""
+
+from __future__ import annotations
+
+from itertools import product
+
+from tests.protocol.test_speculation import SpeculationCase
+from tests.selection import slow
+from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.simulation.world.redis_client import SimulatedRedisClient
+from twisted_kvs.web.answers import Answers
+
+STALL_S = 100
+
+
+def reply_within(
+    limit_s: float, line: SimulatedRedisClient, *words: str | int
+) -> object:
+    """Return the reply to a command, or "no reply"."""
+    try:
+        return line.ask(*words, limit_s=limit_s)
+    except AssertionError:
+        return "no reply"
+
+
+class FailingTests(SpeculationCase):
+    """Commits fail."""
+
+    @slow
+    def test_no_read_misses_the_write(self) -> None:
+        """Whichever disk it is, and wherever the clients are."""
+        for sick, writer, reader in product(range(3), range(3), range(4)):
+            self.setUp()
+            self.simulation.injector.full(sick, True)
+            self.assertEqual(self.lines[writer].ask("SET", "k", "new"), "OK")
+            found = self.lines[reader].ask("GET", "k")
+            self.assertEqual(found, b"new", (sick, writer, reader))
+
+    def fail_one_by_one(self) -> None:
+        """Leave an acknowledged write only at node 1, and no replica with a place."""
+        full = self.simulation.injector.full
+        full(0, True)
+        full(2, True)
+        self.assertEqual(self.lines[1].ask("SET", "k", "new"), "OK")
+        full(1, True)
+        self.assertNotEqual(self.lines[1].ask("SET", "other", 1, limit_s=15), "OK")
+
+    def test_all_disks_fail(self) -> None:
+        """No replica can fetch the write, so reads find it where it is."""
+        self.fail_one_by_one()
+        for at in 0, 2, 3, 3, 3:
+            self.assertEqual(self.connect(at).ask("MGET", "k", "x"), [b"new", None])
+
+    def test_writes_at_two_replicas(self) -> None:
+        """A read of both keys is refused rather than wrong."""
+        self.hold_pushes(2)
+        self.simulation.injector.full(0, True)
+        self.simulation.injector.partition(0b0100)
+        Answers(self.node(2)).put("x", b"1", EMPTY_PAYLOAD)
+        self.cluster.advance(0.05)
+        self.fail_one_by_one()
+        self.simulation.injector.heal()
+        self.cluster.advance(5)
+        self.assert_refused(self.lines[3].ask("MGET", "k", "x"), "TRYAGAIN")
+        self.assertEqual(self.lines[3].ask("GET", "k"), b"new")
+
+
+@slow
+class StalledReplicaTests(SpeculationCase):
+    """The disk of node 2 stalls while it stores a speculative push."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.slow_down(2, seconds=STALL_S)
+
+    def test_handover(self) -> None:
+        """Node 1 has the write, and takes over at once."""
+        self.assertEqual(self.lines[2].ask("SET", "k", "new"), "OK")
+        self.simulation.testbed.timeline.stops(self.process(0))
+        self.cluster.stop(self.process(0))
+        self.cluster.advance(0.1)
+        self.assertEqual(reply_within(0.1, self.lines[1], "SETNX", "mutex", 1), 1)
+        self.assertEqual(self.lines[1].ask("GET", "k"), b"new")
+
+    def test_only_copy(self) -> None:
+        """Node 1 waits for a write that no other node has, but not for long."""
+        listener = self.connect(1)
+        listener.ask("SUBSCRIBE", "__keyspace@0__:x")  # So it declines the push.
+        self.cluster.advance(1)
+        self.simulation.injector.full(0, True)
+        self.assert_refused(self.lines[2].ask("INCR", "n", limit_s=3), "UNKNOWN")
+        self.assertEqual(reply_within(5, self.lines[1], "SETNX", "mutex", 1), 1)
+
+
+@slow
+class StalledPrimaryTests(SpeculationCase):
+    """The primary's disk stalls, and gossip spreads the write of its commit."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.slow_down(0, seconds=STALL_S)
+        self.connect(3).send("SET", "k", "new")
+        self.cluster.advance(2)
+
+    def test_reads_go_on(self) -> None:
+        """Also after a write over HTTP, which comes after the stalled one."""
+        for _ in range(2):
+            for line in self.lines[1:3]:
+                self.assertEqual(reply_within(0.1, line, "GET", "x"), None)
+                self.assertEqual(reply_within(0.1, line, "GET", "k"), b"new")
+                self.assertEqual(reply_within(0.1, line, "KEYS", "k"), [b"k"])
+            Answers(self.node(2)).put("web", b"1", EMPTY_PAYLOAD)
+            self.cluster.advance(0.2)
+
+    def test_no_read_goes_back(self) -> None:
+        """Once a client has seen the write, all do."""
+        self.assertEqual(self.lines[0].ask("GET", "k"), b"old")
+        self.assertIn(b"new", [line.ask("GET", "k") for line in self.lines[1:3]])
+        self.assertEqual(self.everywhere("GET", "k"), [b"new"] * 4)

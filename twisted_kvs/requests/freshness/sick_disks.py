@@ -1,0 +1,115 @@
+"""
+Redis reads that go around a disk which stalls or fails, and still keep their order.
+
+While the primary's disk stalls, its peers may already have the writes of its commit.  A
+read that must see these is answered by such a peer.  From then on so are all others,
+until the commit ends: the primary's store would show an older state.
+
+While no replica can store the writes of the others, none can fetch an acknowledged
+write that it lacks.  So a read asks all of them, and takes the newest answer.
+
+Rules: R8, eager push; R30, one order for Redis clients.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+from twisted.internet.defer import ensureDeferred
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.core.causality import EMPTY, Name, join, leq, restrict
+from twisted_kvs.core.errors import NotServing, Overloaded
+from twisted_kvs.core.messages.results import Replied, Result
+from twisted_kvs.core.payload import Payload
+from twisted_kvs.replication.primary import PrimaryOrder
+from twisted_kvs.replication.replica_set import TIER, ReplicaSet
+from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
+from twisted_kvs.requests.request import TOO_BUSY, KeyRequest
+from twisted_kvs.requests.routing.forwarding import Forwarder
+
+SCATTERED = "all disks fail, and no replica has all writes of these keys; try again"
+
+
+@dataclass(eq=False, repr=False)
+class SickDisks:
+    """Answers a Redis read at other replicas if a disk holds it up or hides a write."""
+
+    runtime: Runtime
+    members: Members
+    replica_set: ReplicaSet
+    primary_order: PrimaryOrder
+    forwarder: Forwarder
+    early: EarlyAnswers
+
+    def after_shown(self, request: KeyRequest) -> KeyRequest:
+        """Let a read see the writes that peers have shown in this node's place."""
+        if not (shown := self.replica_set.shown_by_peers()):
+            return request
+        vector, lamport = request.payload
+        return replace(request, payload=Payload(join(vector, shown), lamport))
+
+    async def read_during_commit(self, request: KeyRequest) -> Result | None:
+        """
+        Wait for this node's commit if a read must see its writes.  Return the answer of
+        a peer that has them if the commit is slow, else None.
+
+        :raises Overloaded: if the request's time is up.
+        """
+        replica_set, replica = self.replica_set, self.replica_set.replica
+        own = restrict(request.payload.vector, [replica.actor])
+        is_slow = bool(replica_set.shown_by_peers())
+        while replica.is_committing(own) and not leq(own, replica.durable.vv):
+            if is_slow and not request.options.majority:
+                peers = self.forwarder.targets()
+                holders = [name for name in peers if leq(own, replica_set.of(name).vv)]
+                if (found := await self._ask(request, holders)) and found.fresh:
+                    replica_set.note_shown(found.payload.vector)
+                    return found
+            if await self.early.commit(0) or replica_set.committer.full:
+                break
+            if self.runtime.now() >= request.starts_by:
+                raise Overloaded(TOO_BUSY)
+            is_slow = True
+        return None
+
+    def lacks_sound_primary(self, site: str) -> bool:
+        """Whether no replica in the failover order can store the writes of peers."""
+        order = self.primary_order.of(site)
+        if (first := order.first) is None:
+            return True
+        is_me = first == self.members.me
+        return (order.place if is_me else self.replica_set.of(first).place) >= 2 * TIER
+
+    async def read_newest(
+        self, request: KeyRequest, here: Callable[[KeyRequest], Awaitable[Result]]
+    ) -> Result | None:
+        """
+        Run steps at all near replicas, and return the result that has seen the writes
+        of all the others.  Return None if there is none, but the steps have one key:
+        its writes are then concurrent.
+
+        :param here: runs them at this node.
+        :raises NotServing: if there is none for several keys.
+        """
+        sites, peers = self.members.sites, self.replica_set.serving_peers()
+        asked = [self._ask(request, [n]) for n in peers if not sites.is_distant(n)]
+        results = [await one for one in [*map(ensureDeferred, asked)]]
+        if results and self.replica_set.replica.holds_all:
+            results.append(await here(request.with_options(ordered=False)))
+        found = [one for one in results if isinstance(one, Replied) and one.fresh]
+        seen = [join(one.payload.vector, one.early or EMPTY) for one in found]
+        for one, vector in zip(found, seen, strict=True):
+            if all(leq(other, vector) for other in seen):
+                return one
+        if found and len(request.keys) != 1:
+            raise NotServing(SCATTERED)
+        return None
+
+    async def _ask(self, request: KeyRequest, names: Sequence[Name]) -> Result | None:
+        deadline = self.runtime.now() + self.runtime.settings.request_s
+        unordered = replace(request.with_options(ordered=False), deadline=deadline)
+        return await self.forwarder.forward(unordered, names) if names else None
