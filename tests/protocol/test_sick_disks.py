@@ -89,7 +89,8 @@ class StalledReplicaTests(SpeculationCase):
         self.cluster.advance(1)
         self.simulation.injector.full(0, True)
         self.assert_refused(self.lines[2].ask("INCR", "n", limit_s=3), "UNKNOWN")
-        self.assertEqual(reply_within(5, self.lines[1], "SETNX", "mutex", 1), 1)
+        self.assertEqual(reply_within(3, self.lines[1], "SETNX", "a", 1), "no reply")
+        self.assertEqual(reply_within(2, self.connect(1), "SETNX", "b", 1), 1)
 
 
 @slow

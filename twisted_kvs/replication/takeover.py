@@ -223,16 +223,15 @@ class Takeover:
     async def objects(self, asker: Name) -> bool:
         """Return whether this node objects to ``asker`` becoming the primary now."""
         primary_order = self.primary_order
-        if (dot := self.replica_set.awaited_speculation()) is not None:
-            answer = await self.probes.ask(asker, Hello(self.messenger.header()))
-            if not (answer and answer.vectors and covers(answer.vectors.vv, dot)):
-                return True
         before = self._before(asker)
         if before is not None and before != self.members.me:
             # The asker has lost contact with that replica.  This node may have, too.
             await self.probes.answers(before, self.probe_s())
-            before = self._before(asker)
-        if primary_order.is_first() or before is not None:
+        if (dot := self.replica_set.awaited_speculation()) is not None:
+            answer = await self.probes.ask(asker, Hello(self.messenger.header()))
+            if not (answer and answer.vectors and covers(answer.vectors.vv, dot)):
+                return True
+        if primary_order.is_first() or self._before(asker) is not None:
             return True
         if primary_order.has_unconfirmed():
             return True
