@@ -61,6 +61,20 @@ class AuthFileTests(SynchronousTestCase):
         self.later()
         self.assert_valid(NEW)
 
+    def test_mistyped_revocation(self) -> None:
+        """The node obeys it and warns; tokens that it has signed stay valid."""
+        slip = "revoked:cart,invoice-worker-production"
+        other = TOKEN._replace(name="blog")
+        self.path.write_text(f"{OLD}\n{slip}\n")
+        with capturedLogs() as events:
+            self.clock.pump([LOOK_S] * 4)
+        [warning] = [formatEvent(x) for x in events if x["log_level"] is LogLevel.warn]
+        self.assertIn("mistyped revocation, in line 2", warning)
+        self.assert_valid()
+        for secret in OLD, slip:
+            header = f"Bearer {encode_token(other, secret.encode())}".encode()
+            self.assertEqual(self.file.decode(header), other)
+
     def test_unreadable_for_a_moment(self) -> None:
         """A revoked token is refused as soon as the new file can be read."""
         away = self.path.with_name("away")

@@ -202,6 +202,8 @@ class AuthFile(Service):
     def _warn_of_content(self) -> None:
         if former := self._used.former:
             self._log.warn(_FORMER, path=self._path, lines=", ".join(map(str, former)))
+        for warning in self._used.warnings(self._path):
+            self._log.warn("{text}", text=warning)
         if not self._used.secrets:
             self._log.warn(
                 "the auth file {path} is empty, or has only comments: no token is "

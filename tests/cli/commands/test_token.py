@@ -145,6 +145,26 @@ class RevokeTests(SynchronousTestCase):
         refused = self.kvs("token", "--name=shop", "--rights=read", status=2)
         self.assertIn("choose another", refused.stderr)
 
+    def test_mistyped_revocation(self) -> None:
+        """All commands warn, and what they do outlasts the removal of the line."""
+        name, auth = "invoice-worker-production", self.top / "auth"
+        old, slip = self.issue(name), f"revoked:{name}\n"
+        for path in self.top.rglob("auth"):
+            path.write_text(slip + path.read_text().replace("tor\n", f"tor\n{slip}"))
+        (self.top / "client.env").unlink()
+        results = [
+            self.kvs("token", "--name=shop", "--rights=read"),
+            self.kvs("init", f"--dir={self.top}", "a"),
+            self.kvs("revoke", name),
+        ]
+        for result in results:
+            self.assertIn("mistyped revocation, in line 1, 5:", result.stderr)
+        auth.write_text(auth.read_text().replace(slip, ""))
+        said = self.kvs("init", f"--dir={self.top}", "--update-copies").stderr
+        self.assertEqual(said, "")
+        self.assertTrue(self.accepts(results[0].stdout.strip()))
+        self.assertFalse(self.accepts(old))
+
     def test_operator(self) -> None:
         """``kvs init`` notices, and can issue a valid token again."""
         self.kvs("revoke", "operator")

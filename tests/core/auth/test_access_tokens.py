@@ -177,7 +177,40 @@ class AuthFileTests(SynchronousTestCase):
         lines = ["", *comments, f"{old}  # shop", f"\\#{old}", slashes]
         found = parse_auth_file("\n".join(lines))
         wanted = {7: SECRET, 8: b"#" + SECRET, 9: slashes.encode()}
-        self.assertEqual(found, (wanted, (2, 3, 4, 5, 6), set()))
+        self.assertEqual(found, (wanted, (2, 3, 4, 5, 6), set(), ()))
+
+    def test_bad_revocations(self) -> None:
+        """A mistyped revocation that never was a secret is refused as a revocation."""
+        for line in (
+            *("Revoked shop", "revoke shop", "revoked: shop", "revoked:shop"),
+            *("revoked", "revoked shop, cart", "revoked shop#old", '"revoked shop"'),
+            *("shop/0123456789abcdef", f"revoked {encode_token(CART, SECRET)}"),
+        ):
+            error = self.assertRaises(BadConfiguration, parse_auth_file, f"\n{line}")
+            self.assertIn("bad revocation in line 2", str(error))
+            self.assertNotRegex(str(error), "shop|eyJ")
+
+    def test_revocation_that_is_a_secret(self) -> None:
+        """It still verifies, signs nothing by default, and revokes what it names."""
+        name, token = "invoice-worker-production", encode_token(CART, SECRET)
+        one = f"{name}/0123456789abcdef"
+        for line, revoked in (
+            (f"revoked:{name}", {name}),
+            (f"REVOKED={name},cart  # left", {name, "cart"}),
+            (f"revoke-{one}", {one}),
+            (f"revocation:{name}", set()),
+            (f"revoked:{token}", set()),
+            (f"rediss://:{token}@127.0.0.1:6378/0", set()),
+            (token, set()),
+            (one, set()),
+        ):
+            found = parse_auth_file(f"\n{line}\n{SECRET.decode()}")
+            self.assertEqual(found.secrets, (line.split()[0].encode(), SECRET))
+            self.assertEqual((found.revoked, found.signing), (revoked, [2]))
+            [warning] = found.warnings("auth")
+            self.assertIn("mistyped revocation, in line 2:", warning)
+            self.assertNotRegex(warning, "invoice|eyJ")
+            self.assertEqual(parse_auth_file(line).signing, [1])
 
     def test_bad_lines(self) -> None:
         """A short secret, a sentence or too many lines are an error that shows none."""

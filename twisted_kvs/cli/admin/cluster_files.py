@@ -317,9 +317,12 @@ class ClusterFiles:
                 return "$" not in token
         return False
 
-    def repeated_settings(self) -> Iterator[str]:
-        """Yield a warning for each setting that stands twice in one of the files."""
+    def warnings(self) -> Iterator[str]:
+        """Yield warnings about mistyped revocations, and settings that stand twice."""
         top = self._directory
+        with suppress(BadConfiguration):
+            auth = parse_auth_file(decode(self._original(AUTH)))
+            yield from auth.warnings(top / AUTH)
         for path in sorted([*top.glob("*.env"), *top.glob(f"*/{NODE_ENV}")]):
             with suppress(BadConfiguration):
                 yield from find_repeats(str(path))
@@ -449,8 +452,7 @@ class ClusterFiles:
         """Return a token that lasts as long as a new certificate, and its text."""
         text = decode(self._original(AUTH))
         auth = parse_auth_file(text)
-        signing = list(auth.by_line)
-        if not signing:
+        if not (signing := auth.signing):
             raise BadConfiguration(
                 f"{self._directory / AUTH} has only comments, expected a secret to "
                 "sign a token"

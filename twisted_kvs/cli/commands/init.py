@@ -188,7 +188,7 @@ def init(
         warnings = list(_about_access(directory, files, outdated))
         for_redis = [] if earlier else list(_about_url(files, plan))
         located = {str(node): site for node, site in files.read_sites().items() if site}
-        for warning in (*_about_sites(located.values()), *files.repeated_settings()):
+        for warning in (*_about_sites(located.values()), *files.warnings()):
             echo(f"kvs: {warning}", err=True)
     complete = "" if outdated else f": {directory} has all files for these nodes"
     echo("\n".join(_list_files(written)) or f"nothing written{complete}")

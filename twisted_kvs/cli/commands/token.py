@@ -116,7 +116,7 @@ def token(
     expires_s = int(time.time()) + days * DAY_S
     with one_line_errors():
         content = read_text(auth_file)
-        auth = parse_auth_file(content)
+        auth = _parse(content, auth_file)
         secrets = auth.by_line
         if name in auth.revoked:
             raise BadConfiguration(f"the name {name} is revoked; choose another one")
@@ -124,7 +124,7 @@ def token(
             raise BadConfiguration(
                 f"{auth_file} is empty, or has only comments; expected a secret"
             )
-        line = line or min(secrets)
+        line = line or auth.signing[0]
         if line not in secrets:
             raise BadConfiguration(
                 f"--line: got {line}, but {auth_file} has {len(secrets)} secrets, in "
@@ -165,7 +165,7 @@ def revoke(which: str, auth_file: str) -> None:
 
     path, done, faults = Path(auth_file), [], []
     with one_line_errors():
-        entry, what = _identify(which, parse_auth_file(read_text(auth_file)))
+        entry, what = _identify(which, _parse(read_text(auth_file), auth_file))
         if (above := path.absolute().parent.parent).joinpath(PLAN).exists():
             path = above / path.name  # The given file is a node's copy.
         paths = [path]
@@ -185,6 +185,13 @@ def revoke(which: str, auth_file: str) -> None:
         echo("kvs: check the spelling: there is no list of issued names", err=True)
     if faults:
         raise Failed(f"not revoked in {'; '.join(faults)}")
+
+
+def _parse(content: str, path: str) -> AuthSecrets:
+    auth = parse_auth_file(content)
+    for warning in auth.warnings(path):
+        echo(f"kvs: {warning}", err=True)
+    return auth
 
 
 def _identify(given: str, auth: AuthSecrets) -> tuple[str, str]:
@@ -210,7 +217,9 @@ def _add_revocation(path: Path, entry: str, comment: str) -> None:
     with path.open("r+b", buffering=0) as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         old = read_bytes(str(path))
-        if entry in parse_auth_file(decode(old)).revoked:
+        auth = parse_auth_file(decode(old))
+        # A slip revokes nothing at an older node, and the operator is to delete it.
+        if entry in auth.revoked and not auth.slips:
             return
         text = f"{decode(old).rstrip()}\nrevoked {entry}  # {comment}\n"
         parse_auth_file(text)

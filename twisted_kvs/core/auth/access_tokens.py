@@ -39,9 +39,15 @@ REVOKED_MAX = 1000
 _SECRET = re.compile(rf"([!-~]{{{SECRET_CHARACTERS_MIN},}})(?:\s+#.*)?")
 """Matches a line of an auth file: a secret without blanks, and an optional comment."""
 _NAME = r"[A-Za-z0-9._@-]{1,64}"
-_REVOKED = re.compile(rf"revoked\s+({_NAME}(?:/[0-9a-f]{{16}})?)(?:\s+#.*)?")
+_ENTRY = _NAME + "(?:/[0-9a-f]{16})?"
+_REVOKED = re.compile(rf"revoked\s+({_ENTRY})(?:\s+#.*)?")
 """Matches a line that revokes one token, or all tokens with a name.  It is no comment,
 so that a release which does not know such lines cannot overlook it."""
+_SLIP = re.compile(rf"\W*(?i:revo[ck])|{_NAME}/[0-9a-f]{{16}}$|.{{,99}}eyJ[\w-]+\.eyJ")
+"""Matches a mistyped revocation: a form of the word, the id of a token, or a token."""
+_CLEAR_SLIP = re.compile(rf"(?i:revoked?)[-_:=,]({_ENTRY}(?:,{_ENTRY})*),?")
+"""Matches a mistyped revocation that leaves no doubt about what it revokes."""
+_HOW_TO_REVOKE = "'revoked NAME', in lower case and with one name, as from: kvs revoke"
 _RIGHT = f"(?:{'|'.join(RIGHTS)})"
 _HEADER = b'{"alg":"HS256","typ":"JWT"}'
 
@@ -92,10 +98,28 @@ class AuthSecrets(NamedTuple):
     """The lines that are comments now, but counted as secrets up to release 0.3.0."""
     revoked: frozenset[str] = frozenset()
     """The names of clients, and the ids of single tokens, that are refused."""
+    slips: tuple[int, ...] = ()
+    """The lines, as an editor counts them, whose secrets look like mistyped
+    revocations.  Earlier releases may have signed tokens with them, so they verify."""
 
     @property
     def secrets(self) -> tuple[bytes, ...]:
         return tuple(self.by_line.values())
+
+    @property
+    def signing(self) -> list[int]:
+        """The lines that sign by default: a slip only if there is no other secret."""
+        sound = [n for n, one in self.by_line.items() if not _SLIP.match(one.decode())]
+        return sound or list(self.by_line)
+
+    def warnings(self, path: object) -> list[str]:
+        """Return a warning about the slips, if there are any; it shows none of them."""
+        warning = (
+            f"the auth file {path} has a secret that looks like a mistyped revocation, "
+            f"in line {', '.join(map(str, self.slips))}: anyone who guesses it can "
+            f"issue tokens; replace it with a random secret, or with {_HOW_TO_REVOKE}"
+        )
+        return [warning] if self.slips else []
 
     def sign(self, token: AccessToken, line: int) -> str:
         """Return a new token, signed with the secret in a line."""
@@ -207,10 +231,12 @@ def parse_auth_file(text: str) -> AuthSecrets:
     """
     Return the secrets in an auth file, one per line; without any, no token is valid.
 
+    A secret such as ``revoked:NAME`` also revokes that name.
+
     :raises BadConfiguration: if a line is no secret, revocation or comment, or there
         are too many.  The message shows nothing of the file.
     """
-    secrets, former, revoked = {}, [], set()
+    secrets, former, revoked, slips = {}, [], set(), {}
     for counted, (number, line, is_comment) in enumerate(secret_lines(text), 1):
         found = _SECRET.fullmatch(line)
         if is_comment:
@@ -218,8 +244,15 @@ def parse_auth_file(text: str) -> AuthSecrets:
                 former.append(number)
         elif found:
             secrets[counted] = found[1].encode()
+            if _SLIP.match(found[1]):
+                clear = _CLEAR_SLIP.fullmatch(found[1])
+                slips[number] = clear[1].split(",") if clear else []
         elif revocation := _REVOKED.fullmatch(line):
             revoked.add(revocation[1])
+        elif _SLIP.match(line):
+            raise BadConfiguration(
+                f"got a bad revocation in line {number}, expected {_HOW_TO_REVOKE}"
+            )
         else:
             raise BadConfiguration(
                 f"got a bad secret in line {number}, expected at least "
@@ -235,7 +268,8 @@ def parse_auth_file(text: str) -> AuthSecrets:
             f"got {len(revoked)} revocations, expected at most {REVOKED_MAX}; delete "
             "the lines of tokens that have expired"
         )
-    return AuthSecrets(secrets, tuple(former), frozenset(revoked))
+    revoked.update(*slips.values())
+    return AuthSecrets(secrets, tuple(former), frozenset(revoked), tuple(slips))
 
 
 def _signature(signed: bytes, secret: bytes) -> bytes:
