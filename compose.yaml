@@ -34,8 +34,14 @@ x-node: &node
     - sh
     - -c
     - |
-      host=$${ANNOUNCED_HOST:-$$PUBLISHED_HOST}
-      case $$host in 0.0.0.0 | :: | "[::]") host=127.0.0.1 ;; [!\[]*:*) host="[$$host]" ;; esac
+      host=$$(echo "$${ANNOUNCED_HOST:-$$PUBLISHED_HOST}" | tr A-Z a-z)
+      case $$host in
+        0.0.0.0 | :: | "[::]") host=127.0.0.1 ;;
+        [!\[]*:*) host="[$$host]" ;;
+        0 | false | no | off | null | 1 | true | yes | on)
+          echo "KVS_ANNOUNCE: got $$host, expected a host, or none" >&2
+          exit 2 ;;
+      esac
       if [ "$$host" != none ] && [ "$${KVS_GROUPS:-1}" = 1 ]; then
         export KVS_REDIS_ANNOUNCE="$${KVS_REDIS_ANNOUNCE:-$$host:$$PUBLISHED_PORT}"
       fi
