@@ -96,7 +96,10 @@ LIBRARIES = (
         companions=(":workers",),
     ),
 )
-_NEED_NOTHING = "channels", "django", "dramatiq", "flask", "taskiq"
+_NEED_NOTHING = (
+    *("channels", "django", "dramatiq", "fastapi"),
+    *("flask", "rails", "taskiq"),
+)
 BY_NAME = dict.fromkeys(_NEED_NOTHING, PatternSettings()) | {
     name: library.patterns(prefix)
     for library in LIBRARIES
@@ -116,7 +119,8 @@ def patterns_for(names: Iterable[str]) -> PatternSettings:
         if name.lower() not in BY_NAME:
             raise BadConfiguration(
                 f"got {name[:60]!r}, expected one of: {', '.join(sorted(BY_NAME))}; "
-                "for another queue, name its keys with --majority-keys"
+                "for another queue, name its keys with --majority-keys; caches and "
+                "sessions need no setting"
             )
         patterns |= BY_NAME[name.lower()]
     return patterns

@@ -125,8 +125,19 @@ class InitTests(SynchronousTestCase):
         """Nothing is written, and the error lists the names."""
         for name in "bulmq", "":
             self.assertIn("bull, bullmq", self.init("--for", name, "a", status=2))
-        self.assertIn("commas", self.init("--for", "celery,", "rq", "a", status=2))
         self.assertFalse(self.top.exists())
+
+    def test_space_in_a_list(self) -> None:
+        """The rest of an option's list never becomes a node."""
+        for typed in (
+            *("--for celery, rq", "--for celery rq", "--for celery RQ,resque"),
+            *("--for celery, resque", "--for celery ,resque", "--for celery , resque"),
+            *("--id-keys n, m", "--ordered-keys n ,m", "--majority-keys n\\,, m"),
+        ):
+            self.assertIn("without spaces", self.init(*typed.split(), "a", status=2))
+        self.assertFalse(self.top.exists())
+        self.init("--for=rails", "--id-keys=n\\,", "x=a,gitea", "y=rq")
+        self.assertEqual(self.node("gitea_8080").settings.id_keys, ("n\\,",))
 
     def test_url(self) -> None:
         """It names the balancer if one is needed, the CA, and a token without admin."""
@@ -193,15 +204,36 @@ class InitTests(SynchronousTestCase):
 
     def test_roles(self) -> None:
         """The command names the replicas, and the sites that have only one."""
-        printed = " ".join(self.init("berlin=a,b", "paris=c,d").split())
+        printed = " ".join(self.init("--replicas=3", "berlin=a,b", "paris=c,d").split())
         self.assertIn(
             "b:8080 replica berlin c:8080 replica paris d:8080 proxy", printed
         )
         self.assertRegex(printed, "One replica only: paris. .* --replicas 4")
 
+    def test_two_replicas_at_each_site(self) -> None:
+        """That is the default, as far as the nodes go; a later call never changes K."""
+        printed = self.init("north=c", "office=a,b,e", "south=d")
+        self.assertEqual(re.findall(r"(\w):8080 +proxy", printed), ["e"])
+        self.assertIn("One replica only: north, south.", printed)
+        before = self.node("a_8080")
+        self.init("north=c,f", "office=a,b,e", "south=d")
+        self.init("--start-over")
+        self.assertEqual(self.node("a_8080").replica_count, before.replica_count)
+
+    def test_advice_can_be_followed(self) -> None:
+        """Two nodes at each site are advised only if a cluster can have so many."""
+        shops = [f"shop{n}=a{n}" for n in range(7)]
+        for more in ["office=x,y,z"], ["office=x,y", "kiosk=z"]:
+            self.assertNotIn("--replicas", self.init(*more, *shops))
+            self.setUp()
+        self.assertIn("--replicas 16", self.init("office=x,y", *shops))
+        self.setUp()
+        pairs = [f"{shop},b{n}" for n, shop in enumerate(shops)]
+        self.assertNotIn("only:", self.init("--replicas=16", "office=x,y", *pairs))
+
     def test_start_over(self) -> None:
         """A new cluster has the present nodes, a new secret, and all other settings."""
-        self.init("berlin=a,a:9000", "paris=c,d")
+        self.init("--replicas=3", "berlin=a,a:9000", "paris=c,d")
         self.init("paris=e")
         shutil.rmtree(self.top / "d_8080")
         path = self.top / "a_9000/node.env"

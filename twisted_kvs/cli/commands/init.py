@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import ipaddress
 import os
+import re
 import shlex
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -30,9 +31,18 @@ if TYPE_CHECKING:
     from twisted_kvs.cli.admin.cluster_plan import ClusterPlan
 
 PORT_DEFAULT = 8080
+_JOIN = "join the items of a list with commas, without spaces"
+
+
+def _check_whole(texts: Sequence[str]) -> None:
+    """Refuse a list that the shell has cut at a space: its rest would become nodes."""
+    for text in texts:
+        if re.sub(r"\\.", "_", text).rstrip().endswith(","):
+            raise click.BadParameter(f"{text[-60:]!r} ends with a comma; {_JOIN}")
 
 
 def _patterns(_: object, __: object, texts: Sequence[str]) -> tuple[str, ...]:
+    _check_whole(texts)
     try:
         # Each text alone first: a backslash at its end would escape the comma.
         each = [pattern for text in texts for pattern in parse_patterns(text)]
@@ -47,6 +57,7 @@ def _patterns(_: object, __: object, texts: Sequence[str]) -> tuple[str, ...]:
 def _libraries(_: object, __: object, texts: Sequence[str]) -> PatternSettings | None:
     if not texts:
         return None
+    _check_whole(texts)
     try:
         return patterns_for(" ".join(texts).replace(",", " ").split() or [""])
     except BadConfiguration as error:
@@ -75,7 +86,8 @@ def _libraries(_: object, __: object, texts: Sequence[str]) -> PatternSettings |
 @click.option(
     "--replicas",
     type=click.IntRange(1),
-    help="How many nodes store all data; the others are proxies.  [default: 3]",
+    help="How many nodes store all data; the others are proxies.  "
+    "[default: two of each site, and at least 3]",
 )
 @click.option(
     "--groups",
@@ -156,12 +168,8 @@ def init(
     given = PatternSettings._make(map(others.pop, PatternSettings._fields))
     if not (nodes or update_copies or start_over or any(given) or needed is not None):
         raise click.UsageError("Missing argument 'NODE...'.")
-    # In "--for celery rq", the second library would become a node.
-    if needed is not None and (slips := BY_NAME.keys() & map(str.lower, nodes)):
-        raise click.UsageError(
-            f"{min(slips)} is a library: join libraries with commas, without spaces; "
-            f"for a host with this name, write {min(slips)}:{PORT_DEFAULT}"
-        )
+    if needed is not None or any(given):
+        _check_no_rest(nodes, libraries=() if needed is None else BY_NAME)
     if nodes and start_over:
         raise click.UsageError("--start-over takes no NODE; add new nodes before it")
     # Imported late, since this loads Twisted and cryptography, which is slow.
@@ -174,7 +182,7 @@ def init(
         named, sites = _parse_sites(nodes) if nodes else ((), {})
         files = ClusterFiles(Path(directory), datetime.now(UTC))
         earlier = files.read_plan()
-        plan = _choose_plan(earlier, named, others, directory)
+        plan = _choose_plan(earlier, named, sites, others, directory)
         if any(added := given if needed is None else given | needed):
             plan = files.add_patterns(plan, added)
         if start_over:
@@ -213,9 +221,23 @@ def init(
         echo(warning, err=True)
 
 
+def _check_no_rest(nodes: Sequence[str], libraries: Container[str]) -> None:
+    """Refuse a NODE that is the rest of an option's list, as in ``--for celery rq``."""
+    for text in nodes:
+        if text.startswith(","):
+            raise click.UsageError(f"{text[:60]!r} begins with a comma; {_JOIN}")
+        for host in () if "=" in text else text.lower().replace(",", " ").split():
+            if host in libraries:
+                raise click.UsageError(
+                    f"{host} is a library: {_JOIN}; for a host with this name, write "
+                    f"{host}:{PORT_DEFAULT}"
+                )
+
+
 def _choose_plan(
     earlier: ClusterPlan | None,
     named: tuple[Name, ...],
+    sites: Mapping[Name, str],
     options: dict[str, Any],
     directory: str,
 ) -> ClusterPlan:
@@ -237,7 +259,9 @@ def _choose_plan(
         raise BadConfiguration(
             f"{Path(directory, PLAN)} is missing; name the directory with --dir"
         )
-    plan = earlier or ClusterPlan(named, **given)
+    # The sites take turns in the view, so these are its first members.
+    paired = sum(min(count, 2) for count in Counter(sites.values()).values())
+    plan = earlier or ClusterPlan(named, **{"replicas": max(paired, 3)} | given)
     for name, value in given.items():
         if getattr(plan, name) != value:
             raise BadConfiguration(
@@ -255,6 +279,8 @@ def _list_files(written: Sequence[Path]) -> Iterator[str]:
 
 def _roles(view: Sequence[Name], k: int, sites: Mapping[str, str]) -> Iterator[str]:
     """Yield the lines that say which founding nodes are replicas."""
+    from twisted_kvs.cli.admin.cluster_files import MEMBERS_MAX
+
     replicas, width = holders(view, k, sites), max(map(len, view))
     yield f"\nWith K={k}, these nodes store the data; a proxy only forwards requests:"
     for node in sorted(view, key=lambda node: sites.get(node, "")):
@@ -264,9 +290,13 @@ def _roles(view: Sequence[Name], k: int, sites: Mapping[str, str]) -> Iterator[s
     if lone := [site for site, count in held.items() if count == 1]:
         yield (
             f"One replica only: {', '.join(lone)}. It acknowledges a write before "
-            "another node has it.\nFor two at each site, name two nodes of each, with "
-            f"--replicas {2 * len(held)} and a new --dir."
+            "another node has it."
         )
+        if sum(max(n, 2) for n in Counter(sites.values()).values()) <= MEMBERS_MAX:
+            yield (
+                "For two at each site, name two nodes of each, with "
+                f"--replicas {2 * len(held)} and a new --dir."
+            )
 
 
 def _about_sites(sites: Iterable[str]) -> Iterator[str]:
