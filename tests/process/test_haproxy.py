@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import shutil
 import signal
 import subprocess
@@ -42,12 +43,13 @@ class NameServer(UDPServer):
 
     address = ""
     """Empty: no name exists."""
+    is_asked = False
 
     def finish_request(self, request: Any, client_address: Any) -> None:
         message = dns.Message()
         message.fromStr(request[0])
         message.answer, message.additional = True, []
-        [query] = message.queries
+        [query], self.is_asked = message.queries, True
         if not self.address:
             message.rCode = dns.ENAME
         elif query.type == dns.A:
@@ -74,8 +76,7 @@ class HaproxyTests(ProcessCase):
         self.addCleanup(process.kill)
         return process
 
-    def serve(self, names: Sequence[str], **changes: str) -> None:
-        """Start the nodes that ``kvs init`` has configured."""
+    def init(self, names: Sequence[str]) -> None:
         self.files = Path(self.mktemp()).absolute()
         self.output, self.config = (
             self.files.with_name("log"),
@@ -84,6 +85,12 @@ class HaproxyTests(ProcessCase):
         port = int(names[0].split(":")[1])
         options = f"--dir={self.files}", f"--redis-port={port + 10}"
         self.assertEqual(self.spawn(KVS, "init", *options, *names).wait(), 0)
+        self.listen = f"127.0.0.1:{port + 20}"
+        self.token = read_env_file(str(self.files / "client.env"))["KVS_TOKEN"]
+
+    def serve(self, names: Sequence[str], **changes: str) -> None:
+        """Start the nodes that ``kvs init`` has configured."""
+        self.init(names)
         self.servers = {}
         for path in self.files.glob("*/node.env"):
             settings = read_env_file(str(path))
@@ -96,8 +103,6 @@ class HaproxyTests(ProcessCase):
                 KVS_DATA_DIR=str(path.parent / "data"),
                 **changes,
             )
-        self.listen = f"127.0.0.1:{port + 20}"
-        self.token = read_env_file(str(self.files / "client.env"))["KVS_TOKEN"]
 
     def balance(self, **settings: str) -> None:
         self.spawn(
@@ -211,15 +216,64 @@ class HaproxyTests(ProcessCase):
             self.assertIsNone(client.blpop(["nothing"], 3))
         self.assertNotIn("DNS NX", self.output.read_text())
 
+    def serve_unknown_name(self, host: str) -> NameServer:
+        """Start a node at an address, with a name that HAProxy cannot resolve."""
+        port = int(free_names(1)[0].split(":")[1])
+        listen = {
+            "KVS_LISTEN": f"{host}:{port}",
+            "KVS_REDIS_LISTEN": f"{host}:{port + 10}",
+        }
+        self.serve([f"localhost:{port}"], **listen)
+        # As if the C library had found no address.
+        self.config.write_text(self.config.read_text().replace("libc,none", "none"))
+        return self.use_name_server()
+
+    def test_start_without_dns(self) -> None:
+        """HAProxy reaches the node on its own machine."""
+        self.serve_unknown_name("127.0.0.1")
+        self.balance()
+        with self.client() as client:
+            wait_until("the node answers", lambda: answers(client), 60)
+
+    def test_dns_returns(self) -> None:
+        """After a start without DNS, HAProxy finds a node on another machine."""
+        host = free_names(1)[0].split(":")[0]
+        name_server = self.serve_unknown_name(host)
+        self.balance()
+        wait_until("HAProxy has asked", lambda: name_server.is_asked, 60)
+        with self.client() as client:
+            self.assertFalse(answers(client))
+            name_server.address = host
+            wait_until("the node answers", lambda: answers(client), 60)
+
     def test_dns(self) -> None:
-        """On request, HAProxy follows the address of a name in DNS."""
-        [name] = free_names(1)
-        self.serve([name])
-        host = name.split(":")[0]
-        self.config.write_text(self.config.read_text().replace(host, "ipv4@localhost"))
-        self.use_name_server().address = host
+        """On request, all servers of a node follow the address of its name in DNS."""
+        host = free_names(1)[0].split(":")[0]
+        self.serve_unknown_name(host).address = host
         self.balance(KVS_BALANCER_DNS="1")
-        self.primary()
+        for server in "checked/primary-1", "checked/ready-1", "unchecked/any-1":
+            self.wait_for_log(f"{server} changed its IP", 1)
+        with self.client() as client:
+            wait_until("the node answers", lambda: answers(client), 60)
+
+    def test_dns_switch(self) -> None:
+        """A word for no is not read as yes, and an unknown word is refused."""
+        self.init(["localhost:8080"])
+        self.use_name_server()
+        text = self.config.read_text()
+        self.config.write_text(text.replace("default-server resolvers", ".alert yes #"))
+        for words, wanted in (
+            (["", "0", "false", "no", "off"], []),
+            (["1", "true", "yes", "on"], ["yes"]),
+            (["of", "2"], ["KVS_BALANCER_DNS"]),
+        ):
+            for word in words:
+                self.output.write_text("")
+                self.spawn(
+                    HAPROXY, "-c", "-f", self.config, KVS_BALANCER_DNS=word
+                ).wait()
+                alerts = re.findall(r"ALERT.*\]: '(\w+)", self.output.read_text())
+                self.assertEqual(alerts, wanted, word)
 
     def test_new_ca(self) -> None:
         """HAProxy needs no change to find the primary after a change of the CA."""

@@ -16,11 +16,11 @@ class ComposeTests(SynchronousTestCase):
     """The file for ``compose.yaml``."""
 
     def test_same_lines(self) -> None:
-        """It is the file of ``kvs init``, but for TLS, DNS and the addresses."""
+        """It is the file of ``kvs init``, but for TLS and the addresses."""
         ports = {Name(f"10.0.0.{host}:8080"): 6379 for host in range(21, 25)}
         wanted = haproxy_config(ports).decode().replace(TLS_CHECKS, "")
-        names = wanted[wanted.index("    default-server init") :].split("\nfrontend")[0]
-        wanted = wanted.replace(names, "").replace("127.0.0.1:6378", ":6379")
+        self.assertIn("fd-hard-limit", wanted)
+        wanted = wanted.replace("127.0.0.1:6378", ":6379")
         found = COMPOSE.read_text("utf-8").replace("${KVS_NET}", "10.0.0")
         self.assertEqual(
             found.replace('"', "").partition("\nglobal\n")[2].splitlines(),

@@ -16,8 +16,11 @@ from twisted_kvs.core.names import is_ip
 
 GENERATED = b"# kvs init rewrites this file unless you remove this line.\n"
 BALANCER_HOST, BALANCER_PORT = "127.0.0.1", 6378
+FILE_LIMIT = """\
+    # For about 10,000 clients.  HAProxy allocates for each file that it may open.
+    fd-hard-limit 20000
+"""
 DEFAULTS = """\
-global
     # HAProxy ignores tcp-ut in default-server, and for a name without ipv4@.
     .if feature(EPOLL)  # Linux
         # Well above the 30 s for which a busy node may leave its input unread.
@@ -63,12 +66,22 @@ TLS_CHECKS = """\
 _HEAD = f"""\
 # For HAProxy 2.6 or newer: haproxy -f FILE
 # Redis clients connect to the address in KVS_BALANCER, with TLS as to a node.
-{DEFAULTS}\
+global
+{FILE_LIMIT}{DEFAULTS}"""
+_YES, _NO = (
+    " || ".join(f'streq("$DNS",{word})' for word in words.split())
+    for words in ("1 true yes on", "0 false no off")
+)
+_NAMES = f"""\
     default-server init-addr libc,none
 
 # Only on request, because HAProxy then drops names that DNS lacks, as from /etc/hosts.
-.if defined(KVS_BALANCER_DNS)
+.if {_YES}
     default-server resolvers system
+.elif strneq("$DNS",) && !({_NO})
+    .alert "KVS_BALANCER_DNS: expected 1, true, yes or on, or 0, false, no or off"
+.endif
+
 resolvers system
     parse-resolv-conf
     # Keep the addresses while DNS fails.
@@ -76,36 +89,54 @@ resolvers system
     hold timeout 24d
     hold refused 24d
     hold other 24d
-.endif
-
-frontend redis
-    bind "${{KVS_BALANCER-{BALANCER_HOST}:{BALANCER_PORT}}}"
-    use_backend checked if {{ nbsrv(checked) gt 0 }}
-    default_backend unchecked
-
-backend checked
-    option allbackups
-{CHECKS}{TLS_CHECKS}"""
+""".replace("$DNS", "$KVS_BALANCER_DNS")
+_BY_DNS = f"""
+# If no node answers at an address from HAProxy's start, use those that DNS has now.
+backend dns
+{CHECKS}{TLS_CHECKS}\
+    default-server inter 5s resolvers system resolve-prefer ipv4 init-addr none"""
+_LOCAL = """\
+    # If no name has an address, try this machine.  Clients verify that it is a node.
+    # No checks, since another program may have these ports.
+    option allbackups"""
 
 
 def haproxy_config(redis_ports: Mapping[Name, int]) -> bytes:
     """Return the configuration for some nodes, given the Redis port of each."""
-    return GENERATED + "\n".join([_HEAD, *_servers(redis_ports), ""]).encode()
+    return GENERATED + "\n".join([*_lines(redis_ports), ""]).encode()
 
 
-def _servers(redis_ports: Mapping[Name, int]) -> Iterator[str]:
-    checked, unchecked = [], []
+def _lines(redis_ports: Mapping[Name, int]) -> Iterator[str]:
+    checked, unchecked, named, local_ports = [], [], [], set()
     for number, (node, redis_port) in enumerate(sorted(redis_ports.items()), 1):
         host, _, port = node.rpartition(":")
-        family = "" if is_ip(node) else "ipv4@"
-        checked.append(f"{number} {family}{host}:{redis_port} port {port}")
+        # Else DNS gives an address to only one server of a backend.  Each
+        # default-server line resets this option.
+        family, dup = (
+            ("", "") if is_ip(node) else ("ipv4@", " resolve-opts allow-dup-ip")
+        )
+        checked.append(f"{number} {family}{host}:{redis_port} port {port}{dup}")
         # Without the family, so that a name with only an IPv6 address is reached, too.
-        unchecked.append(f"{number} {host}:{redis_port}")
-    for server in checked:
-        yield f"    server primary-{server} {DEAD_AFTER}"
-    for server in checked:
-        yield f"    server ready-{server} backup inter 5s {DEAD_AFTER}"
+        unchecked.append(f"{number} {host}:{redis_port}{dup}")
+        if family:
+            named.append(checked[-1])
+            local_ports.add(redis_port)
+    yield _HEAD + (_NAMES if named else "")
+    yield "frontend redis"
+    yield f'    bind "${{KVS_BALANCER-{BALANCER_HOST}:{BALANCER_PORT}}}"'
+    for backend in ("checked", "dns") if named else ("checked",):
+        yield f"    use_backend {backend} if {{ nbsrv({backend}) gt 0 }}"
+    yield "    default_backend unchecked\n"
+    yield f"backend checked\n    option allbackups\n{CHECKS}{TLS_CHECKS}"
+    yield from (f"    server primary-{one} {DEAD_AFTER}" for one in checked)
+    yield from (f"    server ready-{x} backup inter 5s {DEAD_AFTER}" for x in checked)
+    if named:
+        yield _BY_DNS
+        yield from (f"    server ready-{one} {DEAD_AFTER}" for one in named)
     yield "\n# If all checks fail, clients wait for a node that accepts connections."
     yield "backend unchecked"
-    for server in unchecked:
-        yield f"    server any-{server} {DEAD_AFTER}"
+    yield from (f"    server any-{one} {DEAD_AFTER}" for one in unchecked)
+    if named:
+        yield _LOCAL
+    for local in sorted(local_ports):
+        yield f"    server local-{local} 127.0.0.1:{local} backup {DEAD_AFTER}"
