@@ -88,7 +88,7 @@ class HaproxyTests(ProcessCase):
         self.listen = f"127.0.0.1:{port + 20}"
         self.token = read_env_file(str(self.files / "client.env"))["KVS_TOKEN"]
 
-    def serve(self, names: Sequence[str], **changes: str) -> None:
+    def serve(self, names: Sequence[str], *flags: str, **changes: str) -> None:
         """Start the nodes that ``kvs init`` has configured."""
         self.init(names)
         self.servers = {}
@@ -100,6 +100,7 @@ class HaproxyTests(ProcessCase):
                 "serve",
                 "--env-file",
                 path,
+                *flags,
                 KVS_DATA_DIR=str(path.parent / "data"),
                 **changes,
             )
@@ -219,11 +220,8 @@ class HaproxyTests(ProcessCase):
     def serve_unknown_name(self, host: str) -> NameServer:
         """Start a node at an address, with a name that HAProxy cannot resolve."""
         port = int(free_names(1)[0].split(":")[1])
-        listen = {
-            "KVS_LISTEN": f"{host}:{port}",
-            "KVS_REDIS_LISTEN": f"{host}:{port + 10}",
-        }
-        self.serve([f"localhost:{port}"], **listen)
+        listen = f"--listen={host}:{port}", f"--redis-listen={host}:{port + 10}"
+        self.serve([f"localhost:{port}"], *listen)
         # As if the C library had found no address.
         self.config.write_text(self.config.read_text().replace("libc,none", "none"))
         return self.use_name_server()
@@ -242,6 +240,7 @@ class HaproxyTests(ProcessCase):
         self.balance()
         wait_until("HAProxy has asked", lambda: name_server.is_asked, 60)
         with self.client() as client:
+            self.wait_for_log("is now serving", 1)
             self.assertFalse(answers(client))
             name_server.address = host
             wait_until("the node answers", lambda: answers(client), 60)
@@ -259,11 +258,11 @@ class HaproxyTests(ProcessCase):
     def test_dns_switch(self) -> None:
         """A word for no is not read as yes, and an unknown word is refused."""
         self.init(["localhost:8080"])
-        self.use_name_server()
-        text = self.config.read_text()
+        text = self.config.read_text().replace("parse-resolv-conf", ".notice asks")
         self.config.write_text(text.replace("default-server resolvers", ".alert yes #"))
         for words, wanted in (
-            (["", "0", "false", "no", "off"], []),
+            ([""], ["asks"]),
+            (["0", "false", "no", "off"], []),
             (["1", "true", "yes", "on"], ["yes"]),
             (["of", "2"], ["KVS_BALANCER_DNS"]),
         ):
@@ -272,7 +271,7 @@ class HaproxyTests(ProcessCase):
                 self.spawn(
                     HAPROXY, "-c", "-f", self.config, KVS_BALANCER_DNS=word
                 ).wait()
-                alerts = re.findall(r"ALERT.*\]: '(\w+)", self.output.read_text())
+                alerts = re.findall(r"cfg:\d+\]: '(\w+)", self.output.read_text())
                 self.assertEqual(alerts, wanted, word)
 
     def test_new_ca(self) -> None:

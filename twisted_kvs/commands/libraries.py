@@ -96,10 +96,7 @@ LIBRARIES = (
         companions=(":workers",),
     ),
 )
-_NEED_NOTHING = (
-    *("channels", "django", "dramatiq", "fastapi"),
-    *("flask", "rails", "taskiq"),
-)
+_NEED_NOTHING = "channels", "django", "dramatiq", "fastapi", "flask", "rails", "taskiq"
 BY_NAME = dict.fromkeys(_NEED_NOTHING, PatternSettings()) | {
     name: library.patterns(prefix)
     for library in LIBRARIES

@@ -83,7 +83,9 @@ _NAMES = f"""\
 .endif
 
 resolvers system
-    parse-resolv-conf
+    .if !({_NO})
+        parse-resolv-conf  # If /etc/resolv.conf is missing, set KVS_BALANCER_DNS=0.
+    .endif
     # Keep the addresses while DNS fails.
     hold nx 24d
     hold timeout 24d
