@@ -160,19 +160,19 @@ class ScriptTests(BusyCase):
     def assert_overloaded(self, request: Deferred[Result]) -> None:
         self.assertRaises(Overloaded, self.cluster.wait, request, limit_s=0.9)
 
-    def test_a_client_gives_up(self) -> None:
-        """Its script does not run if it has closed the connection after a long wait."""
+    def test_a_client_closes(self) -> None:
+        """Its script runs although it has closed the connection after a long wait."""
         *lines, last = self.crowd(self.lines(30))
         self.cluster.advance(15 * SCRIPT_S)
         last.hang_up()
         self.replies(lines)
         self.cluster.advance(1)
-        self.assertEqual(lines[0].ask("GET", "n"), b"29")
+        self.assertEqual(lines[0].ask("GET", "n"), b"30")
 
     def test_a_suspension(self) -> None:
         """Scripts that wait in the queue of a node that is suspended never run."""
-        self.start(1, k=1)
-        self.cluster.advance(1)
+        self.start(2, k=1)
+        self.cluster.advance(2)
         self.slow_down(self.node(0).lua, "run", SCRIPT_S)
         lines = self.crowd(self.lines(30))
         self.cluster.advance(5 * SCRIPT_S)

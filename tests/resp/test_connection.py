@@ -305,8 +305,8 @@ class EndTests(OneNodeCase):
         self.cluster.advance(1)
         self.assertEqual((self.ask("DBSIZE"), self.port_of().connections), (10, 1))
 
-    def test_a_client_that_has_given_up(self) -> None:
-        """Its writes are refused if they have waited while the node stood still."""
+    def test_close_during_a_stall(self) -> None:
+        """The writes run, although they have waited while the node stood still."""
         process = self.cluster.process(self.node(0))
         assert process is not None
         self.cluster.pause(process)
@@ -315,11 +315,8 @@ class EndTests(OneNodeCase):
         row = encode_command("SETNX", "k", "x") + encode_command("PING")
         line = self.send_and_close(only_its_side=True, first=row)
         self.cluster.advance(0.5)
-        # Without a socket, the node cannot look behind the first row.
-        first, _, *others = line.received()
-        self.assertEqual((first, len(others), self.ask("DBSIZE")), (1, 9, 1))
-        for reply in others:
-            self.assert_refused(reply, "may have given up")
+        self.assertEqual(line.received(), [1, "PONG", *["OK"] * 9])
+        self.assertEqual(self.ask("DBSIZE"), 10)
 
     def test_draining(self) -> None:
         """A node that will stop closes connections between two transactions."""
@@ -359,6 +356,10 @@ class EndTests(OneNodeCase):
 
     def test_a_suspended_node(self) -> None:
         """A write that comes after a pause of the node is refused: it may be late."""
+        self.start(2, k=1)
+        self.cluster.advance(2)
+        self.line = self.connect()
+        self.ask = self.line.ask
         self.ask("SET", "a", "old")
         process = self.cluster.process(self.node(0))
         assert process is not None

@@ -1,14 +1,11 @@
 """
-Clients send commands again by themselves: after a timeout, after a closed connection,
-and after ``TRYAGAIN``.  Nothing that has run is then run again.
+Clients send commands again by themselves after a closed connection, and after
+``TRYAGAIN``.  A node does neither in a way that makes them repeat what has run.
 """
 
 from __future__ import annotations
 
-import math
-
 from tests.selection import slow
-from twisted_kvs.requests.write.resent_steps import REFUSED_S
 from twisted_kvs.resp import connection
 from twisted_kvs.resp.closing import FINISH_S, QUIET_S
 from twisted_kvs.resp.connection import RedisConnection
@@ -18,7 +15,7 @@ from twisted_kvs.simulation.world.redis_client import (
 )
 
 from .redis_case import OneNodeCase, RedisCase
-from .test_long_steps import SCRIPTS, LongStepCase, outcome, send_together
+from .test_long_steps import LongStepCase, send_together
 
 INCR, PING = encode_command("INCR", "n"), encode_command("PING")
 SLOW = "INCR runs", "SLEEP 3"
@@ -33,95 +30,6 @@ def side_of(line: SimulatedRedisClient) -> RedisConnection:
 def codes(replies: list[object]) -> list[str]:
     """Return the first word of each reply."""
     return [str(reply).split()[0] for reply in replies]
-
-
-@slow
-class TimeoutTests(LongStepCase):
-    """A client gives up on a long step after two seconds, and sends it again."""
-
-    def give_up(self, at: int) -> None:
-        line = self.connect(at)
-        send_together(line, *SLOW)
-        self.cluster.advance(2)
-        self.assertIsNone(outcome(line))
-        line.hang_up()
-
-    def resend(self, at: int, *, after_s: float = 0.0) -> object:
-        self.cluster.advance(after_s)
-        line = self.connect(at)
-        send_together(line, *SLOW)
-        self.cluster.advance(4.5)
-        return outcome(line)
-
-    def assert_runs_once(self, first: int, second: int, after_s: float = 0.0) -> None:
-        self.give_up(first)
-        self.assert_refused(self.resend(second, after_s=after_s), "BUSY this command")
-        self.assert_everywhere("GET runs", b"1")
-
-    def test_at_the_primary(self) -> None:
-        """The copy is refused."""
-        self.assert_runs_once(0, 0)
-
-    def test_at_other_nodes(self) -> None:
-        """Behind a balancer, each try may reach another node."""
-        self.assert_runs_once(3, 1)
-
-    def test_before_the_report(self) -> None:
-        """The copy reaches the primary before it knows that the client has left."""
-        self.give_up(3)
-        [step] = self.node(0)._resent.steps
-        self.cluster.advance(3, until=lambda: step.until < math.inf)
-        send_together(self.lines[0], *SLOW)
-        self.cluster.advance(4.5)
-        self.assert_refused(outcome(self.lines[0]), "BUSY this command")
-
-    def test_after_the_step(self) -> None:
-        """The client's backoff may outlast the step."""
-        self.assert_runs_once(1, 0, after_s=4)
-
-    def test_step_that_began_late(self) -> None:
-        """The first try has waited for a lock, and has only just begun."""
-        self.start_long("SET gate 0", "SLEEP 2")
-        first, second = self.connect(0), self.connect(0)
-        first.send("SET", "gate", "1")
-        send_together(first, *SLOW)
-        self.cluster.advance(4, until=lambda: "QUEUED" in first.received())
-        self.cluster.advance(0.25)
-        first.hang_up()
-        send_together(second, *SLOW)
-        self.cluster.advance(8)
-        self.assert_everywhere("GET runs", b"1")
-
-    def test_much_later(self) -> None:
-        """The same command runs again when no retry can be under way."""
-        self.give_up(0)
-        self.assertIsInstance(self.resend(0, after_s=2 + REFUSED_S), list)
-        self.assert_everywhere("GET runs", b"2")
-
-    def test_patient_clients(self) -> None:
-        """Equal commands of clients that wait both run."""
-        for at in 0, 3:
-            send_together(self.lines[at], *SLOW)
-            self.cluster.advance(1)
-        self.cluster.advance(7)
-        send_together(self.lines[3], *SLOW)
-        self.cluster.advance(4.5)
-        self.assert_everywhere("GET runs", b"3")
-
-    def test_pipeline(self) -> None:
-        """The commands before the copy are refused, but not those of other clients."""
-        script = encode_command("EVAL", SCRIPTS["SLEEP"], 0, 3)
-        first, second, other = (self.connect(1) for _ in range(3))
-        first.write(INCR + script)
-        self.cluster.advance(2)
-        first.hang_up()
-        self.cluster.advance(2)
-        second.write(INCR + script)
-        other.send("INCR", "other")
-        self.cluster.advance(1)
-        self.assertEqual(codes(second.received()), ["BUSY", "BUSY"])
-        self.assertEqual(other.received(), [1])
-        self.assert_everywhere("GET n", b"1")
 
 
 class RefusalTests(RedisCase):

@@ -62,15 +62,15 @@ class SetTests(SharedCase):
             [line.received() for line in lines], [["OK"], ["OK"], ["OK", 4]]
         )
 
-    def test_a_client_gives_up(self) -> None:
-        """After a stall, the node writes only for the clients that still wait."""
+    def test_a_client_closes(self) -> None:
+        """After a stall, the node also writes for the clients that have closed."""
         lines = self.begin(3)
         self.send(lines, "SET a 1", "SET gone 2", "SET stays 3")
         lines[1].hang_up()
         self.simulation.injector.pause(0, 1500)
         self.cluster.advance(2)
         self.assertEqual(lines[2].received(), ["OK"])
-        self.assertEqual(self.ask_redis("MGET", "gone", "stays"), [None, b"3"])
+        self.assertEqual(self.ask_redis("MGET", "gone", "stays"), [b"2", b"3"])
 
     def test_at_the_cap(self) -> None:
         """A SET that frees room is taken, although its neighbour is refused."""

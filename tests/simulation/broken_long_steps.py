@@ -10,23 +10,13 @@ def _broken(says: str, old: str, new: str, test: str = "") -> Mutation:
     return Mutation("R52", says, ((old, new),), test=named)
 
 
-def _resent(says: str, old: str, new: str, test: str) -> Mutation:
-    named = f"tests.resp.test_retrying_clients.TimeoutTests.{test}"
-    return Mutation("R52", says, ((old, new),), test=named)
-
-
 LONG_STEPS = (
-    _resent(
-        "a step runs again for a client that has timed out",
-        "if any(step.is_abandoned for step in copied):",
-        "if False:",
-        "test_at_the_primary",
-    ),
-    _resent(
-        "a copy runs before the first client's node has reported",
-        "step.until += NOTICE_S + 2 * self._members.longest_delay_s()",
-        "pass",
-        "test_before_the_report",
+    Mutation(
+        "R52",
+        "the commands behind a long step are dropped if their client has closed",
+        (("return self._outlived_pause or", "return self.client.input_ended or"),),
+        test="tests.resp.test_closed_connections.SlowCommandTests"
+        ".test_rest_of_the_pipeline",
     ),
     _broken(
         "a staged batch waits for the next round of gossip",

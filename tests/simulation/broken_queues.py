@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from tests.simulation.mutation import Mutation
 
+_CLOSED = "tests.resp.test_closed_connections.PopTests"
+
 
 def _broken(
     rule: str, says: str, old: str, new: str, *, sites: bool = False, test: str = ""
@@ -101,8 +103,29 @@ QUEUES = (
     _broken(
         "R43",
         "a pop is confirmed although its connection is gone",
-        "self.is_lost or self.has_left()",
+        "misses_reply or self.has_left()",
         "self.has_left()",
+    ),
+    _broken(
+        "R43",
+        "a pop is confirmed although only a balancer has taken its reply",
+        "replies = self._deliveries.probe(replies, self._read_on)",
+        "pass",
+        test=f"{_CLOSED}.test_behind_a_balancer",
+    ),
+    _broken(
+        "R43",
+        "a pop is undone although its client wants no reply",
+        "self.is_lost and not self.output.unwanted",
+        "self.is_lost",
+        test=f"{_CLOSED}.test_without_replies",
+    ),
+    _broken(
+        "R44",
+        "a pop that has not waited ends the pipeline of a closed connection",
+        "isinstance(outcome, ClientLeft) and self._has_waited()",
+        "isinstance(outcome, ClientLeft)",
+        test=f"{_CLOSED}.test_behind_a_pop_that_need_not_block",
     ),
     Mutation(
         "R43",

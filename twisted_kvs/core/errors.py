@@ -161,8 +161,8 @@ class KeyLocked(Overloaded):
 
 class SentAgain(KVSError):
     """
-    The same long step has just run for a client that gave up waiting, so this is
-    probably that client's retry.  Nothing was written (R52).
+    A primary of release 0.7.0 takes a long step for the retry of a client that has
+    timed out.  Nothing was written.  Later releases only pass this error on.
     """
 
     code = "sent_again"

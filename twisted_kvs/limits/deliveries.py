@@ -46,6 +46,7 @@ class Deliveries:
         self._written: deque[_Delivery] = deque()
         self._timer: IDelayedCall | None = None
         self._then: Callable[[], None] | None = None
+        self._has_probed = False
 
     def add(self, outcome: object, settle: Callable[[bool], None]) -> None:
         """Track a reply with pops; ``settle`` is told once whether it arrived."""
@@ -63,6 +64,30 @@ class Deliveries:
             ends[id(outcome)] = end = end + size
         for one in self.unwritten:
             one.end = ends.get(id(one.outcome), 0)
+
+    def probe(self, replies: bytes, then: Callable[[], None]) -> bytes:
+        """
+        Send only the first byte of replies to a client whose input has ended, and hold
+        the outbox for ``RESET_S``.  Return the rest; once is enough for a connection.
+
+        A load balancer acknowledges the first write for a client that is gone, and
+        resets the connection only at the second.
+
+        :param then: called when the outbox sends again.
+        """
+        if self._has_probed:
+            return replies
+        outbox = self._outbox
+        outbox.put(replies[:1])
+        outbox.send()
+        self._has_probed = outbox.is_held = True
+
+        def release() -> None:
+            outbox.is_held = False
+            then()
+
+        self._clock.callLater(RESET_S, release)
+        return replies[1:]
 
     def send(self, replies: bytes) -> None:
         """Send replies, and poll the socket until those to pops have arrived."""

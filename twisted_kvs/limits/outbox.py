@@ -53,6 +53,8 @@ class Outbox:
         self.full = False
         """Whether the socket's send buffer is full, because the client does not
         read."""
+        self.is_held = False
+        """Whether ``send`` must leave the answers in the buffer for now."""
 
     def put(self, *pieces: bytes, counted: int = 0) -> bool:
         """
@@ -70,7 +72,7 @@ class Outbox:
         return first
 
     def send(self) -> None:
-        if self._waiting:
+        if self._waiting and not self.is_held:
             data, self._waiting = b"".join(self._waiting), []
             was_full = self.full
             self._send(data)

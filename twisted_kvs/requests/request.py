@@ -34,8 +34,6 @@ from twisted_kvs.core.values import Converted
 _SEVERAL_KEYS = frozenset({Operation.BATCH, Operation.KEYS, Operation.WATCH})
 _BATCH = Operation.BATCH  # Attributes of an enum are slow before Python 3.12.
 TOO_BUSY = "overloaded: this node is too busy to begin the request in time"
-SLOW_S = 0.5
-"""No client gives up on a request sooner, unless it is told to."""
 _OWN_RESERVE_S, _FORWARDED_RESERVE_S = 0.3, 0.1
 """How long before its limit a request must start, to leave time for a running script or
 for the disk.  A forwarded request has little time in all."""

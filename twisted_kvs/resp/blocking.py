@@ -188,8 +188,9 @@ class BlockingCommand:
         return self._accept(self._node.steps.hand_out(self, unpack_reply(outcome)))
 
     def _accept(self, outcome: Reply) -> Reply:
-        """Return an outcome, or raise it; None if the client is gone."""
-        if isinstance(outcome, ClientLeft):
+        """Return an outcome, or raise it; None if the client has left while blocked."""
+        # After a pop that has not waited, the client's next commands run, as in Redis.
+        if isinstance(outcome, ClientLeft) and self._has_waited():
             self.interrupt()
             return None
         if isinstance(outcome, KVSError):
@@ -197,6 +198,9 @@ class BlockingCommand:
         if not isinstance(outcome, Popped):
             self._client.token()  # It may have expired meanwhile.
         return outcome
+
+    def _has_waited(self) -> bool:
+        return self._client.is_blocked or self._served is not None
 
     # The next members are those of a ``StepClient``.
 
@@ -214,8 +218,7 @@ class BlockingCommand:
         self._client.token()  # It may have expired meanwhile.
         # A worker that has died looks like a client that has closed one direction.  As
         # in Redis, neither waits; a pop that has not waited is like one that cannot.
-        has_waited = self._client.is_blocked or self._served is not None
-        is_gone = has_waited and self._client.input_ended
+        is_gone = self._has_waited() and self._client.input_ended
         return not is_gone and self._client.takes_pops()
 
     def when_sent(self, outcome: Popped, settle: Settle) -> None:

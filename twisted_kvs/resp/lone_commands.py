@@ -48,7 +48,7 @@ class ShortcutConnection(RedisConnection):
             state.check_room(self, state.clients, 0)
         except Overloaded:
             return False
-        self._since = self._woken = began
+        self._since = began
         self._overload_wait.since = None
         if isinstance(plain, str):
             if not client.readonly and (primary := shared.session.primary_for(plain)):
@@ -85,7 +85,7 @@ class ShortcutConnection(RedisConnection):
 
     def _begin(self, began: float, commands: Commands) -> None:
         self.stage, self._is_alone, self._is_ready = RUNNING, True, False
-        self._began = self._waits_since = began
+        self._began = began
         self._begun = began, commands, None
         self._state.clients.requests.used += 1
         self._state.connection_limit.idles(self, False)
@@ -97,7 +97,6 @@ class ShortcutConnection(RedisConnection):
             return
         state.clients.requests.give_back(1)
         self._say(answered, self._began)
-        self._note_wait()
         self.stage = READING
         self.outbox.send()
         self._is_ready = not self.outbox.full

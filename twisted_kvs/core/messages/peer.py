@@ -265,8 +265,6 @@ class Hello(PeerMessage, frozen=True, tag="Hello"):
         dict[Natural, Natural], msgspec.Meta(max_length=READS_SENT_MAX)
     ] = {}
     """When keys were last read, by their hashes, for LRU eviction (R45)."""
-    abandoned: RequestIds = []
-    """Forwarded requests whose clients have left without their replies (R52)."""
 
 
 class HelloAnswer(PeerMessage, frozen=True, tag="HelloAnswer"):

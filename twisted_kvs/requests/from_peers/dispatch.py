@@ -64,7 +64,6 @@ from twisted_kvs.requests.routing.keepalive import KeepAlive
 from twisted_kvs.requests.shortcuts.direct_reads import DirectReads
 from twisted_kvs.requests.steps.sending import StepRequests
 from twisted_kvs.requests.view_changes import ViewRequests
-from twisted_kvs.requests.write.resent_steps import ResentSteps
 from twisted_kvs.storage.committer import Committer
 
 from .forwarded import ForwardedRequests
@@ -99,7 +98,6 @@ class PeerAnswers:
     view_requests: ViewRequests
     voter: Voter
     events: KeyEvents
-    resent: ResentSteps
 
     def answer(
         self,
@@ -251,8 +249,6 @@ class PeerAnswers:
         self.exchanges.heard_hello(sender, hello)
         if self.replica.recent_reads:
             self.replica.recent_reads.known.add(hello.reads)
-        for request_id in hello.abandoned:
-            self.resent.abandon(request_id)
         if objects or hello.awaits:
             awaited = self.keepalive.without_silent(hello.awaits)
             works_on = self.forwarded.works_on(awaited)

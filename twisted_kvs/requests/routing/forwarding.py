@@ -46,7 +46,7 @@ from twisted_kvs.core.replica.executed import forwarding_id
 from twisted_kvs.replication.catch_up_state import OwnStanding
 from twisted_kvs.replication.messenger import Messenger
 from twisted_kvs.replication.replica_set import ReplicaSet
-from twisted_kvs.requests.request import SLOW_S, KeyRequest
+from twisted_kvs.requests.request import KeyRequest
 
 from .hedging import HedgedRead
 from .keepalive import KeepAlive
@@ -285,22 +285,17 @@ class Forwarder:
             left_s = request.deadline - self.runtime.now()
             if 0 <= left_s < settings.write_try_s[0] - settings.answer_reserve_s:
                 request = request.with_options(fetch_s=left_s)
-        began = self.runtime.now()
-        limit_s = request.limit - began
+        limit_s = request.limit - self.runtime.now()
         # The replica keeps the limit itself, unless a step turns out to be long.
         more_s = settings.long_step_s if request.options.steps else 0.0
         trying = ensureDeferred(self.try_one(name, request, limit_s, more_s))
         try:
-            answer = await self._keepalive.wait(
+            return await self._keepalive.wait(
                 trying, name, request.options.id, silence_s=silence_s + travel_s
             )
         except PeerTimedOut:
             self._members.skip(name)
             raise
-        left = request.client_left
-        if left is not None and self.runtime.now() - began > SLOW_S and left():
-            self._keepalive.report_abandoned(name, request.options.id)
-        return answer
 
     async def try_one(
         self, name: Name, request: KeyRequest, limit_s: float, more_s: float = 0.0

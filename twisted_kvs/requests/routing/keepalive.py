@@ -137,11 +137,6 @@ class KeepAlive:
         finally:
             del self._awaited[awaited]
 
-    def report_abandoned(self, peer: Name, request_id: str) -> None:
-        """Tell a replica that its answer to a request came too late for the client."""
-        hello = Hello(self._messenger.header(), abandoned=[request_id])
-        ensureDeferred(self._probes.ask(peer, hello))
-
     def without_silent(self, ids: list[str]) -> list[str]:
         """
         Return request ids without those that this node has passed on to a replica which

@@ -75,9 +75,6 @@ class LongWrites:
         """
         Run a request's first step as a long step, and return the request's result.
         """
-        return await self.executor.resent.watch(request, self._execute(request))
-
-    async def _execute(self, request: KeyRequest) -> Result:
         runtime, settings = self.runtime, self.runtime.settings
         until = runtime.now() + settings.long_step_s + settings.redis_wait_s
         request = replace(request, waits_until=until)
