@@ -37,7 +37,8 @@ _OF_ONE_CLIENT = CapReached, ClientLeft, SentAgain, ValueDamaged
 _Route = TypeVar("_Route", bound=Hashable)
 _Item = TypeVar("_Item")
 HasLeft: TypeAlias = Callable[[], bool]
-"""Returns whether a client may have given up, so that it must not write."""
+"""Returns whether a client must not write: this node has ended its connection, or was
+suspended."""
 Done: TypeAlias = Callable[[list[Reply] | Failure], object]
 """Takes the outcomes of the items that have run, or the failure of their request."""
 
@@ -127,7 +128,7 @@ class SharedRequests(Generic[_Route, _Item]):
             self._leave(route, request.parts)
 
     def _regroup(self, route: _Route, parts: list[Part[_Item]], size: int) -> None:
-        """Send parts again, so many at a time; fail those whose clients gave up."""
+        """Send parts again, so many at a time; fail those that must not write."""
         for at in range(0, len(parts), size):
             staying = []
             for part in parts[at : at + size]:
