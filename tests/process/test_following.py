@@ -371,6 +371,22 @@ class CheckTests(FollowingCase):
         self.assertEqual(found["missing_commands"], {"SWAPDB": 1})
         self.assertEqual([*found["left_out"].values()], [["'huge' in database 3"]])
 
+    def test_functions(self) -> None:
+        """It says that it has not checked them; the manual's rights are enough."""
+        self.environ = {}
+        rights = "~*", "+@read", "+select", "+info"
+        host, port = self.server(
+            *("--user", "ann", "on", ">pw", *rights, "+function|list"),
+            *("--user", "bob", "on", ">pw", *rights),
+        )
+        with connect(host, port) as theirs:
+            theirs.function_load(library("counter"))
+        text = self.kvs("import", "--check", f"redis://ann:pw@{host}:{port}").decode()
+        self.assertIn("counter: their code was not checked", text)
+        self.assertIn("It fits, unless its functions keep state.", text)
+        said = self.kvs("import", "--check", f"redis://bob:pw@{host}:{port}", status=5)
+        self.assertIn(b"the server refuses FUNCTION LIST", said)
+
 
 class ImportTests(FollowingCase):
     """RDB files, and what an import says."""

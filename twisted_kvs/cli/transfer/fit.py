@@ -26,6 +26,7 @@ from twisted_kvs.core.values import VALUE_BYTES_MAX
 from twisted_kvs.resp.commands.table import COMMANDS
 
 from . import node_rates
+from .libraries import read_libraries
 from .migration import LeftOut
 from .redis_connection import RedisLink, RedisTls, RedisUrl, Refusal
 from .redis_source import TYPES, answering, databases_in, fields_of, masters
@@ -88,6 +89,9 @@ class Fit:
     beyond_counts: Counter[str] = field(default_factory=Counter)
     large: list[str] = field(default_factory=list)
     """The first keys above ``LARGE_ITEMS``."""
+    functions: set[str] = field(default_factory=set)
+    """The names of the libraries of functions.  Only running their code would show
+    whether they keep state in variables."""
     libraries: dict[str, None] = field(default_factory=dict)
     patterns: PatternSettings = field(default_factory=PatternSettings)
     """The key patterns that the libraries need."""
@@ -151,6 +155,11 @@ def _check_server(fit: Fit, redis: RedisLink, info: str, *, is_live: bool) -> No
         # Before the scan, whose commands would count.
         _measure(fit, redis, fields)
         fit.syncs_each_write.add(_syncs_each_write(redis, fields))
+    for library in read_libraries(redis, info):
+        if isinstance(library, LeftOut):
+            fit.leave_out(library)
+        else:
+            fit.functions.add(library.name)
     found = list(databases_in(redis.url, info))
     databases = [one for one in found if isinstance(one, int)]
     for one in found:

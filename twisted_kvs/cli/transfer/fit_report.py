@@ -12,7 +12,7 @@ from . import node_rates
 from .fit import LARGE_ITEMS, Fit
 
 SHOWN_MAX = 12
-"""How many missing commands, and how many reasons, the screen has."""
+"""How many missing commands, reasons and libraries of functions the screen has."""
 _WIDTH, _LABEL = 88, 11
 
 
@@ -27,6 +27,7 @@ def as_fields(fit: Fit) -> dict[str, object]:
         "left_out": fit.beyond,
         "writes_per_s": round(fit.writes_per_s),
         "commands_per_s": round(fit.commands_per_s),
+        "unchecked_functions": sorted(fit.functions),
         "libraries": sorted(fit.libraries),
         "settings": fit.settings,
         "queue_settings": fit.patterns.at_one_site().lines(),
@@ -50,7 +51,8 @@ def as_text(fit: Fit) -> str:
     if fit.obstacles:
         verdict = f"It does not fit as it is: {'; '.join(fit.obstacles)}."
     else:
-        verdict = "It fits." if fit.has_statistics else "Its data fits."
+        verdict = "It fits" if fit.has_statistics else "Its data fits"
+        verdict += ", unless its functions keep state." if fit.functions else "."
     return "\n".join([*rows, "", fill(verdict, _WIDTH), "", *_settings(fit)])
 
 
@@ -74,6 +76,10 @@ def _rows(fit: Fit) -> Iterator[tuple[str, str]]:
     if fit.large:
         cost = f"over {LARGE_ITEMS:,} items; a command that uses all takes seconds"
         yield "large", f"{', '.join(fit.large)}: {cost}"
+    if names := sorted(fit.functions):
+        shown = ", ".join(names[:SHOWN_MAX]) + (", ..." if names[SHOWN_MAX:] else "")
+        differs = "unlike in Redis, a library's variables keep nothing between calls"
+        yield "functions", f"{shown}: their code was not checked; {differs}"
     if fit.has_statistics:
         yield (
             "load",
