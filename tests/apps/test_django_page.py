@@ -69,6 +69,25 @@ user = SessionStore(session.session_key)["user"]
 print(user, cache.get("colour"), waiting.get(timeout=90), new)
 """
 """Prints the host of its master, waits for a line, and goes on with the same pools."""
+SITE_TASKS = f"""{TASKS}
+
+@app.task
+def site():
+    return os.environ["SITE"]
+"""
+SITE_VISITOR = """
+from tasks import site
+from django.contrib.sessions.backends.cache import SessionStore
+
+session = SessionStore()
+session["user"] = 17
+session.save()
+print(session.session_key, flush=True)
+users = [SessionStore(key).get("user") for key in input().split()]
+jobs = [site.delay() for _ in range(10)]
+print(users, {job.get(timeout=90) for job in jobs})
+"""
+"""Prints its session's key, and reads those of all sites."""
 
 
 class DjangoPageTests(NodesCase):
@@ -113,12 +132,12 @@ class DjangoPageTests(NodesCase):
         (self.directory / "settings.py").write_text(settings)
         (self.directory / "tasks.py").write_text(TASKS)
 
-    def python(self, *arguments: str) -> subprocess.Popen[str]:
+    def python(self, *arguments: str, **settings: str) -> subprocess.Popen[str]:
         """Start a process of the application."""
         process = subprocess.Popen(
             [sys.executable, *arguments],
             cwd=self.directory,
-            env=self.environ,
+            env=self.environ | settings,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
@@ -149,6 +168,28 @@ class DjangoPageTests(NodesCase):
                 status["primary"] if status.get("standing") == "serving" else None
             )
         return named.pop() if len(named) == 1 else None
+
+    def test_sites_stay_apart(self) -> None:
+        """With the prefixes of the guide on sites, no session or job is shared."""
+        primary = wait_until("there is a primary", self.primary, PATIENCE_S)
+        page = (PROJECT / "docs/guide/sites.md").read_text("utf-8")
+        [settings] = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
+        (self.directory / "settings.py").write_text(settings)
+        (self.directory / "tasks.py").write_text(SITE_TASKS)
+        host, port = primary.split(":")
+        token, ca = self.environ["KVS_TOKEN"], self.environ["KVS_CA"]
+        tls = f"ssl_cert_reqs=required&ssl_ca_certs={ca}"
+        self.environ["REDIS_URL"] = f"rediss://:{token}@{host}:{int(port) + 1}/0?{tls}"
+        sites, keys = ("berlin", "paris"), []
+        visitors = [self.python("-c", SITE_VISITOR, SITE=site) for site in sites]
+        for site, visitor in zip(sites, visitors, strict=True):
+            self.python("-m", "celery", "-A", "tasks", "worker", "-c1", SITE=site)
+            assert visitor.stdout is not None
+            keys.append(visitor.stdout.readline().strip())
+        self.assertEqual(
+            [one.communicate(" ".join(keys), PATIENCE_S)[0] for one in visitors],
+            ["[17, None] {'berlin'}\n", "[None, 17] {'paris'}\n"],
+        )
 
     def test_primary_is_killed(self) -> None:
         """A session and a waiting job survive, and no process needs a restart."""
