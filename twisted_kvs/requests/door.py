@@ -116,7 +116,7 @@ class Door:
             clients accept no early answers.
         """
         if self.replica_set.shown_by_peers() or self._committer.falls_behind:
-            return None  # See ``freshness/sick_disks.py``.
+            return None  # See ``sick_disks.py``.
         if not self._owed:
             return DURABLE if not seen or leq(seen, self._replica.durable.vv) else None
         applied = None if seen is None else self.early.for_read(site)

@@ -52,7 +52,6 @@ from .door import Door
 from .early_answers.at_primary import LACKS_EARLY, EarlyAnswers
 from .feed.watching import Watches
 from .freshness.causal_fetch import CausalFetch
-from .freshness.sick_disks import SickDisks
 from .freshness.staleness import StalenessBound
 from .in_flight import InFlight
 from .local.listing_throttle import PageThrottle
@@ -61,6 +60,7 @@ from .request import TOO_BUSY, KeyRequest, Postponed
 from .routing.forwarding import Forwarder
 from .routing.router import Router
 from .shortcuts.batched_gets import BatchedGets
+from .sick_disks import SickDisks
 
 RELISTS_MAX = 3
 """How often a page of keys is read again if it is stale only because pushes of new

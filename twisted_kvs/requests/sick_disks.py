@@ -27,9 +27,10 @@ from twisted_kvs.core.messages.results import Replied, Result
 from twisted_kvs.core.payload import Payload
 from twisted_kvs.replication.primary import PrimaryOrder
 from twisted_kvs.replication.replica_set import TIER, ReplicaSet
-from twisted_kvs.requests.early_answers.at_primary import EarlyAnswers
-from twisted_kvs.requests.request import TOO_BUSY, KeyRequest
-from twisted_kvs.requests.routing.forwarding import Forwarder
+
+from .early_answers.at_primary import EarlyAnswers
+from .request import TOO_BUSY, KeyRequest
+from .routing.forwarding import Forwarder
 
 SCATTERED = "all disks fail, and no replica has all writes of these keys; try again"
 
