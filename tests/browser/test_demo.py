@@ -99,6 +99,7 @@ class DemoPageTests(BrowserCase):
         self.shows("h1", HEALED)
         self.shows("#versions", "won over", "neither knew")
         self.shows("#hint", "won over")
+        self.shows("#lost", "colour", f"A write, to a write at {self.demo.names[2]}")
         self.shows("#versions h3", "Timeline of the 2 concurrent versions")
         self.shows("#timeline li", '"orange" hidden', "by node 0", "nodes 0, 1 and 2")
         self.shows("#timeline li + li", '"purple" won', "later, by node 2")

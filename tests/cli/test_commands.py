@@ -20,6 +20,7 @@ from twisted_kvs.cli.commands.conflicts import explain
 from twisted_kvs.cli.main import COMMANDS, main
 from twisted_kvs.client import Client
 from twisted_kvs.core.causality import Name
+from twisted_kvs.core.errors import NotFound
 from twisted_kvs.web.api import Answer
 from twisted_kvs.web.bodies import to_json
 
@@ -252,7 +253,9 @@ class ConflictTests(_WithNodes):
         self.assertRegex(
             result.stdout,
             r'^"right" won over "left": written 0\.\d\d s later \(node 1, node 0\); '
-            r"neither knew of the other\n$",
+            r"neither knew of the other\n"
+            r"lost: write of .* UTC at 10.0.0.21:8080, to a concurrent write at "
+            r"10.0.0.22:8080\n$",
         )
         self.assertIn("kvs resolve", result.stderr)
         fate = self.kvs("why", "k", self.dot).stdout.splitlines()[1]
@@ -271,8 +274,13 @@ class ConflictTests(_WithNodes):
             self.assertEqual(self.kvs("ls", "--conflicts", node=node).stdout, "")
             self.assertRegex(
                 self.kvs("why", "k", node=node).stdout,
-                r'^"both": written .* UTC \(node 0\); no concurrent write\n$',
+                r'^"both": written .* UTC \(node 0\); no concurrent write\nlost: ',
             )
+        listed = self.kvs("ls", "--conflicts", "--json")
+        self.assertEqual(
+            [one["key"] for one in json.loads(listed.stdout)["lost"]], ["k"]
+        )
+        self.assertIn("1 more that were written again", listed.stderr)
         self.assertIn("replaced it", self.kvs("why", "k", self.dot).stdout)
         self.kvs("delete", "k")
         self.assertRegex(self.kvs("why", "k").stdout, "^deleted .* UTC")
@@ -291,6 +299,40 @@ class ConflictTests(_WithNodes):
         self.settle()
         self.assertIn("merged from 2", self.kvs("why", *db, "hits").stdout)
         self.assertEqual(self.kvs("ls", *db, "--conflicts").stdout, "mixed\\xff\n")
+
+    def test_field_and_delete(self) -> None:
+        """They stay listed when their siblings are gone, at each node."""
+        first, *others = [Name(name) for name in self.names]
+        self.world.cluster.network.partition([first], others)
+        self.world.wait(lambda: False, 5.0)
+        self.kvs("put", "quiet", "edited")
+        for node in (0, 1):
+            self.kvs("run", "hset", "customer", "phone", f"secret{node}", node=node)
+        self.kvs("delete", "quiet", node=1)
+        self.world.cluster.network.heal()
+        self.settle()
+        self.kvs("run", "hset", "customer", "name", "Ada")
+        self.world.wait(lambda: False, 15.0)
+        for node in (0, 3):
+            listed = self.kvs("ls", "--conflicts", node=node)
+            self.assertEqual(
+                (listed.stdout, listed.stderr), ("customer\nk\nquiet\n", "")
+            )
+        self.assertNotIn("secret", self.kvs("ls", "--conflicts", "--json").stdout)
+        self.assertIn('lost: field "phone" of', self.kvs("why", "customer").stdout)
+        refused = self.kvs("why", "quiet", status=1)
+        self.assertRegex(refused.stderr, "no value .* lost: .* to a concurrent delete")
+
+    def test_node_without_a_list(self) -> None:
+        """A node of 0.7.0 has no such route; the siblings still show the conflict."""
+
+        def unknown(_: object) -> Answer:
+            raise NotFound("no such path")
+
+        node = self.world.cluster.nodes[Name(self.names[0])]
+        self.world.serve(self.names[0], match_of(node, conflicts=unknown))
+        self.assertEqual(self.kvs("ls", "--conflicts").stdout, "k\n")
+        self.assertRegex(self.kvs("why", "k").stdout, "^.* won over .*\n$")
 
     def test_other_versions(self) -> None:
         """Deletes, bytes, long values and equal timestamps are explained, too."""

@@ -197,3 +197,27 @@ class SilentGroupTests(MachinesCase):
         self.assertEqual(samples_of(machine, "kvs_group_up"), {"0": 1, "1": 0})
         self.assertEqual(samples_of(machine, "kvs_keys"), {"0": 1})
         self.assertIsNone(machine.ask("GET", "/kvs/activity").fields["counted_s_ago"])
+
+
+class ConflictTests(MachinesCase):
+    """``GET /kvs/conflicts``."""
+
+    def test_all_groups(self) -> None:
+        """Each machine lists the lost writes of all groups, the newest first."""
+        machines = self.cluster(2, 2, k=2)
+        keys = [key_in(group, 2) for group in (0, 1)]
+        for key in keys:
+            with self.network.frozen():
+                for n, machine in enumerate(machines):
+                    machine.send("PUT", f"/kv-store/{key}", {"val": n})
+            self.network.advance(2)
+        found, other = (one.ask("GET", "/kvs/conflicts").fields for one in machines)
+        self.assertEqual([one["key"] for one in found["lost"]], keys[::-1])
+        self.assertEqual((found["dropped_until"], found["unanswered"]), (None, []))
+        self.assertEqual(found, other)
+
+    def test_bad_query(self) -> None:
+        """A parameter that would be ignored is refused."""
+        machine = self.machine(2)
+        for query in ("after=a", "limit=0", "db=16", "key=a&key=b", "key=a&prefix=a"):
+            self.assertEqual(machine.ask("GET", f"/kvs/conflicts?{query}").status, 400)

@@ -214,7 +214,7 @@ def match_of(
     clients = ClientApi(node, answers, clock or Clock(), wall_us=lambda: WALL_US)
     unused: list[Any] = [None] * len(dataclasses.fields(OperatorApi))
     health = HealthApi(lambda: None, lambda: True)
-    dispatcher = Dispatcher(clients, peers, health, OperatorApi(*unused))
+    dispatcher = Dispatcher(clients, peers, health, OperatorApi(node, *unused[1:]))
     endpoints = dispatcher.endpoints
     for name, operation in operators.items():
         endpoints[name] = endpoints[name]._replace(operation=operation)

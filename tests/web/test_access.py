@@ -54,6 +54,7 @@ class AccessCase(SynchronousTestCase):
             metrics=answer,
             status=answer,
             activity=answer,
+            conflicts=answer,
         )
         self.client = self.connect(match)
 
@@ -113,6 +114,7 @@ class TokenTests(AccessCase):
             ("PUT", "/kv-store/update-view?type=add"),
             ("GET", "/kvs/status"),
             ("GET", "/kvs/activity"),
+            ("GET", "/kvs/conflicts"),
             ("GET", "/nothing"),
             ("POST", "/kv-store/cart/7"),
             ("GET", "/kv-store/%"),
@@ -197,6 +199,21 @@ class TokenTests(AccessCase):
             self.assertEqual(self.status("GET", f"/v1/raw/{path}", token), status)
             versions = self.status("GET", f"/v1/versions/{path}", token)
             self.assertEqual(versions == 403, status == 403)
+
+    def test_conflicts(self) -> None:
+        """The list of conflicts is only for keys that the token may read."""
+        for right, query, status in (
+            ("read", "prefix=cart/", 200),
+            ("read", "key=cart/7&db=3", 200),
+            ("read", "", 403),
+            ("read", "db=3", 403),
+            ("read", "prefix=cart", 403),
+            ("read", "prefix=cart/&key=other", 403),
+            ("admin", "prefix=cart/", 403),
+        ):
+            token = bearer(right, prefix="cart/")
+            got = self.status("GET", f"/kvs/conflicts?{query}", token)
+            self.assertEqual(got, status, query)
 
     def test_log(self) -> None:
         """The request log has the name of the token, but not the token itself."""

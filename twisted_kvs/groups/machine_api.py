@@ -21,6 +21,7 @@ from twisted_kvs.core.errors import KVSError
 from twisted_kvs.web.activity_api import RecentActivity
 from twisted_kvs.web.api import Answer, error_answer
 from twisted_kvs.web.bodies import NodeDetails, Replicas, to_json
+from twisted_kvs.web.conflicts_api import LostWrites
 from twisted_kvs.web.group_metrics import join_metrics
 from twisted_kvs.web.parsing import parse_group
 from twisted_kvs.web.port.request import HttpRequest
@@ -55,6 +56,7 @@ def machine_operations(links: Links) -> OfMachine:
         b"/kv-store/update-view": update_view,
         b"/kvs/status": partial(_one_or_all, links, partial(report, _BRIEF, _status)),
         b"/kvs/activity": partial(report, _BRIEF, _activity),
+        b"/kvs/conflicts": partial(ask_all, _conflicts),
         b"/kvs/console": partial(_console, links),
         b"/metrics": partial(report, HTTP, _metrics),
     }
@@ -137,6 +139,15 @@ def _activity(answers: list[Answer]) -> Answer:
     found = [msgspec.json.decode(body, type=RecentActivity) for body in bodies]
     activity = machine_activity(found, whole=len(found) == len(answers))
     return Answer(_OK, to_json(activity))
+
+
+def _conflicts(answers: list[Answer]) -> Answer:
+    found = [msgspec.json.decode(one.body, type=LostWrites) for one in answers]
+    lost = [write for one in found for write in one.lost]
+    lost.sort(key=lambda write: float(write.timestamp), reverse=True)
+    until = max([one.dropped_until for one in found], key=lambda ts: float(ts or 0))
+    silent = sorted({name for one in found for name in one.unanswered})
+    return Answer(_OK, to_json(LostWrites(lost, until, silent)))
 
 
 def _metrics(answers: list[Answer]) -> Answer:

@@ -32,6 +32,7 @@ from .local.consumer_lag import ConsumerLag
 from .pubsub import PubSub
 from .queues.blocked import BlockedClients
 from .reads import ReadRequests
+from .status.conflicts import Conflicts
 from .status.key_counts import KeyCounter
 from .status.peers import Peers
 from .status.reports import Reports
@@ -136,6 +137,7 @@ class NodeApi(Protocol):
     blocked: BlockedClients
     pubsub: PubSub
     key_counter: KeyCounter
+    conflicts: Conflicts
     backlogs: ConsumerLag
     lua: LuaProcess
     peers: Peers

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 
 from twisted_kvs.core.causality import Actor, Dot
 from twisted_kvs.core.errors import BadRequest, KVSError
+from twisted_kvs.core.messages.losses import LOSSES_MAX, AskLosses
 from twisted_kvs.core.messages.requests import (
     DELIMITERS_MAX,
     KEYS_MAX,
@@ -74,6 +75,14 @@ def parse_selection(query: bytes) -> tuple[Selection, str]:
         values=values,
     )
     return selection, payload
+
+
+def parse_losses(query: bytes) -> AskLosses:
+    """Parse the query of ``GET /kvs/conflicts``; raise as ``parse_selection`` does."""
+    fields = parsing.only_once(_pairs(query)[1], ("prefix", "key", "limit", "db"))
+    wanted, _ = parse_selection(query)
+    limit = wanted.limit if "limit" in fields else LOSSES_MAX
+    return AskLosses(wanted.keys, wanted.prefix, limit)
 
 
 def _delimiters(fields: Mapping[str, str], *, ascii_only: bool) -> str:

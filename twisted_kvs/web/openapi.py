@@ -37,6 +37,7 @@ from .activity_api import RecentActivity
 from .batches import STAMP, BatchWrite
 from .commands import Commands
 from .conditions import COPIES_MAX
+from .conflicts_api import LostWrites
 from .console_api import ConsoleCommand, ConsoleReply
 from .health_api import NotReady
 from .kinds import KindName
@@ -67,6 +68,7 @@ KEY: Schema = {
     "pattern": r"^[^\u0000-\u001f\u007f-\u009f]*$",
 }
 _START = {name: KEY[name] for name in ("type", "maxLength", "pattern")}
+_LIMIT: Schema = {"type": "integer", "minimum": 1, "maximum": LISTED_MAX}
 
 PARAMETERS: Mapping[str, tuple[str, Schema, str]] = {
     "db": (
@@ -77,11 +79,7 @@ PARAMETERS: Mapping[str, tuple[str, Schema, str]] = {
     ),
     "prefix": ("query", _START, "Only keys that start with it."),
     "after": ("query", _START, "Only what sorts after it: `next` of the last page."),
-    "limit": (
-        "query",
-        {"type": "integer", "minimum": 1, "maximum": LISTED_MAX, "default": 100},
-        "For keys and folders together.",
-    ),
+    "limit": ("query", {**_LIMIT, "default": 100}, "For keys and folders together."),
     "delimiter": (
         "query",
         {"type": "string", "minLength": 1, "maxLength": 1},
@@ -102,6 +100,8 @@ PARAMETERS: Mapping[str, tuple[str, Schema, str]] = {
         {"type": "array", "items": KEY, "maxItems": KEYS_MAX},
         "Exactly these keys; excludes prefix, after, limit and the delimiters.",
     ),
+    "key of conflicts": ("query", KEY, "Only this key; excludes prefix and limit."),
+    "limit of conflicts": ("query", _LIMIT, "Only the newest, in each group."),
     "since": (
         "query",
         {"type": "string", "format": "kvs-checkpoint"},
@@ -370,6 +370,9 @@ BY_ROUTE: Mapping[str, RouteFacts] = {
     "GET /metrics": RouteFacts({200: "text/plain"}),
     "GET /kvs/status": RouteFacts({200: JSON}, ("group",)),
     "GET /kvs/activity": RouteFacts({200: RecentActivity}),
+    "GET /kvs/conflicts": RouteFacts(
+        {200: LostWrites}, ("prefix", "key of conflicts", "limit of conflicts", "db")
+    ),
     "POST /kvs/console": RouteFacts(
         {200: ConsoleReply, 404: bodies.Error}, ("group",), {JSON: ConsoleCommand}
     ),

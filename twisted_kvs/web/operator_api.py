@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import cast
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, ensureDeferred
 
 from twisted_kvs.limits.admission import PortState
 from twisted_kvs.metrics import Kind
@@ -18,7 +18,9 @@ from .api import Answer
 from .app import answers, app
 from .backlog_metrics import BacklogCollector
 from .bodies import to_json
+from .conflicts_api import answer_conflicts
 from .console_api import RunCommand, answer_console
+from .listings import listed_names, parse_losses
 from .metrics_api import MetricsApi
 from .page import CONTENT_TYPE, make_page
 from .parsing import parse_group, parse_query
@@ -78,6 +80,12 @@ class OperatorApi:
     def activity(self, request: HttpRequest) -> Deferred[Answer]:
         """Return recent requests and lag, the number of keys, and refused commands."""
         return self.samples.answer(request, self.port.refused_commands.refusals())
+
+    @app.route("/kvs/conflicts", methods=["GET"])
+    @answers(Kind.STATUS, Right.READ, names=listed_names)
+    def conflicts(self, request: HttpRequest) -> Deferred[Answer]:
+        """List the writes that have lost to concurrent ones, without their values."""
+        return ensureDeferred(answer_conflicts(self.node, parse_losses(request.query)))
 
     @app.route("/kvs/console", methods=["POST"])
     @answers(Kind.STATUS, Right.KNOWN)  # The Redis port checks the command's rights.

@@ -39,6 +39,7 @@ SCRIPTS = (
     "changes",
     "console",
     "redis_reports",
+    "conflicts",
     "samples",
     "main",
 )

@@ -47,9 +47,9 @@ class TagTests(SynchronousTestCase):
         """Requests keep their tags."""
         self.assert_tags(
             PeerRequest,
-            "AskEvicted AskReceipts AskVote CountSubscribers DirectRead Exchange "
-            "Forward ForwardGets Hello Join NextPart Preload PreloadedPush Publish "
-            "Pull Push Served SpeculativePush Tell",
+            "AskEvicted AskLosses AskReceipts AskVote CountSubscribers DirectRead "
+            "Exchange Forward ForwardGets Hello Join NextPart Preload PreloadedPush "
+            "Publish Pull Push Served SpeculativePush Tell",
         )
 
     def test_answers(self) -> None:
@@ -57,9 +57,9 @@ class TagTests(SynchronousTestCase):
         self.assert_tags(
             PeerAnswer,
             "DirectAnswer Evicted "
-            "ExchangeAnswer Forwarded HeldReceipts HelloAnswer JoinAnswer PartAnswer "
-            "PreloadAnswer PublishAnswer PullAnswer PushAnswer Refused ServedAnswer "
-            "SubscriberCounts TellAnswer Vote",
+            "ExchangeAnswer Forwarded HeldReceipts HelloAnswer JoinAnswer Losses "
+            "PartAnswer PreloadAnswer PublishAnswer PullAnswer PushAnswer Refused "
+            "ServedAnswer SubscriberCounts TellAnswer Vote",
         )
 
     def test_results(self) -> None:

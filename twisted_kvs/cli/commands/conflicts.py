@@ -11,12 +11,14 @@ import click
 
 from twisted_kvs.cli.client_options import BadInput, NoValue, asks, db_option
 from twisted_kvs.cli.exact_json import to_json
-from twisted_kvs.cli.names import sent, shown
+from twisted_kvs.cli.names import name_fields, sent, shown
 from twisted_kvs.cli.terminal import echo
 from twisted_kvs.cli.values import ValueCommand, json_option, parse_value, raw_option
 from twisted_kvs.client import Client, Value
 from twisted_kvs.client.calls import versions_path
-from twisted_kvs.client.results import kind_of, lacks_elements
+from twisted_kvs.client.results import decode_key, kind_of, lacks_elements
+from twisted_kvs.client.session import quote
+from twisted_kvs.core.errors import NotFound
 
 SHOWN_CHARACTERS = 60
 """How many characters of a value ``kvs why`` prints."""
@@ -40,8 +42,9 @@ def why(client: Client, key: str, dot: str | None, as_json: bool) -> None:
     DOT names an earlier write to KEY, from "put --json": what has become of it?
     """
     answer = client.ask("GET", versions_path(sent(client, key), dot, client.db))
+    answer |= lost_writes(client, "key", key)
     if not answer["versions"] and dot is None:
-        raise NoValue(f"no value for {key!r}")
+        raise NoValue("; ".join([f"no value for {key!r}", *_lines(answer)]))
     if as_json:
         echo(to_json(answer))
         return
@@ -81,7 +84,61 @@ def resolve(
     echo(json.dumps(written._asdict()) if as_json else said)
 
 
-def has_conflict(client: Client, key: str) -> bool:
+def lost_writes(client: Client, parameter: str, name: str) -> dict[str, Value]:
+    """Return the cluster's list of conflicts for a ``key`` or a ``prefix``."""
+    db = "" if client.db is None else f"&db={client.db}"
+    query = f"{parameter}={quote(sent(client, name))}{db}"
+    try:
+        found = client.ask("GET", f"/kvs/conflicts?{query}")
+    except NotFound:
+        return {"lost": []}  # A node of 0.7.0 keeps no list.
+    if found["lost"] or parameter == "prefix":
+        if until := found["dropped_until"]:
+            echo(f"kvs: the list has dropped writes up to {_when(until)}", err=True)
+        if silent := ", ".join(found["unanswered"]):
+            echo(f"kvs: the list lacks what these nodes know: {silent}", err=True)
+    return found
+
+
+class ConflictFilter:
+    """
+    Reduces the pages of a listing to the keys that have lost a write.
+
+    A write of the whole key resolves its conflict.  A lost field or score stays listed,
+    because the next write of any other one replaces the siblings, too.
+    """
+
+    def __init__(self, client: Client, prefix: str) -> None:
+        self._client, self._list = client, lost_writes(client, "prefix", prefix)
+        self._left: dict[str, set[str]] = {}
+        """By key that no page has had yet: what has lost, and to what."""
+        for one in self._list["lost"]:
+            words = one["what"], f"to {one['lost_to']}"
+            self._left.setdefault(decode_key(one), set()).update(words)
+        self._resolved = 0
+
+    def apply(self, page: dict[str, Value]) -> None:
+        """Filter a page; the last one also gets the deleted keys, and the list."""
+        page["keys"] = list(filter(self._is_open, page["keys"]))
+        if page["next"] is None:
+            gone = [key for key in sorted(self._left) if "to delete" in self._left[key]]
+            page["keys"] += [
+                name_fields(self._client, k) | {"deleted": True} for k in gone
+            ]
+            page |= self._list
+            if more := self._resolved + len(self._left) - len(gone):
+                echo(f"kvs: --json names {more} more that were written again", err=True)
+
+    def _is_open(self, state: dict[str, Value]) -> bool:
+        lost = self._left.pop(key := decode_key(state), set())
+        is_open = bool(lost & {"field", "score"}) or (
+            "siblings" in state and (bool(lost) or _has_conflict(self._client, key))
+        )
+        self._resolved += bool(lost) and not is_open
+        return is_open
+
+
+def _has_conflict(client: Client, key: str) -> bool:
     """Whether a key has siblings of which one has lost, instead of being merged."""
     answer = client.ask("GET", versions_path(sent(client, key), None, client.db))
     if "merged" in answer:
@@ -97,8 +154,7 @@ def explain(answer: dict[str, Value]) -> str:
 def _lines(answer: dict[str, Value]) -> Iterator[str]:
     first, *others = answer["versions"] or [None]
     if first and not others:
-        at = datetime.fromtimestamp(float(first["timestamp"]), UTC)
-        when = f"{at:%Y-%m-%d %H:%M:%S} UTC (node {first['node_id']})"
+        when = f"{_when(first['timestamp'])} (node {first['node_id']})"
         what = "deleted" if first.get("deleted") else f"{_named(first)}: written"
         yield f"{what} {when}; no concurrent write"
     if "merged" in answer:
@@ -120,6 +176,21 @@ def _lines(answer: dict[str, Value]) -> Iterator[str]:
         held_by = ", ".join(map(str, write["held_by"]))
         where = f"; on the disks of nodes {held_by}" if held_by else ""
         yield f"{write['dot']}: {FATES[write['fate']]}{where}"
+    for one in answer.get("lost", ()):
+        what = f"field {to_json(one['field'])}" if "field" in one else one["what"]
+        yield (
+            f"lost: {what} of {_when(one['timestamp'])} at {_place(one['origin'])}, to "
+            f"a concurrent {one['lost_to'].replace('type', 'value of another type')} "
+            f"at {_place(one['winner'])}"
+        )
+
+
+def _when(timestamp: str) -> str:
+    return f"{datetime.fromtimestamp(float(timestamp), UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+def _place(origin: dict[str, str]) -> str:
+    return origin["site"] or origin["node"] or "an unknown node"
 
 
 def _merged(answer: dict[str, Value]) -> Iterator[str]:

@@ -17,7 +17,7 @@ from twisted_kvs.client.results import decode_key, decode_names, encode_value
 from twisted_kvs.client.session import quote
 from twisted_kvs.core.errors import BadRequest
 
-from .conflicts import has_conflict
+from .conflicts import ConflictFilter
 
 BATCH_WRITES = 500
 
@@ -180,7 +180,8 @@ def _delete_all(client: Client, prefix: str) -> int:
 @click.option(
     "--conflicts",
     is_flag=True,
-    help="List only keys of which a concurrent version has lost, in folders, too.",
+    help="List only keys of which a write has lost to a concurrent one, in folders, "
+    "too.  With --json: also when and where.",
 )
 @click.option(
     "--kinds",
@@ -210,16 +211,13 @@ def ls(
         query += f"&db={client.db}"
     if not (recursive or conflicts):
         query += "&delimiter=/"
+    only = ConflictFilter(client, prefix) if conflicts else None
     after: str | None = ""
     while after is not None:
         page = client.ask("GET", f"{query}&after={quote(after)}")
         after = page["next"]
-        if conflicts:
-            page["keys"] = [
-                state
-                for state in page["keys"]
-                if "siblings" in state and has_conflict(client, decode_key(state))
-            ]
+        if only:
+            only.apply(page)
         if as_json:
             echo(to_json(page))
             continue

@@ -19,6 +19,7 @@ Requests and their answers; any request can also be answered by ``Refused``::
     Publish   -> PublishAnswer     CountSubscribers -> SubscriberCounts
     Join      -> JoinAnswer        AskEvicted -> Evicted
     AskVote   -> Vote              DirectRead -> DirectAnswer
+    AskLosses -> Losses
 
 Rules: R7, a pull is one atomic delta; R8, eager push; R10, floor and full join;
 R11, forget pasts; R12, stable; R13, proxy; R14, read; R15, roles; R17, self-check;
@@ -55,6 +56,7 @@ from twisted_kvs.core.wire import (
 )
 
 from .forwards import DirectAnswer, DirectRead, Forward, Forwarded, ForwardGets
+from .losses import AskLosses, Losses
 from .requests import Executed, Ticket
 
 REPLY_BYTES_MAX = 8 * VALUE_BYTES_MAX
@@ -594,6 +596,7 @@ PeerRequest: TypeAlias = (
     | AskReceipts
     | AskEvicted
     | AskVote
+    | AskLosses
 )
 PeerAnswer: TypeAlias = (
     HelloAnswer
@@ -612,5 +615,6 @@ PeerAnswer: TypeAlias = (
     | HeldReceipts
     | Evicted
     | Vote
+    | Losses
     | Refused
 )

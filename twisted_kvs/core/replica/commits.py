@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from itertools import chain
 
 from twisted_kvs.core.gc.bulk_seals import BulkSeal
-from twisted_kvs.core.versions import Version
+from twisted_kvs.core.versions import Antichain, Version
 
 from .pending import PendingSiblings
 from .stage_changes import StagePart, ValidateStage
@@ -54,6 +54,7 @@ class CommitCollector:
         self._minted: list[Version] = []
         self._pasts: list[Pasts] = []
         self.bulk_seals: list[BulkSeal] = []
+        self.contested: dict[str, Antichain] = {}
         self._stage_part: StagePart | None = None
         self._drop_stage: int | None = None
         self._fold_versions = self._wall_us = 0
@@ -148,6 +149,7 @@ class CommitCollector:
                 forget_all=forget_all,
                 burials=burials,
                 conflicts=changes.conflicts,
+                contested=self.contested,
                 minted=tuple(self._minted),
             )
         )

@@ -676,6 +676,8 @@ class Replica(AppliedState):
         joined = insert(siblings, version)
         if joined is not siblings:
             self._change(version.key, joined, siblings)
+            if len(joined) > 1:
+                self._commits.contested[version.key] = joined
 
     def _change(self, key: str, siblings: Antichain, before: Antichain) -> None:
         self.antichains.change(key, siblings, self._commits.number, before=before)

@@ -8,7 +8,7 @@ R45, eviction; R46, absent members; R53, majority keys.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 import msgspec
@@ -17,7 +17,7 @@ from twisted_kvs.core.causality import Actor, Dot, Name, VersionVector
 from twisted_kvs.core.cluster.view import NO_MEMBERSHIP, ViewRecord
 from twisted_kvs.core.gc.bulk_seals import BulkSeal
 from twisted_kvs.core.messages.peer import DroppedEvictions
-from twisted_kvs.core.versions import Version
+from twisted_kvs.core.versions import Antichain, Version
 from twisted_kvs.core.wire import Cuts, Natural, WireVector
 
 from .reader import Change
@@ -166,6 +166,9 @@ class Commit(msgspec.Struct, frozen=True, kw_only=True):
     conflicts: int = 0
     """Number of keys at which a new version has siblings, so that timestamps decide
     which one is shown.  For metrics; the store ignores it."""
+    contested: Mapping[str, Antichain] = {}
+    """The siblings that the versions of peers have met, even if a write of this commit
+    has replaced them.  For the list of conflicts; the store ignores it."""
     minted: tuple[Version, ...] = ()
     """This node's own new writes in the order of their counters, including those that
     were overwritten within the commit.  They are for pushes; the store ignores

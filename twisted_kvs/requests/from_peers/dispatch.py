@@ -19,6 +19,7 @@ from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import KVSError
 from twisted_kvs.core.messages.forwards import DirectRead, Forward, ForwardGets
+from twisted_kvs.core.messages.losses import AskLosses
 from twisted_kvs.core.messages.peer import (
     NOT_SERVING,
     AnnounceView,
@@ -62,6 +63,7 @@ from twisted_kvs.requests.pubsub import PubSub
 from twisted_kvs.requests.queues.blocked import BlockedClients
 from twisted_kvs.requests.routing.keepalive import KeepAlive
 from twisted_kvs.requests.shortcuts.direct_reads import DirectReads
+from twisted_kvs.requests.status.conflicts import Conflicts
 from twisted_kvs.requests.steps.sending import StepRequests
 from twisted_kvs.requests.view_changes import ViewRequests
 from twisted_kvs.storage.committer import Committer
@@ -87,6 +89,7 @@ class PeerAnswers:
     exchanges: Exchanges
     sender: DeltaSender
     compactor: Compactor
+    conflicts: Conflicts
     outdated: OutdatedWrites
     takeover: Takeover
     keepalive: KeepAlive
@@ -208,6 +211,8 @@ class PeerAnswers:
                 return self.steps.confirmations.answer(request, self.replica)
             case AskEvicted():
                 return self.outdated.answer(request)
+            case AskLosses():
+                return self.conflicts.answer(request)
             case AskVote():
                 return await self.voter.answer(sender, boot_id, request)
             case AnnounceView():

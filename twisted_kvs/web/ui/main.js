@@ -14,7 +14,7 @@ const linkTo = (target) => `#${new URLSearchParams(
     kind: place.kind, order: place.order, node: place.node, ...target })
     .filter(([name, value]) => value !== null && (value !== "" || name === "key")))}`;
 
-const PARTS = { nodes: loadNodes, activity: loadActivity, changes: loadChanges, keys: loadKeys, key: loadKey };
+const PARTS = { nodes: loadNodes, activity: loadActivity, changes: loadChanges, keys: loadKeys, key: loadKey, lost: loadLost };
 const refresh = () => Promise.all(Object.entries(PARTS).map(([part, load]) =>
   refused.has(part) || run(part, load))).then(drawGroupMenu);
 

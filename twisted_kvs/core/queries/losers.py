@@ -1,0 +1,79 @@
+"""
+Finds the writes that lose where concurrent versions meet.
+
+Rules: R5, winner; R21, batches; R32, join.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES
+from twisted_kvs.core.crdt.contents import ONLY, ValueKind, kind_of
+from twisted_kvs.core.crdt.hyperloglog import is_hyperloglog
+from twisted_kvs.core.crdt.state import State
+from twisted_kvs.core.messages.losses import Loss, LostTo, What
+from twisted_kvs.core.values import merges
+from twisted_kvs.core.versions import Antichain, Version, winner
+
+FIELD_BYTES_MAX = 200
+"""A loss has only so many bytes of a field's name."""
+ITEMS: dict[ValueKind, What] = {ValueKind.HASH: "field", ValueKind.ZSET: "score"}
+"""The collections in which one write of an item hides another."""
+
+
+def lost_versions(
+    siblings: Antichain, won: Version, is_renewal: Callable[[Version, Version], bool]
+) -> Iterator[Loss]:
+    """
+    Yield the siblings that have lost as a whole.
+
+    :param is_renewal: whether a version only renews a write that another has replaced.
+    """
+    writes = [v for v in siblings if not (v.is_seal or v.evicted or v.is_freed)]
+    last = winner(tuple([v for v in siblings if not merges(v.value)]))
+    shown = kind_of(won.value or b"")
+    for one in writes:
+        kind = kind_of(one.value or b"")
+        # A counter adds its increments to a concurrent string.
+        fits = kind is shown or (kind.is_string and shown is ValueKind.COUNTER)
+        to: LostTo
+        if not (fits or one.is_over(0) or won.is_over(0)):
+            rival, to = won, "type"
+        elif last in writes and not merges(one.value) and one.value != last.value:
+            rival, to = last, "write" if last.value else "delete"
+        elif one is last and one.value and _has_replaced(won, one.value):
+            rival, to = won, "delete" if won.is_over(0) else "write"
+        else:
+            continue
+        has_expired = one.value and one.is_over(rival.ts)
+        # A restore writes the hidden siblings of a backup under one actor (R21).
+        if not (has_expired or one.actor == rival.actor or is_renewal(one, rival)):
+            what: What = "write" if one.value else "delete"
+            yield Loss(one.ts, one.key, what, "", to, one.origin, rival.origin)
+
+
+def _has_replaced(won: Version, plain: bytes) -> bool:
+    """Whether a join lacks a plain value: it counts as seen by any later one (R32)."""
+    entries = State.of(won.value).cell(ONLY).entries if merges(won.value) else None
+    return entries is not None and plain not in [one[TAG_BYTES:] for one in entries]
+
+
+def lost_items(
+    key: str, joined: State, origin: Callable[[bytes], str]
+) -> Iterator[Loss]:
+    """
+    Yield the writes that a joined string, hash or sorted set hides, or a page of one.
+
+    :param origin: returns the node that made an entry of a cell.
+    """
+    what = ITEMS.get(joined.kind, "write")
+    length = FIELD_BYTES_MAX if what == "field" else 0
+    for name in filter(joined.has_cell, joined.items):
+        won, *hidden = joined.cell(name).entries or [b""]
+        field = name[:length].decode(errors="backslashreplace")
+        for one in hidden:
+            both = one[TAG_BYTES:], won[TAG_BYTES:]
+            if both[0] != both[1] and not all(map(is_hyperloglog, both)):
+                ts = int.from_bytes(one[:STAMP_BYTES])
+                yield Loss(ts, key, what, field, "write", origin(one), origin(won))

@@ -1,0 +1,262 @@
+"""
+Keeps a node's list of the writes that have lost to concurrent ones, in memory.
+
+A key is *contested* when it gets a version from a peer and then has several.  Such keys
+are examined in the background, in slices.  The list of the cluster is the merge of all
+members' lists, so it is the same at every node.
+
+Rules: R5, winner; R7, a pull is one atomic delta; R31, renewals;
+R35, databases and other keys; R47, pages.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, deque
+from collections.abc import Iterable, Iterator
+from functools import partial
+from itertools import groupby
+
+from attrs import define
+from twisted.internet.defer import DeferredList
+from twisted.internet.task import LoopingCall
+from twisted.logger import Logger
+
+from twisted_kvs.cluster.members import Members
+from twisted_kvs.cluster.protocol import CommonProtocol
+from twisted_kvs.cluster.runtime import Runtime
+from twisted_kvs.cluster.sites import ANSWER_TRIPS
+from twisted_kvs.cluster.slices import SLICE_S, WAIT_S
+from twisted_kvs.core.causality import (
+    Name,
+    VersionVector,
+    actor_name,
+    covers,
+    join,
+    leq,
+)
+from twisted_kvs.core.crdt.cells import STAMP_BYTES, TAG_BYTES
+from twisted_kvs.core.crdt.contents import content_of, is_paged, kind_of
+from twisted_kvs.core.crdt.state import State
+from twisted_kvs.core.databases import database_and_name, is_marked, ranges_of
+from twisted_kvs.core.errors import ValueDamaged
+from twisted_kvs.core.messages.losses import (
+    BYTES_MAX,
+    LOSSES_PROTOCOL,
+    AskLosses,
+    Loss,
+    Losses,
+    newest,
+)
+from twisted_kvs.core.pages.paths import following, pages_of
+from twisted_kvs.core.pages.tree import PageTree
+from twisted_kvs.core.queries.losers import ITEMS, lost_items, lost_versions
+from twisted_kvs.core.replica.crdt_editor import process_of, writer_of
+from twisted_kvs.core.replica.state import Commit
+from twisted_kvs.core.rows import head_of, is_internal
+from twisted_kvs.core.values import DAMAGED, merges
+from twisted_kvs.core.versions import Antichain, Version, winner
+from twisted_kvs.replication.messenger import Messenger
+from twisted_kvs.replication.replica_set import ReplicaSet
+
+STEPS_MAX, SCANNED_MAX = 100, 200
+"""Limits for the steps of a slice, and for the versions that one step scans.  Any other
+step examines one key or page."""
+QUEUED_MAX = 2000
+"""With more waiting keys, a commit examines the excess at once, in three steps each:
+they hold values."""
+ASK_S = 0.6
+"""How long a member may take to answer; clients give up on a node after a second."""
+LOG_AFTER_S, LOG_EVERY_S = 5.0, 60.0
+"""How long losses are collected for a log line, and the least time between two."""
+SAMPLES_MAX = 240
+"""Two minutes of samples, for the time between a heal and the end of its transfer."""
+
+_Steps = Iterator[Iterable[Loss]]
+
+
+@define(eq=False, repr=False, slots=False)
+class Conflicts:
+    """Finds, lists and logs the losses of this node, and asks peers for theirs."""
+
+    _log = Logger()
+
+    _runtime: Runtime
+    _members: Members
+    _replica_set: ReplicaSet
+    _messenger: Messenger
+    _protocol: CommonProtocol
+
+    def __attrs_post_init__(self) -> None:
+        self._replica = self._replica_set.replica
+        self._queue = deque[_Steps]()
+        """The last one runs first, so that no values wait for a long scan."""
+        self._slices, self._is_stopped = LoopingCall(self._work), False
+        self._slices.clock = self._runtime.clock
+        self._kept, self._added, self._added_bytes = Losses([]), list[Loss](), 0
+        self._logged, self._logged_at, self._log_at = set[Loss](), -math.inf, math.inf
+        self._origins: dict[bytes, str] = {}
+        self._samples = deque([(0, self._replica.applied_vv)], SAMPLES_MAX)
+        """Times that all members' clocks had passed, each with what this node had then.
+        In a partition that time stands still, so the samples from before it stay."""
+
+    def committed(self, commit: Commit) -> None:
+        """Queue the keys that a durable commit has contested."""
+        queue = self._queue
+        if queue and not commit.lone:
+            # These siblings are gone before a scan reaches them.
+            for key, removed in groupby(commit.removed, lambda one: one.key):
+                queue.append(self._examine(key, tuple(removed)))
+        if had := commit.validate and commit.validate.covered:
+            queue.appendleft(self._scan(had, self._replica.durable.vv))
+        for key, siblings in commit.contested.items():
+            queue.append(self._examine(key, siblings))
+        for _ in range(3 * (len(queue) - QUEUED_MAX)):
+            self._step()
+        if queue and not (self._slices.running or self._is_stopped):
+            self._slices.start(WAIT_S, now=False)
+
+    def beat(self) -> None:
+        """Take a sample, and log the new losses if that is due."""
+        told = [self._replica_set.of(peer).wall_us for peer in self._members.peers]
+        if (passed_us := min([*told, self._runtime.wall_us()])) > self._samples[-1][0]:
+            self._samples.append((passed_us, self._replica.applied_vv))
+        if self._runtime.now() < self._log_at or self._queue:
+            return
+        kept, self._log_at = self._trim(), math.inf
+        if new := set(kept.losses) - self._logged:
+            self._logged, self._logged_at = set(kept.losses), self._runtime.now()
+            places = {self._members.sites.of(Name(v.node)) or v.node for v in new}
+            self._log.warn(
+                "writes made at {places} have lost to concurrent ones (keys: {keys}"
+                "{more}, databases: {databases}); see kvs ls --conflicts --db N",
+                places=", ".join(sorted(places - {""})) or "unknown nodes",
+                keys=len({one.key for one in new}),
+                more=" or more" if kept.dropped_ts else "",
+                databases=sorted({database_and_name(one.key)[0] for one in new}),
+            )
+
+    def stop(self) -> None:
+        self._is_stopped = True
+        if self._slices.running:
+            self._slices.stop()
+
+    def answer(self, asked: AskLosses) -> Losses:
+        """Return the losses that this node has found."""
+        kept, prefixes = self._trim(), ranges_of(asked.prefix)
+        found = [one for one in kept.losses if one.key.startswith(prefixes)]
+        if asked.keys:
+            found = [one for one in found if one.key in asked.keys]
+        elif "" in prefixes:
+            # That stands only for the keys of database 0 (R35).
+            found = [v for v in found if v.key[0] in prefixes or not is_marked(v.key)]
+        return newest([Losses(found[: asked.limit + 1], kept.dropped_ts)], asked.limit)
+
+    async def gather(self, asked: AskLosses) -> tuple[Losses, list[Name]]:
+        """Return the losses that all members have found, and who has not answered."""
+        members, answers = self._members, {self._members.me: self.answer(asked)}
+        may_ask = self._protocol.version >= LOSSES_PROTOCOL
+        peers = sorted(members.peers & members.alive()) if may_ask else []
+        limit_s = ASK_S + ANSWER_TRIPS * members.sites.longest_delay_s(peers)
+        asking = [self._messenger.try_once(peer, asked, limit_s) for peer in peers]
+        replies = await DeferredList(asking, consumeErrors=True)
+        for peer, (succeeded, reply) in zip(peers, replies, strict=True):
+            if succeeded and isinstance(reply.answer, Losses):
+                answers[peer] = reply.answer
+        silent = sorted(members.peers - answers.keys())
+        return newest([*answers.values()], asked.limit), silent
+
+    def _trim(self) -> Losses:
+        if self._added:
+            self._kept = newest([self._kept, Losses(self._added)])
+            self._added, self._added_bytes = [], 0
+        return self._kept
+
+    def _work(self) -> None:
+        until = self._runtime.now() + SLICE_S
+        for _ in range(STEPS_MAX):
+            if self._runtime.now() < until:
+                self._step()
+        if not self._queue:
+            self._slices.stop()
+
+    def _step(self) -> None:
+        if not self._queue:
+            return
+        try:
+            if (found := next(self._queue[-1], None)) is None:
+                self._queue.pop()
+            for loss in found or ():
+                self._added.append(loss)
+                self._added_bytes += loss.size
+        except ValueDamaged:
+            return  # Reads report that, and other replicas have the value.
+        except Exception:
+            # A commit must not fail for this: each replica would meet the same value.
+            self._log.failure("internal error while listing conflicts")
+        if self._added and self._log_at == math.inf:
+            soonest = self._logged_at + LOG_EVERY_S
+            self._log_at = max(self._runtime.now() + LOG_AFTER_S, soonest)
+        if self._added_bytes > BYTES_MAX:
+            self._trim()
+
+    def _scan(self, done: VersionVector, upto: VersionVector) -> _Steps:
+        """Examine the keys of a delta in parts, which has bypassed memory (R7)."""
+        antichains, storage = self._replica.antichains, self._replica_set.storage
+        while True:
+            found, last = storage.changed(done, upto, examined_max=SCANNED_MAX)
+            keys = sorted({key for _, key in found})
+            counts = Counter([one.key for one in antichains.durable_versions(keys)])
+            yield ()
+            for key in [key for key, count in counts.items() if count > 1]:
+                yield from self._examine(key, antichains.durable(key))
+            if last is None:
+                return
+            done = join(done, dict([*[dot for dot, _ in found], last]))
+
+    def _examine(self, key: str, siblings: Antichain) -> _Steps:
+        if len(siblings) < 2 or DAMAGED in (values := [one.value for one in siblings]):
+            return
+        if key.startswith(pages := pages_of(head_of(key), b"")):
+            yield from self._walk(head_of(key), key[len(pages) + 2 * TAG_BYTES :])
+        if is_internal(key) or not (won := winner(siblings)):
+            return
+        yield lost_versions(siblings, won, self._is_renewal)
+        kind = kind_of(won.value or b"")
+        if not (merges(won.value) and (kind.is_string or kind in ITEMS)):
+            return
+        if not is_paged(won.value):
+            yield lost_items(key, State.of(won.value), partial(self._origin, siblings))
+        elif len({frozenset(content_of(one).items) for one in values if one}) > 1:
+            # The sides have different trees, so no page is contested.
+            yield from self._walk(key, "")
+
+    def _walk(self, key: str, under: str) -> _Steps:
+        """Examine the leaves below a path: one side may have split the page there."""
+        antichains, path = self._replica.antichains, under
+        while (won := winner(antichains.durable(key))) and is_paged(won.value):
+            if (head := State.of(won.value)).kind not in ITEMS:
+                return
+            tree = PageTree(key, head, antichains.durable, antichains.durable_rows)
+            path, page = next(tree.leaves(path, under))
+            yield lost_items(key, page, partial(self._origin, ()))
+            if not ((path := following(path)) and path.startswith(under)):
+                return
+
+    def _origin(self, siblings: Antichain, entry: bytes) -> str:
+        """Return the node that made an entry of a cell; empty if it is unknown."""
+        if (process := process_of(entry[STAMP_BYTES:])) not in self._origins:
+            for actor in self._replica.applied_vv:
+                self._origins[process_of(writer_of(actor))] = actor_name(actor)
+        # A plain value has no writer in its tag.
+        ts = int.from_bytes(entry[:STAMP_BYTES])
+        plain = [v.origin for v in siblings if v.ts == ts]
+        return self._origins.setdefault(process, "") or min(plain, default="")
+
+    def _is_renewal(self, loser: Version, won: Version) -> bool:
+        """
+        Whether the winner comes after all that this node had soon after the loser's
+        timestamp.  A renewal keeps that of its write, and has no other mark (R31).
+        """
+        had = next((vv for at, vv in self._samples if at > loser.ts), None)
+        return had is not None and leq(had, won.past) and not covers(had, won.dot)
