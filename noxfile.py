@@ -509,7 +509,8 @@ def absence(session: nox.Session) -> None:
 @with_tools
 def overload(session: nox.Session) -> None:
     """Overload nodes and fill their disks; needs root and a quiet machine."""
-    paths = ("tests.process.worst.test_overload", "tests.process.worst.test_full_disk")
+    modules = ("test_overload", "test_full_disk", "test_file_systems")
+    paths = [f"tests.process.worst.{module}" for module in modules]
     run_tests(session, "env", "KVS_WORST_TESTS=1", TIMED, PYTHON, *TRIAL, *paths)
 
 

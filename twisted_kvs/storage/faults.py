@@ -9,6 +9,7 @@ writes a test file and looks at its errno.
 from __future__ import annotations
 
 import errno
+import os
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -92,6 +93,16 @@ def is_of_the_machine(error: Exception) -> bool:
     """Whether an error comes from disk, memory or locks; it may end a transaction."""
     is_of_query = code_of(error) & _PRIMARY in _OF_QUERIES or code_of(error) <= 0
     return is_damage(error) or isinstance(error, MemoryError) or not is_of_query
+
+
+def copies_on_write(path: Path) -> bool:
+    """
+    Whether the file system needs new blocks to overwrite a file, as btrfs does.
+
+    Its mark is that it has no number of inodes.  Unlike its name, that also shows
+    through the overlay of a container.
+    """
+    return not os.statvfs(path).f_files
 
 
 def database_files(path: Path) -> list[Path]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import tempfile
 from pathlib import Path
@@ -258,13 +259,15 @@ class EarlyFullDiskTests(SmallDiskCase):
             ledger.check()
 
 
-class WayOutTests(SmallDiskCase):
-    """Clients fill the disks of all replicas, and nothing else can be removed."""
+class WayOutCase(SmallDiskCase):
+    """Replicas with a small disk each."""
+
+    disk_bytes = 2 * DISK_BYTES
 
     def begin(self, count: int, **settings: str) -> None:
         self.names, self.disks = free_names(count), []
         for name in self.names:
-            self.mount(2 * DISK_BYTES)
+            self.mount(self.disk_bytes)
             self.disks.append(self.disk)
             self.node(
                 name,
@@ -283,7 +286,7 @@ class WayOutTests(SmallDiskCase):
 
     def write_until_full(self, *command: str) -> None:
         """Send a command, with a new key for ``{}``, until it is refused."""
-        for n in range(2 * DISK_BYTES // len(VALUE)):
+        for n in range(self.disk_bytes // len(VALUE)):
             words = [word.format(f"k{n}") for word in command]
             if "MISCONF" in str(self.redis(*words)):
                 return
@@ -305,7 +308,12 @@ class WayOutTests(SmallDiskCase):
             found = [disk.rglob(BALLAST_FILE) for disk in self.disks]
             return {sum(file.stat().st_size for file in files) for files in found}
 
-        wait_until("the ballast", lambda: held() == {2 * DISK_BYTES // DISK_SHARE})
+        whole = shutil.disk_usage(self.disk).total // DISK_SHARE
+        wait_until("the ballast", lambda: held() == {whole})
+
+
+class WayOutTests(WayOutCase):
+    """Clients fill the disks of all replicas, and nothing else can be removed."""
 
     def test_deletes(self) -> None:
         """They work after a restart, too, when other files have taken the last byte."""
@@ -350,6 +358,17 @@ class WayOutTests(SmallDiskCase):
         self.begin(1, KVS_DATA_BYTES_MAX="1gb", KVS_EVICTION_POLICY="allkeys-lru")
         self.write_until_full("SET", "{}", VALUE)
         self.assert_recovers()
+
+    def test_rewrite_that_does_not_fit(self) -> None:
+        """Its refusal does not stop the deletes that follow."""
+        self.begin(1)
+        self.assertEqual(self.redis("APPEND large", "x" * 5_000_000), 5_000_000)
+        self.write_until_full("SET", "{}", VALUE)
+        wait_until("a delete", lambda: self.redis("DEL k0") == 1)
+        for n in range(1, 4):
+            self.fill()
+            self.assertIn("MISCONF", str(self.redis("EXPIRE large 9999")))
+            self.assertEqual(self.redis(f"DEL k{n}"), 1)
 
     def test_groups(self) -> None:
         """The processes of one machine leave each other their reserves."""

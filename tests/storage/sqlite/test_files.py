@@ -100,7 +100,7 @@ class DamageTests(FilesCase):
         """Nor does it start without its log."""
         self.kill()
         for name in LOG, "kvs.sqlite-shm":
-            (self.path / name).unlink()
+            (self.path / name).unlink(missing_ok=True)
         error = self.assertRaises(StoreRefused, self.storage.open)
         self.assertIn(f"{LOG}: missing", str(error))
 
@@ -223,6 +223,23 @@ class ErasureTests(FilesCase):
         self.assertEqual(self.holders(), [])
 
 
+class CopyOnWriteTests(DamageTests):
+    """The same on btrfs, where the index of the log is in memory."""
+
+    def setUp(self) -> None:
+        disk = os.statvfs_result((4096, 4096, 2**23, 2**22, 2**22, 0, 0, 0, 0, 255))
+        self.patch(os, "statvfs", lambda path: disk)
+        super().setUp()
+
+    def test_no_mapped_file(self) -> None:
+        """A write to it would kill the process on a full disk."""
+        self.kill()
+        self.storage.open()
+        self.write()
+        self.storage.snapshot().close()
+        self.assertFalse((self.path / "kvs.sqlite-shm").exists())
+
+
 class BallastTests(FilesCase):
     """For full disks, see ``tests/process/worst/test_full_disk.py``."""
 
@@ -235,7 +252,7 @@ class BallastTests(FilesCase):
 
     def test_enough_for_a_checkpoint(self) -> None:
         """Else a commit that fills a small disk would leave no way to free the log."""
-        disk = os.statvfs_result((4096, 4096, 12_000, 9000, 9000, 0, 0, 0, 0, 255))
+        disk = os.statvfs_result((4096, 4096, 12_000, 9000, 9000, 9, 9, 9, 0, 255))
         self.patch(os, "statvfs", lambda path: disk)
         self.storage.check_room()
         database, ballast = self.path / "kvs.sqlite", self.path / BALLAST_FILE
@@ -244,13 +261,25 @@ class BallastTests(FilesCase):
             growth = count * 200_000 - database.stat().st_size
             self.assertLess(growth, ballast.stat().st_size)
 
+    def test_holds_nothing(self) -> None:
+        """A node says so once where ``fallocate`` only sets the size, as on ZFS."""
+        disk = os.statvfs_result((4096, 4096, 12_000, 9000, 9000, 9, 9, 9, 0, 255))
+        self.patch(os, "statvfs", lambda path: disk)
+        self.patch(os, "posix_fallocate", lambda fd, at, n: os.ftruncate(fd, at + n))
+        with capturedLogs() as events:
+            for _ in range(3):
+                (self.path / BALLAST_FILE).unlink(missing_ok=True)
+                self.storage.check_room()
+        [line] = map(formatEvent, events)
+        self.assertIn("kvs.ballast holds no space", line)
+
     def test_enlarged_disk(self) -> None:
         """The store is as before, also if a commit is the first to find the room."""
         free_blocks = 100
 
         def statvfs(path: Path) -> os.statvfs_result:
             blocks = free_blocks + 2000, free_blocks, free_blocks
-            return os.statvfs_result((4096, 4096, *blocks, 0, 0, 0, 0, 255))
+            return os.statvfs_result((4096, 4096, *blocks, 9, 9, 9, 0, 255))
 
         self.patch(os, "statvfs", statvfs)
         self.storage.check_room()

@@ -9,6 +9,9 @@ The *ballast* is a file that keeps a part of the room from other programs.  It s
 when SQLite finds the disk full, and grows again as soon as it can.  On a disk with much
 free space there is none, and this module adds no work to a commit.
 
+On btrfs an overwritten page takes new blocks, and a file gives back only whole extents.
+Freed space shows only after the file system's next transaction.
+
 Invariants:
 
 * A commit leaves room for those that must follow to free space.  Values from peers
@@ -22,17 +25,23 @@ Rule: R6, knowledge, applied and durable.
 
 from __future__ import annotations
 
+import fcntl
+import math
 import os
+import shutil
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TypeVar
+
+from twisted.logger import Logger
 
 from twisted_kvs.core.errors import DiskFull, StoreLocked
 from twisted_kvs.core.replica.staging import COUNTER_PROBE
 from twisted_kvs.core.replica.state import Commit
 from twisted_kvs.core.settings import MIB
+from twisted_kvs.storage.faults import copies_on_write
 
 from .file_space import PADDING_COMMITS, MaintenanceTask, file_bytes, pad_log
 from .writing import ROW_BYTES, CommitWriter
@@ -55,12 +64,20 @@ LOG_NEEDS = 0.25
 """The share of that room which the database never takes."""
 STEPS = 8
 """The ballast shrinks in this many steps: other programs may take what it frees."""
+EXTENT_BYTES = MIB
+"""The ballast grows in pieces of this size, which btrfs can free one by one."""
+WRITE_SHARE = 0.4
+"""The share of the ballast that one commit's values may take while the store is short.
+They are in the log and in the database before the old values go."""
+_BTRFS_START_SYNC, _BTRFS_WAIT_SYNC = 0x80089418, 0x40089416
 HELD_S = 2.0
 """A write-ahead log that a reader has held for this long does not count as room."""
 
 
 class Reserve:
     """The reserve of one store; all methods run on the thread that writes."""
+
+    _logger = Logger()
 
     def __init__(self, writer: CommitWriter, database: Path, *, groups: int) -> None:
         """:param groups: how many stores share the disk; 0: keep no reserve."""
@@ -76,6 +93,8 @@ class Reserve:
         """``is_near`` at the last ``tend``; a commit may have found room since."""
         self.missing_bytes = 0
         """By how much the room must grow; above 0 while the store is short."""
+        self.write_bytes_max = math.inf
+        """Larger values may not fit while the store is short, even to replace some."""
         self._size = self._room = self._had = 0
         """The ballast's full size, the room, and the most room while short."""
         self._growth = self._spare = 0
@@ -84,15 +103,16 @@ class Reserve:
         """The value of ``FileSpace.written`` at which the room is measured again."""
         self._rested_at = -1
         self._padded = 0
-        with suppress(OSError):
-            found = self._ballast.stat()
-            if found.st_blocks * 512 < found.st_size:
-                self._ballast.unlink()  # A sparse copy holds no room.
+        self._copies = bool(groups) and copies_on_write(database)
+        self._has_warned = False
+        self._show_freed()
 
     def tend(self) -> MaintenanceTask:
         """Measure the room, and restore the ballast; return what is due."""
         if not self._groups:
             return self._writer.due
+        if self.missing_bytes:
+            self._show_freed()
         self._look(0)
         self._fill()
         if self.missing_bytes or self._space.is_sparing:
@@ -152,7 +172,8 @@ class Reserve:
                     if keep is not None and not self._shrink(keep=keep):
                         self._fill()
                         raise
-                    keep = self._growth + allowed
+                    # With copy on write, the checkpoint needs as much as the log.
+                    keep = self._growth + (half if self._copies else allowed)
 
     def _look(self, size: int, *, cuts: bool = False) -> None:
         """Measure the room; truncate the log if the next ``size`` bytes need that."""
@@ -171,6 +192,9 @@ class Reserve:
         had = min(self._room, int(SHORT * self._size))
         self._had = max(had, self._had) if self.missing_bytes else had
         self.missing_bytes = missing if is_short else 0
+        fitting = min(WRITE_SHARE * self._size, self._room - VALUES_LEAVE * self._had)
+        fitting /= 1 + self._copies  # The old values may keep their blocks.
+        self.write_bytes_max = fitting if is_short else math.inf
         # A page is first in the log and then in the database, too.  Other groups write.
         credit = (self._spare - SHORT * self._size) / (4 * self._groups)
         credit = min(credit, self._size / 4)
@@ -183,7 +207,8 @@ class Reserve:
         # In whole MiB, so that the file does not change with each commit.
         self._size = min(BALLAST_BYTES + used // STORE_SHARE // MIB * MIB, most)
         self.near_bytes = NEAR_BYTES + NEAR * self._groups * self._size
-        self._growth = max(0, used + unused - stored)
+        rewritten = file_bytes(self._log) if self._copies else 0
+        self._growth = max(rewritten, used + unused - stored)
         self._spare = free + file_bytes(self._ballast) - self._growth
         self._room = self._spare + self._growth + stored - used
         # Some file systems report no size.
@@ -227,7 +252,17 @@ class Reserve:
             except DiskFull as error:
                 if not isinstance(error, StoreLocked) and self._shrink(keep=0):
                     continue
+            self._show_freed()
             return
+
+    def _show_freed(self) -> None:
+        """Let btrfs count freed blocks as free now, and not in half a minute."""
+        if self._copies:
+            with suppress(OSError), ExitStack() as opened:
+                directory = os.open(self._database.parent, os.O_RDONLY)
+                opened.callback(os.close, directory)
+                transaction = fcntl.ioctl(directory, _BTRFS_START_SYNC, bytes(8))
+                fcntl.ioctl(directory, _BTRFS_WAIT_SYNC, transaction)
 
     def _shrink(self, *, keep: int) -> bool:
         """Free a step of the ballast, but not ``keep`` bytes; return whether it did."""
@@ -236,6 +271,7 @@ class Reserve:
         with suppress(OSError):
             if left < held:
                 os.truncate(self._ballast, left)
+                self._show_freed()
                 return True
         return False
 
@@ -246,21 +282,46 @@ class Reserve:
         with suppress(OSError):
             if wanted > held:
                 _extend(self._ballast, held, wanted)
+                if not self._has_warned and _is_sparse(self._ballast):
+                    self._has_warned = True
+                    self._logger.warn(
+                        "{path} holds no space on this file system: if another program "
+                        "fills the disk, deletes may fail; give this node a volume of "
+                        "its own, or a reservation",
+                        path=self._ballast,
+                    )
             elif held and not wanted:
                 self._ballast.unlink()
             elif wanted < held:
                 os.truncate(self._ballast, wanted)
 
 
+def release_at_start(directory: Path) -> None:
+    """Give up as much of the ballast as a start needs; ``Reserve.tend`` restores it."""
+    ballast = directory / BALLAST_FILE
+    with suppress(OSError):
+        # A sparse copy holds no room.  Nor does one that a snapshot shares, or the
+        # single extent that release 0.7.0 has made on btrfs.
+        if copies_on_write(ballast) or _is_sparse(ballast):
+            ballast.unlink()
+        # A full XFS creates no file, so SQLite would get no log.
+        elif shutil.disk_usage(ballast).free < EXTENT_BYTES:
+            os.truncate(ballast, max(0, file_bytes(ballast) - EXTENT_BYTES))
+
+
 def _extend(path: Path, size: int, wanted: int) -> None:
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT, 0o600)
-    try:
-        if hasattr(os, "posix_fallocate"):
-            os.posix_fallocate(descriptor, size, wanted - size)
-        else:
-            os.pwrite(descriptor, bytes(wanted - size), size)
-    finally:
-        os.close(descriptor)
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600), "wb", 0) as file:
+        for start in range(size, wanted, EXTENT_BYTES):
+            length = min(EXTENT_BYTES, wanted - start)
+            if hasattr(os, "posix_fallocate"):
+                os.posix_fallocate(file.fileno(), start, length)
+            else:
+                os.pwrite(file.fileno(), bytes(length), start)
+
+
+def _is_sparse(path: Path) -> bool:
+    found = path.stat()
+    return found.st_blocks * 512 < found.st_size
 
 
 def _is_staged(commit: Commit) -> bool:

@@ -152,6 +152,8 @@ class _Copy:
         self._execute = execute = connection.execute
         self._connection, self._count = connection, _Count()
         self._dots: list[int] = []
+        # Else SQLite maps an index of the log, which may be SIGBUS on a full disk.
+        execute("PRAGMA main.locking_mode = EXCLUSIVE").fetchall()
         # A journal would only take space: a failed copy is thrown away.
         connection.pragma("journal_mode", "OFF")
         execute("PRAGMA synchronous = FULL")

@@ -66,7 +66,7 @@ from .queries import (
     from_key,
     json_list,
 )
-from .reserve import Reserve
+from .reserve import Reserve, release_at_start
 from .resting import RestTimer
 from .scans import BY_DOT, BY_EXPIRY, BY_KEY, scan, with_usage
 from .schema import (
@@ -167,6 +167,7 @@ class SqliteStorage(VersionReader):
         self._progress = Progress(self._directory.path, identity.store)
         try:
             _, record = look_over(path, identity.store)
+            release_at_start(self._directory.path)
             self._journal = self._progress.open(record.serial if record else 0)
             record, due = self._attach(record, partial(self._directory.adopt, identity))
         except BaseException as error:
@@ -224,9 +225,7 @@ class SqliteStorage(VersionReader):
         )
         self._maintain(due)
         self._resting.start()
-        if record is None:
-            return None
-        return complete_state(self._reader, record)
+        return None if record is None else complete_state(self._reader, record)
 
     def close(self) -> Deferred[None]:
         """
@@ -322,6 +321,11 @@ class SqliteStorage(VersionReader):
     def missing_bytes(self) -> int:
         """How much must be freed on a disk that has room for deletes only; else 0."""
         return self._reserve.missing_bytes
+
+    @property
+    def write_bytes_max(self) -> float:
+        """The size of the values that a commit may have; infinite unless short."""
+        return self._reserve.write_bytes_max
 
     def check_room(self) -> None:
         """Update ``missing_bytes`` and the reserve; call it in each gossip round."""

@@ -1,0 +1,142 @@
+"""A full disk has its way out on each of the usual file systems."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import subprocess
+import tempfile
+from pathlib import Path
+from unittest import SkipTest
+
+from tests.process.asking import delete, put
+from tests.process.harness import start_all, wait_serving, wait_until
+from twisted_kvs.storage.sqlite.reserve import BALLAST_FILE, DISK_SHARE
+
+from .test_full_disk import VALUE, WayOutCase
+
+KEYS = 100
+
+
+class _ImageCase(WayOutCase):
+    """One node, whose disk is an image."""
+
+    disk_bytes = 300 * 2**20  # The smallest XFS.
+    mkfs: tuple[str, ...]
+
+    def mount(self, disk_bytes: int) -> None:
+        if os.geteuid() or not shutil.which(self.mkfs[0]):
+            raise SkipTest(f"needs root, and {self.mkfs[0]}")
+        self.disk = Path(tempfile.mkdtemp(dir=self.directory))
+        image = self.disk.with_suffix(".image")
+        with image.open("wb") as file:
+            file.truncate(disk_bytes)
+        subprocess.run([*self.mkfs, "-q", image], check=True, capture_output=True)
+        if subprocess.call(["mount", "-o", "loop", image, self.disk]):
+            raise SkipTest("this kernel cannot mount the image")
+        image.unlink()
+        self.addCleanup(self.unmount, self.disk)
+
+    def fill(self) -> None:
+        """Write as a log does, also to the blocks that a sync has freed."""
+        with (self.disk / "ballast").open("ab", buffering=0) as file:
+            for piece in 2**20, 4096, 512:
+                with contextlib.suppress(OSError):
+                    while file.write(bytes(piece)):
+                        pass
+                subprocess.run(["sync", "-f", self.disk], check=True)
+
+    def begin_with_keys(self, **settings: str) -> None:
+        self.begin(1, **settings)
+        for n in range(KEYS):
+            self.assertEqual(put(self.names[0], f"k{n}", VALUE).status, 201)
+
+    def restart(self) -> None:
+        start_all(self.nodes)
+        wait_serving(self.names[0])
+
+    def assert_deletes(self, numbers: range) -> None:
+        for n in numbers:
+            self.assertEqual(self.redis(f"DEL k{n}"), 1, self.nodes[0].tail())
+
+    def test_another_program(self) -> None:
+        """Deletes work while the node runs, and after each kind of stop."""
+        self.begin_with_keys()
+        [node] = self.nodes
+        self.fill()
+        self.wait_for(is_full=True)
+        self.assert_deletes(range(10))
+        for first, end in (10, node.kill), (20, node.stop):
+            end()
+            self.fill()
+            self.restart()
+            self.assert_deletes(range(first, first + 10))
+        self.assertEqual(self.redis("DBSIZE"), KEYS - 30)
+        self.make_room()
+        self.assert_recovers()
+        self.assertNotIn("holds no space", node.tail())
+
+    def test_ballast_in_one_piece(self) -> None:
+        """Release 0.7.0 has left such a file."""
+        self.begin_with_keys()
+        self.nodes[0].stop()
+        [ballast] = self.disk.rglob(BALLAST_FILE)
+        ballast.unlink()
+        with ballast.open("wb") as file:
+            size = shutil.disk_usage(self.disk).total // DISK_SHARE
+            os.posix_fallocate(file.fileno(), 0, size)
+        self.fill()
+        self.restart()
+        self.assert_deletes(range(KEYS))
+
+    def test_clients(self) -> None:
+        """They fill the disk, and deleting every second key frees it."""
+        self.begin(1)
+        self.write_until_full("SET", "{}", VALUE)
+        count = self.redis("DBSIZE")
+        assert isinstance(count, int)
+        for first in range(0, count, 40):
+            keys = [f"k{n}" for n in range(first, min(count, first + 40), 2)]
+            self.assertEqual(self.redis("DEL", *keys), len(keys))
+        self.assert_recovers()
+
+    def test_split(self) -> None:
+        """The groups that a split has made survive a full disk, too."""
+        self.begin_with_keys()
+        [name], data = self.names, str(self.disk / "store")
+        self.nodes.pop().stop()
+        self.node(name, K="1", VIEW=name, KVS_DATA_DIR=data, KVS_GROUPS="2")
+        self.restart()
+        wait_until("ballasts", lambda: len([*self.disk.rglob(BALLAST_FILE)]) == 2)
+        self.fill()
+        self.wait_for(is_full=True)
+        for n in range(KEYS):
+            self.assertEqual(delete(name, f"k{n}").status, 200)
+
+
+class Ext4Tests(_ImageCase):
+    """It overwrites in place."""
+
+    mkfs = "mkfs.ext4", "-b4096"
+
+
+class SmallBlockTests(_ImageCase):
+    """Small ext4 volumes have such blocks by default."""
+
+    mkfs = "mkfs.ext4", "-b1024"
+
+
+class XfsTests(_ImageCase):
+    """It keeps the last blocks to itself."""
+
+    mkfs = ("mkfs.xfs",)
+
+
+class BtrfsTests(_ImageCase):
+    """It copies on write, and frees only whole extents."""
+
+    mkfs = ("mkfs.btrfs",)
+
+
+del _ImageCase  # It is no test of its own.
