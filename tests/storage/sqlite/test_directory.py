@@ -207,6 +207,22 @@ class CheckTests(DirectoryCase):
         self.assertEqual(len(os.listdir("/dev/fd")), descriptors)
         self.assertIsNotNone(self.store().open())
 
+    def test_a_file_that_cannot_be_written(self) -> None:
+        """The check names it; an operator's copy of a file does not matter."""
+        self.fill()
+        # The tests may run as root, who can write any file.
+        self.patch(os, "access", lambda path, mode: os.stat(path).st_mode & 0o200)
+        (self.path / "kvs.sqlite.gz").touch(0o400)
+        check_directory(self.path, name=NAME, fingerprints=("f1",))
+        own = "lock", "identity", "journal", "progress", "ballast"
+        for name in (*own, "sqlite", "sqlite-wal", "sqlite-shm"):
+            (file := self.path / f"kvs.{name}").touch()
+            file.chmod(0o400)
+            with self.assertRaises(StoreRefused) as caught:
+                check_directory(self.path, name=NAME, fingerprints=("f1",))
+            self.assertIn(f"{file}: not writable", str(caught.exception))
+            file.chmod(0o600)
+
     def test_check_of_a_store_that_was_killed(self) -> None:
         """What is still in the log counts for the check, and stays in the log."""
         store = self.store()

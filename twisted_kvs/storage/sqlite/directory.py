@@ -34,8 +34,11 @@ from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.errors import StoreRefused
 from twisted_kvs.storage.api import STORE_FORMAT
-from twisted_kvs.storage.faults import FULL
+from twisted_kvs.storage.faults import FULL, database_files
+from twisted_kvs.storage.journal import JOURNAL_FILE
+from twisted_kvs.storage.progress import PROGRESS_FILE
 
+from .reserve import BALLAST_FILE
 from .schema import FORMAT_KEPT, create_database, look_over
 
 LOCK_FILE = "kvs.lock"
@@ -45,6 +48,10 @@ do not know its field ``parts`` refuse this format."""
 IDENTITY_FILE = "kvs.identity"
 DATABASE_FILE = "kvs.sqlite"
 DIRECTORY_MODE = 0o700
+_OTHER_FILES = (
+    *(LOCK_FILE, IDENTITY_FILE, f"{IDENTITY_FILE}.new"),
+    *(JOURNAL_FILE, PROGRESS_FILE, BALLAST_FILE),
+)
 
 
 class Identity(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -105,7 +112,8 @@ class StoreDirectory:
 
         :returns: None if there is no store yet.
         :raises StoreRefused: if the store belongs to another node or cluster, is
-            incomplete, or has a newer format, or if the directory cannot be used.
+            incomplete, or has a newer format, or if the directory or one of its files
+            cannot be used.
         """
         try:
             self._check_usable()
@@ -268,6 +276,11 @@ class StoreDirectory:
             raise StoreRefused(f"{place}: on a read-only file system")
         if not os.access(place, os.R_OK | os.W_OK | os.X_OK):
             raise StoreRefused(f"{place}: not writable for user {os.geteuid()}")
+        # By name: an operator's copy of a file may have any owner.
+        others = [self.path / name for name in _OTHER_FILES]
+        for file in (*database_files(self.database), *filter(Path.exists, others)):
+            if not os.access(file, os.R_OK | os.W_OK):
+                raise StoreRefused(f"{file}: not writable for user {os.geteuid()}")
 
     def _read_identity(self) -> Identity | None:
         path = self._identity_path
