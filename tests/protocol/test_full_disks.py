@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from tests.resp.test_failover import FailoverCase
 from tests.resp.test_sites import SitesCase
+from tests.selection import slow
 from twisted_kvs.core.errors import StorageFull
 from twisted_kvs.core.payload import EMPTY_PAYLOAD
+from twisted_kvs.eviction import evictor
 from twisted_kvs.replication import replica_set
+from twisted_kvs.simulation.world.disk import SimulatedDisk
 from twisted_kvs.web.answers import Answers
 
 
@@ -107,6 +110,52 @@ class ShortTests(FailoverCase):
         self.simulation.injector.short(2)
         self.cluster.advance(5)
         self.assertIn(self.lines[0].ask("DBSIZE"), range(5))
+
+    def lack(self, size: int, *expiring: str) -> list[object]:
+        """Let each disk lack some bytes; return whether each of the keys stays."""
+        missing = property(lambda disk: size * disk.short)
+        self.patch(SimulatedDisk, "missing_bytes", missing)
+        for key in expiring:
+            self.lines[0].ask("EXPIRE", key, 9999)
+        for at in range(3):
+            self.simulation.injector.short(at)
+        self.cluster.advance(40)
+        return [self.lines[0].ask("EXISTS", key) for key in expiring]
+
+    @slow
+    def test_no_eviction_in_vain(self) -> None:
+        """Keys stay if only those that the policy spares would free enough."""
+        self.begin(data_bytes_max=2**30, eviction_policy="volatile-lru")
+        self.lines[0].ask("SET", "kept", "x" * 50_000)
+        self.lines[0].ask("RPUSH", "jobs", *["x" * 100] * 500)
+        self.assertEqual(self.lack(20_000, "a", "b"), [1, 1])
+
+    @slow
+    def test_the_rows_of_a_list_count(self) -> None:
+        """A long list is evicted, although its own key is small."""
+        self.begin(data_bytes_max=2**30, eviction_policy="volatile-lru")
+        self.lines[0].ask("RPUSH", "jobs", *["x" * 100] * 500)
+        self.assertEqual(self.lack(20_000, "jobs"), [0])
+
+    @slow
+    def test_many_small_keys(self) -> None:
+        """They count with what they take on the disk, also over several rounds."""
+        self.patch(evictor, "SURVEY_QUERIES", 1)
+        self.begin(data_bytes_max=2**30, eviction_policy="allkeys-lru")
+        self.lines[0].ask("MSET", *[word for n in range(300) for word in (n, 1)])
+        self.assertEqual(self.lack(30_000, "a"), [0])
+
+    @slow
+    def test_a_rewrite_that_does_not_fit(self) -> None:
+        """It is refused before its commit, whose failure would stop the deletes."""
+        self.begin()
+        self.lines[0].ask("SET", "large", "x" * 200_000)
+        self.patch(SimulatedDisk, "write_bytes_max", 100_000)
+        self.lack(1)
+        for line, key in zip(self.lines, "abcq", strict=True):
+            self.assert_refused(line.ask("EXPIRE", "large", 9999), "MISCONF")
+            self.assertEqual(line.ask("DEL", key), 1)
+        self.assertEqual(self.lines[0].ask("TTL", "large"), -1)
 
     def test_a_cache_that_is_cut_off_does_not(self) -> None:
         """Its evictions would reach the replicas that have room."""

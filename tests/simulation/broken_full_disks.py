@@ -48,6 +48,18 @@ FULL_DISKS = (
         "ShortTests.test_a_cache_evicts",
     ),
     _broken(
+        "a cache evicts keys that cannot end the shortage",
+        " and self._can_end_shortage():",
+        ":",
+        "ShortTests.test_no_eviction_in_vain",
+    ),
+    _broken(
+        "a rewrite that cannot fit is committed",
+        "if size > SMALL_BYTES:",
+        "if False:",
+        "ShortTests.test_a_rewrite_that_does_not_fit",
+    ),
+    _broken(
         "a site keeps a primary without room",
         "return place // TIER, members",
         "return 0, members",

@@ -12,8 +12,9 @@ Rules: R42, sequences and rows; R45, eviction; R46, absent members; R47, pages.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
+from itertools import accumulate
 from operator import attrgetter
 
 from twisted.internet.interfaces import IDelayedCall
@@ -62,6 +63,10 @@ BULK_KEYS = 10
 LOWERED_S = 15.0
 """How long evictions get to free a full disk before more keys go: compaction and the
 vacuum take some seconds."""
+SURVEY_QUERIES = 50
+"""The queries in each round of gossip that add up what eviction could free."""
+SMALL_BYTES = 64 * 1024
+"""A write of this size is tried on any disk: it may remove elements of a collection."""
 _DISK_FULL = "this node's disk is full, and no other replica has room; delete keys"
 _REFUSED = "command not allowed when used memory > 'maxmemory': "
 """The words by which clients of Redis recognize the error."""
@@ -117,6 +122,8 @@ class Evictor:
         process assumes so until each member has reported the floor."""
         self._logged_caps: dict[Name, Cap] = {}
         self._logged_at = self._lowered_at = -math.inf
+        self._survey: Iterator[int] | None = None
+        """The running total of what eviction could free on a full disk."""
 
     @property
     def evicted(self) -> int:
@@ -174,7 +181,13 @@ class Evictor:
         :param writes: the keys, each with its new value and expiry.
         :raises Overloaded: if eviction is too far behind the earlier writes, or a
             replica with a full disk is too far behind the earlier deletes.
+        :raises StorageFull: if the writes are too large for a full disk.  Their commit
+            would fail, and stop all deletes for a second.
         """
+        if size > SMALL_BYTES:
+            waiting = self.replica_set.committer.waiting_bytes
+            if size + waiting > self.replica_set.storage.write_bytes_max:
+                raise StorageFull(_DISK_FULL)
         is_bulk_delete = len(writes) >= BULK_KEYS and writes[0][1] is None
         if is_bulk_delete and self.replica_set.outruns_full_disk():
             raise Overloaded("a replica with a full disk is still deleting; try again")
@@ -256,8 +269,8 @@ class Evictor:
                 if name != members.me
             )
         ):
-            self._cap = self._settings.data_bytes_max or 0
-        elif now - self._lowered_at >= LOWERED_S:
+            self._cap, self._survey = self._settings.data_bytes_max or 0, None
+        elif now - self._lowered_at >= LOWERED_S and self._can_end_shortage():
             fitting = self.data_bytes - replica_set.storage.missing_bytes
             self._cap, self._lowered_at = max(1, min(self._cap, fitting)), now
             self._log.warn(
@@ -265,6 +278,25 @@ class Evictor:
                 "bytes; lower KVS_DATA_BYTES_MAX, or enlarge the disks",
                 bytes=self._cap,
             )
+
+    def _can_end_shortage(self) -> bool:
+        """Whether eviction is known to free enough; finding out may take some calls."""
+        self._survey = survey = self._survey or accumulate(self._victims.disk_bytes())
+        missing = self.replica_set.storage.missing_bytes
+        for _ in range(SURVEY_QUERIES):
+            if (found := next(survey, None)) is None:
+                self._survey, self._lowered_at = None, self.runtime.now()
+                self._log.warn(
+                    "all replicas have a full disk, and the keys that the policy may "
+                    "evict take less than the missing {bytes} bytes: this node keeps "
+                    "them; free some space",
+                    bytes=missing,
+                )
+                break
+            if found >= missing:
+                self._survey = None
+                return True
+        return False
 
     def stop(self) -> None:
         self._stopped = True

@@ -16,7 +16,8 @@ from collections.abc import Iterator
 from twisted_kvs.cluster.runtime import Runtime
 from twisted_kvs.core.causality import Actor
 from twisted_kvs.core.replica.recent_reads import RecentReads
-from twisted_kvs.core.rows import is_internal, outside
+from twisted_kvs.core.rows import RECEIPTS, ROWS, head_of, is_internal, outside
+from twisted_kvs.core.versions import visible
 from twisted_kvs.replication.replica_set import ReplicaSet
 from twisted_kvs.storage.api import (
     END,
@@ -26,6 +27,7 @@ from twisted_kvs.storage.api import (
     first_outlines,
     is_full,
 )
+from twisted_kvs.storage.sqlite.writing import ROW_BYTES
 
 POOL_MAX = 20_000
 """Limit for the candidates that LRU keeps in memory."""
@@ -82,6 +84,23 @@ class Victims:
         # An eviction asks for no votes, and this node may be cut off unawares (R53).
         return key not in self._majority_keys
 
+    def disk_bytes(self) -> Iterator[int]:
+        """Yield about how much disk all candidates take, a query at a time."""
+        yield from map(_disk_bytes, self._lap())
+        first, applied = ROWS, self._replica.antichains.applied
+        while first < RECEIPTS and (
+            found := first_outlines(self._storage.by_key(first))
+        ):
+            rows = [one for one in found if one.key < RECEIPTS]
+            first = found[-1].key + "\0"
+            heads = {head_of(one.key) for one in rows}
+            shown = filter(None, map(visible, map(applied, sorted(heads))))
+            going = {one.key for one in shown if self.allows(one.key, one.expires)}
+            yield _disk_bytes([one for one in rows if head_of(one.key) in going])
+
+    def _lap(self) -> Iterator[list[VersionSummary]]:
+        return self._expiring() if self._volatile else self._all_keys()
+
     def _candidates(self, found: list[VersionSummary]) -> list[VersionSummary]:
         wall_us = self._wall_us()
         return [
@@ -111,7 +130,7 @@ class Victims:
     def _go_round(self) -> Iterator[list[VersionSummary]]:
         """Yield all candidates in the store, in an endless cyclic scan."""
         while True:
-            yield from self._expiring() if self._volatile else self._all_keys()
+            yield from self._lap()
             self.laps += 1
             yield []
 
@@ -153,6 +172,10 @@ class Victims:
                 if not (pool or (front and found)):
                     pool.add(next(self._hand))
                 yield None
+
+
+def _disk_bytes(found: list[VersionSummary]) -> int:
+    return sum([len(one.key) + one.length + ROW_BYTES for one in found])
 
 
 class _Pool:
