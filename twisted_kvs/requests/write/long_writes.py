@@ -84,7 +84,10 @@ class LongWrites:
             )
         except _Executed:
             return await self.executor.execute_as(request, lambda _: False)
-        except TooLarge as error:
+        except (TooLarge, StorageFull) as error:
+            is_behind = self.replica_set.committer.falls_behind
+            if isinstance(error, StorageFull) and is_behind:
+                raise
             # As a result: after an error, the sender would try again.
             return Rejected.of(error)
         except DiskFull as full:
