@@ -12,6 +12,7 @@ from tests.storage.commits import NAME, A, Commits, hash_of, listed, run_of
 from twisted_kvs.core.auth.secrets import DEFAULT_SECRET, Secrets
 from twisted_kvs.core.causality import Name
 from twisted_kvs.core.replica.state import ReplicaState
+from twisted_kvs.core.rows import BULK_SEALS, CATALOG
 from twisted_kvs.core.versions import Version
 from twisted_kvs.groups.splitting import directory_of, prepare
 from twisted_kvs.slots import WHOLE, SlotRange
@@ -73,8 +74,13 @@ class StoppedMachine(NamedTuple):
                     continue
                 with closing(store.snapshot()) as snapshot:
                     own = listed(snapshot)
-                assert all(slot_range.has(one.key) for one in own)
                 assert store.result.live_hash == hash_of(own)
+                # Each group has the catalog of functions, and a part of each bulk seal.
+                shared = [v for v in own if v.key == CATALOG or v.key[0] == BULK_SEALS]
+                own = [one for one in own if one not in shared]
+                assert all(slot_range.has(one.key) for one in own)
+                if not slot_range.number:
+                    own += [one for one in shared if one.key == CATALOG]
                 versions += own
         distinct = [state for state, _ in groupby(states)]
         return Held(distinct, sorted(versions, key=lambda one: one.dot))

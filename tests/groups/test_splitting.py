@@ -194,7 +194,7 @@ class SplitTests(SplitCase):
                     now = run_sql(place, "PRAGMA user_version")
                     self.assertEqual(now, [(max(format_, FORMAT_KEPT),)])
                     self.assertEqual((place / OPEN_FILE).exists(), format_ == 2)
-        self.assertEqual(formats, {2, 3, 4, 5, 6, 7, 8})
+        self.assertEqual(formats, {2, 3, 4, 5, 6, 7, 8, 9})
 
 
 class RefusedSplitTests(SplitCase):
